@@ -155,6 +155,13 @@ ALARMS: Final = (
         page="membership.md#silent-members",
     ),
     Alarm(
+        name="join_incomplete",
+        meaning="a new node reports ready after two minutes of waiting, although it has no vote or a voter is silent",
+        advice="stop no other voter; raftkv member list shows the learners and the silent voters. Check "
+        "discovery.source, and start or remove those voters",
+        page="discovery.md#replacing-machines",
+    ),
+    Alarm(
         name="runs_alone",
         meaning="the node's settings name other nodes, but its data makes it the only member of its cluster",
         advice="start the other nodes with empty data directories and the same raft.peers or discovery.source; if they "

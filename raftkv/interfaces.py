@@ -631,7 +631,12 @@ class INode(Interface):
         """
 
     def is_ready() -> tuple[bool, str]:
-        """Return whether the node knows a leader and has caught up; if not, also what is missing."""
+        """Return the result of the health checks, and what is missing: :meth:`can_serve`, after the wait of
+        :mod:`raftkv.membership.first_readiness`.
+        """
+
+    def can_serve() -> bool:
+        """Return whether the node knows a leader and has caught up."""
 
     def counters() -> Mapping[str, float]:
         """Return the counters for the metrics by name, such as ``proposals`` and ``applied_commands``. Only

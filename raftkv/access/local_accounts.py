@@ -99,7 +99,7 @@ class LocalAccounts:
         """Whether a revocation or closing that is ``auth.maxStaleness`` old may be unknown here."""
         limit_seconds = self.config.max_staleness_seconds
         if not self.accounts.has_users:
-            self._is_new = self._is_new and self.key_value.staleness() is None and not self.node.is_ready()[0]
+            self._is_new = self._is_new and self.key_value.staleness() is None and not self.node.can_serve()
             return self._is_new and self.key_value.revision() > 0  # it may be replaying the open past of its cluster
         if self.clock.seconds() - self._ready_at < limit_seconds:
             return False
@@ -112,7 +112,7 @@ class LocalAccounts:
 
     def tick(self) -> None:
         """Note whether the node follows a leader. The age of the state is only kept up to date by reads."""
-        if (self._is_new or self.accounts.has_users) and self.node.is_ready()[0]:
+        if (self._is_new or self.accounts.has_users) and self.node.can_serve():
             status, self._is_new = self.node.status(), False
             if status["applied_index"] >= status["commit_index"]:  # a ready node may lag for some seconds
                 self._ready_at = self.clock.seconds()

@@ -31,6 +31,7 @@ MIN_VOTERS: Final = 3
 ALARM_SECONDS: Final = 60.0
 FORMER_SECONDS: Final = 24 * 3600.0  #: of silence, after which a former member is removed
 MAX_FORMER: Final = 16  #: all nodes keep dialing each of them
+_NOTICE_SECONDS: Final = 4.0  # beyond the silent timeouts, until the transport reports a machine that has lost power
 
 
 class MemberReplacement:
@@ -63,6 +64,7 @@ class MemberReplacement:
         self._source_answers = False
         self._alarming: set[str] = set()
         self._size = self._lasting_size()  # the number of voters without those that have come as replacements
+        self._together_ticks = 0  # for which more voters than that have run without a silent one
         self._last_votes: dict[str, tuple[str, int]] = {}  # a member's incarnation and that size, when it last voted
 
     def surveyed(self, missing: AbstractSet[str], survey: NodeSurvey) -> None:
@@ -77,8 +79,14 @@ class MemberReplacement:
         is_clear = not silent or set(found.values()).issubset(survey.listed)
         self._source_answers = self._config.replaces_members and bool(found) and is_clear
         if self._source_answers:
-            absent = missing - found.keys()
-            self._omitted = {name for name in absent if self._directory.addresses(name).raft_addr not in survey.silent}
+            self._omitted = {name for name in missing - found.keys() if not self._may_be_listed(name, survey)}
+
+    def _may_be_listed(self, name: str, survey: NodeSurvey) -> bool:
+        """A former member keeps its last address, which a voter may have now."""
+        voters, addresses = self._node.configuration.voters, self._directory.addresses
+        address = addresses(name).raft_addr
+        is_reused = name not in voters and any(addresses(voter).raft_addr == address for voter in voters)
+        return address in survey.silent and not is_reused
 
     def former_members(self) -> frozenset[str]:
         """Return the learners to promote whose machines are gone, if the cluster has enough voters without them.
@@ -124,12 +132,18 @@ class MemberReplacement:
         self._silent_ticks = {name: self._silent_ticks.get(name, 0) + 1 for name in silent}
         self._omitted &= silent
         self._alarming &= silent
-        voters = node.configuration.voters
-        if node.node_id not in voters:
-            self._size = self._lasting_size()  # a new node passes through the configurations of the past
-        elif silent.isdisjoint(voters):
-            self._size = max(self._size, self._lasting_size())
+        voters, size = node.configuration.voters, self._lasting_size()
+        self._together_ticks = self._together_ticks + 1 if size > self._size and silent.isdisjoint(voters) else 0
+        # A new node passes through the configurations of the past.
+        if node.node_id not in voters or self._has_grown():
+            self._size = size
         self._limit_size()
+
+    def _has_grown(self) -> bool:
+        """A follower may notice the silence of a voter only after the leader has promoted its successor."""
+        config = self._config
+        notice_ticks = SILENT_TIMEOUTS * config.election_ticks + _NOTICE_SECONDS / config.tick_interval_seconds
+        return self._together_ticks > (0 if self._node.role is Role.LEADER else notice_ticks)
 
     def _limit_size(self) -> None:
         """Follow a cluster that shrinks. A voter that is a learner while it fills a new disk keeps its place."""
@@ -183,18 +197,12 @@ class MemberReplacement:
         return True
 
     def _remove_former(self) -> bool:
-        configuration, addresses = self._node.configuration, self._directory.addresses
+        """A reused address is no reason: the member may return at another one, and a removal cannot be undone."""
         former, expired = self._longest_silent_first(self.former_members()), self._silent_for(FORMER_SECONDS)
-        # Each attempt to dial such an address would end the connection with its new owner.
-        taken = {addresses(name).raft_addr for name in configuration.members if name not in self._silent_ticks}
-        names = tuple(
-            name
-            for name in former
-            if name in expired or name in former[:-MAX_FORMER] or addresses(name).raft_addr in taken
-        )
+        names = tuple(name for name in former if name in expired or name in former[:-MAX_FORMER])
         if names:
             self._node.propose_configuration(
-                next_configuration(MemberChange(remove=names), configuration, caught_up=())
+                next_configuration(MemberChange(remove=names), self._node.configuration, caught_up=())
             )
             self._log.info("removing former members: {peer}", peer=", ".join(names))
         return bool(names)

@@ -3,6 +3,7 @@
 * ``meta``: node id, cluster id and incarnation. It is written last, so its existence means that the directory is
   complete.
 * ``joined``: written by a node that joins a running cluster, before ``meta``.
+* ``joining``: the node has joined with discovery, and has not been ready yet. It is written before ``meta``, or never.
 * ``history``: the id of the cluster's history, once the node knows it.
 * ``new``: no older program has been a member of the cluster. It is written before ``meta``, or never.
 * ``removed``: this node was removed from its cluster.
@@ -52,6 +53,7 @@ _FORMATS = {
     6: ("lmdb", True),
 }
 JOINED_FILE = "joined"
+JOINING_FILE = "joining"
 HISTORY_FILE = "history"
 NEW_FILE = "new"
 REMOVED_FILE = "removed"

@@ -19,6 +19,7 @@ from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.persistence.data_directory import (
     JOINED_FILE,
+    JOINING_FILE,
     NEW_FILE,
     Meta,
     check_meta,
@@ -126,6 +127,8 @@ def load_or_create_identity(
             )
         if joined is None or joined.is_founder or joined.is_new:
             write_note(disk, NEW_FILE, {})
+        if joined is not None and not joined.is_founder and config.discovery_source:
+            write_note(disk, JOINING_FILE, {})
         if joined is not None:
             return joined.cluster_id, joined.incarnation
         cluster_id = make_id() if config.is_alone else cluster_id_of_peers(config.initial_peers())

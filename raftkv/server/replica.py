@@ -44,6 +44,7 @@ from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
+from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.membership.successor_check import SuccessorCheck
@@ -122,6 +123,7 @@ class NodeParts:
     removal: RemovalWatch
     successors: SuccessorCheck
     replacement: MemberReplacement
+    first_readiness: FirstReadiness
     quarantine: Quarantine
     resync: Resync
     tokens: TokenCleanup
@@ -622,7 +624,13 @@ class Replica(Service):
         return answer
 
     def is_ready(self) -> tuple[bool, str]:
-        return self._readiness(needs_leader=True)
+        can_serve, reason = self._readiness(needs_leader=True)
+        if can_serve and (awaited := self._parts.first_readiness.reason_not_ready()):
+            return False, awaited
+        return can_serve, reason
+
+    def can_serve(self) -> bool:
+        return self._readiness(needs_leader=True)[0]
 
     def _readiness(self, *, needs_leader: bool) -> tuple[bool, str]:
         if self._parts.removal.is_removed:

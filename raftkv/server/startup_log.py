@@ -76,7 +76,7 @@ class OpenClusterWarning(Service):
         self._checking.clock = clock
 
     def startService(self) -> None:
-        """Wait until the node is ready."""
+        """Wait until the node can serve."""
         super().startService()
         if self._exposed:
             self._checking.start(_READY_CHECK_SECONDS, now=False)
@@ -88,7 +88,7 @@ class OpenClusterWarning(Service):
             self._checking.stop()
 
     def _check(self) -> None:
-        if self._node.is_ready()[0]:
+        if self._node.can_serve():
             self._checking.stop()
             if self._node.status()["open"]:
                 _log.warn(

@@ -245,5 +245,8 @@ class UnavailableNode:
     def is_ready(self) -> tuple[bool, str]:
         return False, self._reason()
 
+    def can_serve(self) -> bool:
+        return False
+
     def counters(self) -> Mapping[str, float]:
         return {}

@@ -1,7 +1,8 @@
 """Simulates one node more than ``discovery.expect``, with a source that shows each node another, changing part (B96).
 
 There may never be two clusters. After the faults there has to be one, which then survives a lost disk, a change of
-all addresses (B94), and new machines under new names. The nodes use their real protocols on the Raft port.
+all addresses (B94), and new machines under new names, also from a tool that only waits for their readiness. The nodes
+use their real protocols on the Raft port.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from raftkv.testing.network import NetworkSettings, ProcessConnections
 from raftkv.testing.transport import SimulatedForwarder
 
 _FAULT_SECONDS: Final = 20.0
+_SOURCE_LAG_SECONDS: Final = (0.0, 1.0, 5.0, 30.0)
 
 
 class DiscoveringCluster(CheckedCluster):
@@ -92,22 +94,53 @@ class DiscoveringCluster(CheckedCluster):
         self._require(self._is_complete, "all nodes are voters at their new addresses")
         for _ in range(self.random.randint(1, 4)):
             self._replace_machine()
+        self._replace_by_readiness(lag_seconds=self.random.choice(_SOURCE_LAG_SECONDS))
+
+    def _add_machine(self) -> str:
+        new = f"n{len(self.nodes) + 1}"
+        random = independent_rng(self.random)
+        self.nodes[new] = SimulatedNode(new, settings=self.settings, random=random, is_founder=True)
+        self._hosts[new] = new
+        self.names = [*self.names, new]
+        return new
+
+    def _show(self, names: list[str]) -> None:
+        self._views = dict.fromkeys(self.nodes, names)
+
+    def _replace_by_readiness(self, *, lag_seconds: float) -> None:
+        """Start a machine, wait until it is ready, and end an old one at once; the source shows each step late."""
+        for old in self.random.sample(self.names, 2):
+            new = self._add_machine()
+            self._views[new] = self._views[old]
+            self.clock.callLater(lag_seconds, self._show, self.names)
+            self.start(new)
+            self._require(partial(self._is_ready, new), f"{new} is ready")
+            self.counts["replaced by readiness"] += 1
+            self.random.choice((self.stop, partial(self.crash, power_loss=True)))(old)
+            self.names = [name for name in self.names if name != old]
+            self.clock.callLater(lag_seconds, self._show, self.names)
+            configuration = self.committed_configuration()
+            if len(configuration.voters.difference(self.names)) > 1 or new not in configuration.voters:
+                raise Violation("ready too early", f"{new}, with the voters {sorted(configuration.voters)}")
+        self._require(self._is_complete, "only the running nodes vote")
+
+    def _is_ready(self, name: str) -> bool:
+        life = self.nodes[name].life
+        return life is not None and life.replica is not None and life.replica.is_ready()[0]
 
     def _replace_machine(self) -> None:
         """Start a new machine and end an old one, in any order, and with a fault of the source or of a link."""
-        rng, new = self.random, f"n{len(self.nodes) + 1}"
+        rng = self.random
         old = rng.choice((self.leader(), None)) or rng.choice(self.names)
         self.counts["replaced machines"] += 1
-        self.nodes[new] = SimulatedNode(new, settings=self.settings, random=independent_rng(rng), is_founder=True)
-        self._hosts[new] = new
-        self.names = [*self.names, new]
-        self._views = dict.fromkeys(self.nodes, self.names)
+        new = self._add_machine()
+        self._show(self.names)
         self.clock.callLater(rng.uniform(0, 4), self.start, new)
         self.clock.callLater(rng.uniform(0, 6), rng.choice((self.stop, partial(self.crash, power_loss=True))), old)
         self.clock.callLater(rng.uniform(0, 6), rng.choice((self._garble_view, self._cut_link)), rng.choice(self.names))
         self.clock.run_until(self.clock.seconds() + 6)
         self.names = [name for name in self.names if name != old]
-        self._views = dict.fromkeys(self.nodes, self.names)
+        self._show(self.names)
         self._require(self._is_complete, f"{new} votes instead of {old}")
 
     def _hide_one(self, hidden: str) -> None:

@@ -1,4 +1,4 @@
-"""Real nodes that are replaced under new names, also beside release 0.3.0."""
+"""Real nodes that are replaced under new names, also beside earlier releases."""
 
 from __future__ import annotations
 
@@ -62,3 +62,29 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             self.wait_for_voters(*nodes)
         self.restart_with(leader, "d4a9355")
         self.assertEqual([(node.get("k"), node.status()["feature_level"]) for node in nodes], [("v", 0)] * 4)
+
+    def test_readiness_beside_release(self) -> None:
+        """New nodes replace those of 0.4.0 by their readiness alone, while the source still lists the stopped ones."""
+        nodes = self.make_nodes(self.names.source, 6)
+        old, new = nodes[:3], nodes[3:]
+        self.publish(old)
+        for node in old:
+            node.start(first_path=released_program("ba2592e"))
+        self.wait_ready(*old, limit_seconds=90)
+        self.make_leader(old[2])
+        for number, (gone, added) in enumerate(zip(old, new, strict=True)):
+            self.publish(nodes[max(number - 1, 0) : number + 4])
+            added.start()
+            if number:
+                self.wait_until(lambda added=added: added.name in self.voters(), "the new voter", limit_seconds=60)
+                self.wait_until(lambda added=added: b"lose their votes" in self.readiness(added), "the reason")
+                self.publish(nodes[number : number + 4])
+            self.wait_ready(added, limit_seconds=90)
+            self.assertEqual(self.voters(), {node.name for node in nodes[number : number + 4]})
+            self.assertEqual(gone.stop(), 0)
+            self.assertEqual(self.call(f"incr n -a {added.url} --timeout 30").strip(), str(number + 1))
+        self.assertEqual([node.status()["alarms"] for node in new], [[]] * 3)
+        self.restart_with(new[0], "ba2592e")
+
+    def readiness(self, node: Node) -> bytes:
+        return node.request("GET", "/health/ready").body

@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership.discovered_founding import FoundingAgreement
+from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.simulation.discovery_simulation import run_discovery_seed
 from raftkv.simulation.simulation import run_seed
@@ -33,6 +34,11 @@ class DiscoverySimulationTests(SynchronousTestCase):
         """The simulator notices if replaced machines keep their votes."""
         self.patch(MemberReplacement, "_take_vote", lambda replacement: False)
         assert_caught(self, run_discovery_seed, "no progress", start=2)
+
+    def test_without_first_wait(self) -> None:
+        """The simulator notices if a new node is ready before another one may be stopped."""
+        self.patch(FirstReadiness, "reason_not_ready", lambda wait: "")
+        assert_caught(self, run_discovery_seed, "ready too early", start=2)
 
     def test_replacements_with_clients(self) -> None:
         """Members become former members while clients work and other faults occur, and return."""

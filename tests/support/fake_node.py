@@ -261,6 +261,9 @@ class FakeNode:
     def is_ready(self) -> tuple[bool, str]:
         return self.ready
 
+    def can_serve(self) -> bool:
+        return self.ready[0]
+
     def counters(self) -> Mapping[str, float]:
         return {"proposed_commands": 3.0, "applied_commands": 5.0, "watchers": 7.0, "pending_commands": 2.0}
 

@@ -335,8 +335,12 @@ class PeerLinks:
 
     def _addresses_to_try(self, peer: str) -> list[str]:
         """Return possible addresses, without those of this node and of other connected members."""
-        taken = {link.endpoint.address for name, link in self.by_peer.items() if name != peer and link.is_connected}
-        taken.add(self.identity.raft_addr)
+        taken = {self.identity.raft_addr}
+        for name, link in self.by_peer.items():
+            if name != peer and link.connection is not None and link.is_connected:
+                taken.add(link.endpoint.address)
+                if hello := link.connection.peer_hello:
+                    taken.add(hello.identity.raft_addr)  # the same port may have two names
         return [address for address in self.known_peers.addresses_to_try(peer) if address not in taken]
 
     def endpoint(self, peer: str, address: str) -> IStreamClientEndpoint | None:

@@ -7,6 +7,8 @@ from tests.tools.mutants.mutant import Edit, Mutant
 CHANGES = "raftkv/membership/member_changes.py"
 DIRECTORY = "raftkv/membership/member_directory.py"
 PROMOTER = "raftkv/membership/learner_promotion.py"
+FIRST_READINESS = "raftkv/membership/first_readiness.py"
+REPLACEMENT = "raftkv/membership/member_replacement.py"
 REMOVAL = "raftkv/membership/removal_watch.py"
 SERVICE = "raftkv/membership/membership_service.py"
 NOTES = "raftkv/persistence/data_directory.py"
@@ -15,8 +17,30 @@ CLUSTER_TESTS = ("tests.unit.membership.test_cluster",)
 DIRECTORY_TESTS = ("tests.unit.membership.test_member_directory",)
 PROMOTER_TESTS = ("tests.unit.membership.test_learner_promotion",)
 REMOVAL_TESTS = ("tests.unit.membership.test_removal_watch",)
+REPLACEMENT_TESTS = ("tests.unit.starts.test_replacements",)
 
 MUTANTS = (
+    Mutant(
+        name="ready-without-vote",
+        rule="A future voter that joins with discovery is first ready when it votes.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(FIRST_READINESS, "        if node_id not in committed.voters:", "        if False:"),),
+        hints=REPLACEMENT_TESTS,
+    ),
+    Mutant(
+        name="ready-beside-silent-voter",
+        rule="A future voter that joins with discovery is first ready when no voter is silent.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(FIRST_READINESS, "for name in self._problems() if", "for name in () if"),),
+        hints=REPLACEMENT_TESTS,
+    ),
+    Mutant(
+        name="former-member-removed-at-once",
+        rule="A former member is removed only after a day, or if there are too many.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(REPLACEMENT, "if name in expired or name in former[:-MAX_FORMER])", "if True)"),),
+        hints=REPLACEMENT_TESTS,
+    ),
     Mutant(
         name="promoted-too-early",
         rule="A learner becomes a voter only once it has caught up, in two rounds in a row.",

@@ -189,11 +189,12 @@ class Machines:
             self.stop(host := config.data_dir)
             self.running[host] = Process(self, config, self.disks.setdefault(host, MemoryDisk(host)))
 
-    def stop(self, *hosts: str) -> None:
+    def stop(self, *hosts: str, silently: bool = False) -> None:
+        """End processes; if ``silently``, their connections are not closed, as after a power loss."""
         for host in hosts:
             if host in self.running:
                 self.running.pop(host).clock.die()
-                self.streams.network.on_leave(host, False)
+                self.streams.network.on_leave(host, silently)
 
     def wipe(self, *hosts: str) -> None:
         self.stop(*hosts)

@@ -9,11 +9,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.kvstore.commands import put, set_alarm
-from raftkv.membership import member_replacement
+from raftkv.membership import first_readiness, member_replacement
 from tests.unit.starts.machines import NAMES, Machines, config_of
 
 
-class ReplacementTests(SynchronousTestCase):
+class ReplacementTestCase(SynchronousTestCase):
     """Unless a test changes it, the source lists the running nodes."""
 
     def begin(self, size: int = 3, **settings: Any) -> Machines:
@@ -24,6 +24,7 @@ class ReplacementTests(SynchronousTestCase):
         machines.start(*(config_of(name, "discovery", **settings) for name in NAMES))
         machines.settle()
         self.join(*(f"n{number}" for number in range(4, size + 1)))
+        machines.run(7 if size >= 5 else 0)  # until the followers count it as grown
         return machines
 
     def join(self, *names: str, **changes: Any) -> None:
@@ -54,6 +55,10 @@ class ReplacementTests(SynchronousTestCase):
         running = {name: each.node.status() for name, each in self.machines.running.items()}
         findings = check_cluster(self.leader().local_cluster(), dict.fromkeys(self.members()) | running)
         return [f"{each.message} -> {each.advice}" for each in findings if each.result != "ok"]
+
+
+class ReplacementTests(ReplacementTestCase):
+    """Which members lose their votes, and which are removed."""
 
     def test_ten_replacements(self) -> None:
         """The new machine may come first or last. Then a failure is tolerated, and the first node can return."""
@@ -218,12 +223,42 @@ class ReplacementTests(SynchronousTestCase):
         self.assertEqual((status["feature_level"], status["first_index"]), (1, status["last_index"] + 1))
 
     def test_reused_address(self) -> None:
-        """A new machine may have the address of the one that it replaces."""
+        """A new machine may have the address of the one that it replaces. That one stays a former member."""
         machines = self.begin()
         machines.wipe("n1")
         machines.start(config_of("n1", "discovery", node_id="n4"))
-        self.wait(lambda: self.members() == dict.fromkeys(("n2", "n3", "n4"), "voter"))
+        self.wait(lambda: self.members() == {"n1": "former"} | dict.fromkeys(("n2", "n3", "n4"), "voter"))
+        machines.make_leader("n2")
+        self.assertFalse(machines.run(12, lambda: any(machines.node(each).status()["unreachable"] for each in NAMES)))
+        machines.listed = lambda: NAMES
+        machines.stop("n1")
+        self.assertFalse(machines.run(5, lambda: self.members()["n1"] != "former"))
+
+    def test_address_of_an_absent_member(self) -> None:
+        """A member that is away can return at a new address, although an old member has got its previous one."""
+        machines = self.begin(4)
+        machines.make_leader("n3")
+        machines.stop("n1")
+        self.wait_until_replaced()
+        for name, host in (("n2", "n1"), ("n1", "new")):
+            machines.stop(name)
+            machines.listed = [host, "n1", "n3", "n4"].copy
+            machines.start(
+                config_of(name, "discovery", raft_advertised_addr=f"{host}:8082", rpc_advertised_addr=f"{host}:8081")
+            )
+            machines.run(8)
         machines.settle()
+
+    def test_power_loss_before_a_join(self) -> None:
+        """Followers notice a lost machine later than its successor gets a vote; that is no growth to five voters."""
+        machines = self.begin(4)
+        machines.make_leader("n2")
+        machines.stop("n1", silently=True)
+        self.join("n5")
+        self.wait_until_replaced()
+        machines.make_leader("n3")
+        machines.stop("n2")
+        self.wait_until_replaced()
 
     def test_address_of_a_running_member(self) -> None:
         """A node that advertises the address of a running member is refused."""
@@ -245,3 +280,84 @@ class ReplacementTests(SynchronousTestCase):
         self.assertEqual(self.members().keys() - self.voters(), {"n1"})
         self.patch(member_replacement, "FORMER_SECONDS", 10)
         machines.settle()
+
+
+class FirstReadinessTests(ReplacementTestCase):
+    """What a tool sees that reads only the health check."""
+
+    def start_and_wait(self, name: str) -> None:
+        self.machines.start(config_of(name, "discovery"))
+        self.wait(lambda: self.machines.are_ready(name))
+
+    def join_beside_silent_voter(self) -> Any:
+        """Return n4, which has its vote, while the source keeps listing n1."""
+        machines = self.begin()
+        machines.listed = lambda: machines.disks
+        machines.stop("n1")
+        self.join("n4")
+        machines.run(2)
+        return machines.node("n4")
+
+    def test_lagging_source(self) -> None:
+        """To stop an old node as soon as a new one is ready loses no majority, although the source lags by 30 s."""
+        machines = self.begin()
+        stopped: dict[str, float] = {}
+        machines.listed = lambda: [h for h in machines.disks if machines.clock.seconds() < stopped.get(h, 1e9) + 30]
+        for old, new in zip(NAMES, ("n4", "n5", "n6"), strict=True):
+            self.start_and_wait(new)
+            self.assertEqual(machines.node(new).status()["alarms"], [])
+            machines.stop(old)
+            stopped[old] = machines.clock.seconds()
+        machines.write(self.leader().identity.node_id, "last")
+
+    def test_waits_for_its_vote(self) -> None:
+        """A future voter serves as a learner, but is ready only as a voter."""
+        machines = self.begin()
+        machines.start(config_of("n4", "discovery"))
+        self.wait(lambda: machines.node("n4").can_serve())
+        self.assertEqual(machines.node("n4").is_ready(), (False, "the node has joined, and waits for its vote"))
+        self.wait(lambda: machines.are_ready("n4"))
+        self.assertIn("n4", self.voters())
+
+    def test_restart_while_waiting(self) -> None:
+        """The node names the silent voter and serves meanwhile. A restart does not end the wait."""
+        self.assertRegex(self.join_beside_silent_voter().is_ready()[1], "to lose their votes: n1$")
+        self.machines.start(config_of("n4", "discovery"))
+        self.assertFalse(self.machines.run(5, lambda: self.machines.are_ready("n4")))
+        self.machines.write("n4", "served")
+
+    def test_only_once(self) -> None:
+        """After its first readiness, a silent voter does not delay a node, also after a restart."""
+        machines = self.begin(4)
+        machines.listed = lambda: machines.disks
+        machines.settle()
+        machines.make_leader("n2")
+        machines.stop("n1")
+        self.assertFalse(machines.run(5, lambda: not machines.are_ready("n4")))
+        self.start_and_wait("n4")
+        self.assertIn("n1", self.voters())
+
+    def test_bounded_wait(self) -> None:
+        """After its time the node is ready with an alarm, which ends when the silent voter has lost its vote."""
+        self.patch(first_readiness, "WAIT_SECONDS", 10)
+        node = self.join_beside_silent_voter()
+        self.assertEqual((node.is_ready()[0], node.status()["alarms"]), (False, []))
+        with capturedLogs() as events:
+            self.machines.run(10)
+        self.assertEqual((node.is_ready()[0], node.status()["alarms"]), (True, ["join_incomplete"]))
+        self.assertEqual(sum(event.get("alarm") == "join_incomplete" for event in events), 1)
+        self.assertRegex(self.doctor()[-1], "n4: join_incomplete.*stop no other voter")
+        self.machines.listed = lambda: self.machines.running
+        self.wait(lambda: not node.status()["alarms"])
+
+    def test_others_do_not_wait(self) -> None:
+        """Neither a node that stays a learner waits, nor one without discovery."""
+        machines = self.begin()
+        machines.listed = lambda: NAMES
+        machines.make_leader("n2")
+        machines.stop("n1")
+        learner = {"id": "n4", "raft_addr": "n4:8082", "role": "learner"}
+        machines.call("n2", lambda node: node.change_members(learner))
+        machines.start(config_of("n4", "discovery"), config_of("n5", "join"))
+        self.wait(lambda: machines.are_ready("n4", "n5"))
+        self.assertEqual((self.members()["n1"], self.members()["n4"]), ("voter", "learner"))
