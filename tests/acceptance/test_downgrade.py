@@ -9,6 +9,7 @@ from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import RAFTKV, environment, free_port
 from tests.support.released.programs import (
     FIRST_RELEASE,
+    FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
     THIRD_RELEASE,
@@ -25,6 +26,11 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
     async def test_newest_release(self) -> None:
         """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
         self.release = NEWEST_RELEASE
+        await self.upgrade_and_return()
+
+    async def test_fourth_release(self) -> None:
+        """The same with 0.3.0."""
+        self.release = FOURTH_RELEASE
         await self.upgrade_and_return()
 
     async def test_third_release(self) -> None:

@@ -21,6 +21,7 @@ from tests.functional.commands import run_here
 from tests.functional.processes import ROOT, Node
 from tests.support.released.programs import (
     FIRST_RELEASE,
+    FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
     THIRD_RELEASE,
@@ -172,6 +173,10 @@ class ThirdReleaseTests(ReleasedTests):
     revision = THIRD_RELEASE
 
 
+class FourthReleaseTests(ReleasedTests):
+    revision = FOURTH_RELEASE
+
+
 class NewestReleaseTests(ReleasedTests):
     revision = NEWEST_RELEASE
 
@@ -186,7 +191,10 @@ class ReleasedFeatureTests(ClusterTestCase):
         keys = self.folder / "test.keys"
         keys.touch(0o600)
         keys.write_text(f"k1 {bytes(range(32)).hex()}\n")
-        settings = {"encryption": {"keyFile": str(keys)}} if feature == "encrypted" else {"engine": feature}
+        engine = feature.removesuffix("encrypted").rstrip("-")
+        settings: dict[str, Any] = {"engine": engine} if engine else {}
+        if feature.endswith("encrypted"):
+            settings["encryption"] = {"keyFile": str(keys), "readableKeyNames": bool(engine)}
         node = self.make_node(dataDir=data_dir, logSegmentBytes=65536, diskReserve=0, **settings)
         node.headers = self.login("operator")
         return node
@@ -253,5 +261,19 @@ class ThirdFeatureTests(ReleasedFeatureTests):
     revision = THIRD_RELEASE
 
 
+class FourthFeatureTests(ReleasedFeatureTests):
+    revision = FOURTH_RELEASE
+
+
 class NewestFeatureTests(ReleasedFeatureTests):
+    """The same at feature level 6, with a tenant of etcd's API."""
+
     revision = NEWEST_RELEASE
+
+    def test_encrypted_rocksdb(self) -> None:
+        """The encrypted commits of RocksDB are opened."""
+        self.check("rocksdb-encrypted")
+
+    def test_encrypted_lmdb(self) -> None:
+        """The encrypted commits of LMDB are opened."""
+        self.check("lmdb-encrypted")

@@ -17,6 +17,7 @@ from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
 from tests.support.released.programs import (
     FIRST_RELEASE,
+    FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
     THIRD_RELEASE,
@@ -80,6 +81,7 @@ class ReplayTests(SynchronousTestCase):
         payloads = [commands.pack_batch(n, n, batch, [(author, len(batch))]) for n, (batch, author) in enumerate(log)]
         self.replay(SECOND_RELEASE, payloads)
         self.replay(THIRD_RELEASE, payloads)
+        self.replay(FOURTH_RELEASE, payloads)
         store = self.replay(NEWEST_RELEASE, payloads)
         self.assertEqual((len(store), store.feature_level), (0, 2))
         trail = audit_page(store, AuditQuery(), limit=2).entries

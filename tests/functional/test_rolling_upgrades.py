@@ -13,6 +13,7 @@ from tests.functional.operator_shell import OperatorTestCase, commands_in, secti
 from tests.functional.processes import ROOT, free_port, sleep
 from tests.support.released.programs import (
     FIRST_RELEASE,
+    FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
     THIRD_RELEASE,
@@ -24,7 +25,7 @@ class ReleaseTableTests(SynchronousTestCase):
     def test_commits(self) -> None:
         """The table has the commits that the tests run, and the commands build its first two rows."""
         rows = re.findall(r"(?m)^\| ([\d.]+).*? \| `(\w+)` \|", section("Releases"))
-        self.assertLessEqual({FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, NEWEST_RELEASE}, {row[1] for row in rows})
+        self.assertLessEqual({FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE}, {row[1] for row in rows})
         self.assertEqual(re.findall(r"-w raftkv-(\S+) .*@(\w+)", section("Releases")), rows[:2])
 
 

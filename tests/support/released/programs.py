@@ -19,7 +19,8 @@ from tests.functional.processes import ROOT, Node, free_port
 FIRST_RELEASE = "61d546c"
 SECOND_RELEASE = "ad3ab6f"
 THIRD_RELEASE = "ab90e17"
-NEWEST_RELEASE = "d4a9355"
+FOURTH_RELEASE = "d4a9355"
+NEWEST_RELEASE = "ba2592e"
 
 
 @cache
