@@ -67,6 +67,12 @@ def require_package(name: str) -> None:
         raise SkipTest(f"{name} is not installed; run make long")
 
 
+def require_engine(name: str) -> None:
+    """Skip the test if the package of a storage engine could not be installed."""
+    if name in ("lmdb", "rocksdb"):
+        require_package("rocksdict" if name == "rocksdb" else name)
+
+
 def _claim_ports() -> Iterator[int]:
     """Yield free ports that no other test process uses.
 
@@ -184,6 +190,7 @@ class Node:
 
     def start(self, *, first_path: str | None = None) -> None:
         """Start the process in the foreground."""
+        require_engine(self.settings.get("raft", {}).get("engine", ""))
         self.process = subprocess.Popen(
             [*self.wrapper, *(self.command or (*TWISTD, *self.options, "raftkv", "--config", self.path.name))],
             cwd=self.folder,

@@ -9,10 +9,9 @@ import sys
 from pathlib import Path
 
 import klein
-import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.functional.processes import ROOT
+from tests.functional.processes import ROOT, require_engine
 
 INTERRUPTED_IMPORT = """
 import sys
@@ -66,6 +65,9 @@ class LibraryTests(SynchronousTestCase):
 
     def test_default_format_of_lmdb(self) -> None:
         """A new database has the format whose free pages can be released, whatever the library's default is."""
+        require_engine("lmdb")
+        import lmdb
+
         folder = Path(self.mktemp()).resolve()
         self.output_of(WRITTEN_TABLE, str(folder), LMDB_DEFAULT_LIB_VERSION="1")
         with lmdb.open(str(folder / "engine/a")) as database:

@@ -6,7 +6,7 @@ from itertools import count
 
 from raftkv.engine import commit_files
 from raftkv.engine.commit_files import EngineCommit, temporary_file
-from raftkv.engine.engine_directory import SavedStates
+from raftkv.engine.engine_directory import SavedStates, load_engine
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.sealed_engine import table_name
 from raftkv.kvstore import Store
@@ -17,6 +17,7 @@ from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_format import SnapshotHead
+from tests.functional.processes import require_engine
 
 
 def head_of(store: Store) -> SnapshotHead:
@@ -64,3 +65,9 @@ class Commits:
     def ingest(self, snapshot: SnapshotInfo) -> None:
         name = next(self._names)
         self._install(name, commit_files.ingest_snapshot(name, snapshot, self.engine))
+
+
+def real_engine(name: str, root: str) -> StorageEngine:
+    """Return the engine ``rocksdb`` or ``lmdb``; skip the test if its package is missing."""
+    require_engine(name)
+    return load_engine(name, root)

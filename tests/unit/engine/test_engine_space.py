@@ -9,7 +9,7 @@ from itertools import count
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine import table_folders
-from raftkv.engine.engine_directory import load_engine
+from tests.unit.engine.engine_stores import real_engine
 
 VALUE_BYTES = 50_000
 MIB = 1024 * 1024
@@ -22,7 +22,7 @@ class RocksSpaceTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.patch(table_folders, "_TOLERATED_WASTE_BYTES", 0)
-        self.engine = load_engine(self.engine_name, self.mktemp())
+        self.engine = real_engine(self.engine_name, self.mktemp())
         self.engine.disk.make_folder("engine")
         self.names, self.name, self.values, self.random = map(str, count()), "", {}, random.Random(1)
         self.large = [b"large/%02d" % number for number in range(60)]

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Callable
 from types import ModuleType
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine import lmdb_buckets, rocksdb_engine, table_base
+from raftkv.engine import lmdb_buckets, table_base
 from raftkv.engine.engine_interface import StorageEngine
-from raftkv.engine.lmdb_engine import LmdbEngine
-from raftkv.engine.rocksdb_engine import RocksEngine
 from raftkv.kvstore import Store, commit_chunks
 from raftkv.kvstore.commands import Result, compact, delete_range, expire, put
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
@@ -19,7 +18,7 @@ from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.snapshot.snapshot_format import SnapshotHead
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
-from tests.unit.engine.engine_stores import Commits, head_of
+from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore import (
     accounts_test_case,
     test_feature_level_1,
@@ -82,20 +81,21 @@ class SimulatedTwinTests(test_twin.TwinTests):
 
 class RocksTwinTests(SimulatedTwinTests):
     def make_life(self, rng: random.Random) -> EngineLife:
-        return EngineLife(rng, RocksEngine(self.mktemp()), 0.025)
+        return EngineLife(rng, real_engine("rocksdb", self.mktemp()), 0.025)
 
 
 class LmdbTwinTests(SimulatedTwinTests):
     def make_life(self, rng: random.Random) -> EngineLife:
         self.patch(lmdb_buckets, "BUCKET_BYTES", 30)
-        return EngineLife(rng, LmdbEngine(self.mktemp()), 0.025)
+        return EngineLife(rng, real_engine("lmdb", self.mktemp()), 0.025)
 
 
 class TombstoneTests(SynchronousTestCase):
     def test_emptied_range(self) -> None:
         """RocksDB keeps no tombstones of a large range, which each read would have to pass."""
-        self.patch(rocksdb_engine, "_SKIPPED_KEYS", 32)
-        store, commits = Store(OverlayRecords), Commits(RocksEngine(self.mktemp()))
+        engine = real_engine("rocksdb", self.mktemp())
+        self.patch(sys.modules[type(engine).__module__], "_SKIPPED_KEYS", 32)
+        store, commits = Store(OverlayRecords), Commits(engine)
         for batch in ([put(b"%03d" % number, b"") for number in range(500)], [delete_range(b"010", b"490")]):
             apply(store, *batch)
             commits.commit(store)

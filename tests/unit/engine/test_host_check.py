@@ -8,15 +8,16 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine.engine_directory import check_host, load_engine
+from raftkv.engine.engine_directory import check_host
 from raftkv.errors import ConfigurationError
+from tests.unit.engine.engine_stores import real_engine
 
 
 class RocksHostTests(SynchronousTestCase):
     engine_name = "rocksdb"
 
     def setUp(self) -> None:
-        self.engine = load_engine(self.engine_name, self.mktemp())
+        self.engine = real_engine(self.engine_name, self.mktemp())
         self.addCleanup(lambda: self.assertEqual(self.engine.disk.names("engine"), []))
 
     def fail_links(self, code: int) -> None:

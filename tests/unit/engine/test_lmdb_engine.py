@@ -13,14 +13,21 @@ import sys
 import tracemalloc
 from collections.abc import Callable
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 
-import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine import lmdb_buckets, lmdb_engine, table_folders
-from raftkv.engine.lmdb_engine import LmdbEngine, lmdb_error
+from raftkv.engine import lmdb_buckets, table_folders
 from raftkv.errors import CorruptData, NoRoom, StorageError
+
+if find_spec("lmdb") is None:
+    skip = "lmdb is not installed"  # trial skips all tests of this module
+else:
+    import lmdb
+
+    from raftkv.engine import lmdb_engine
+    from raftkv.engine.lmdb_engine import LmdbEngine, lmdb_error
 
 
 def status_in_child(function: Callable[[], object]) -> int | None:

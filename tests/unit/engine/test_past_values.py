@@ -12,8 +12,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine import commit_files
 from raftkv.engine.engine_interface import StorageEngine
-from raftkv.engine.lmdb_engine import LmdbEngine
-from raftkv.engine.rocksdb_engine import RocksEngine
 from raftkv.errors import CorruptData
 from raftkv.kvstore import Store, commands
 from raftkv.kvstore.account_commands import free_namespace, remove_namespace, set_namespace
@@ -23,7 +21,7 @@ from raftkv.kvstore.work_steps import complete
 from raftkv.snapshot.snapshot_file import SnapshotReader, SnapshotWriter, open_reader
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
-from tests.unit.engine.engine_stores import Commits, head_of
+from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore.helpers import apply, snapshot
 
 VALUE_BYTES = 200_000
@@ -58,7 +56,7 @@ class CountingTable:
 
 class LargeValuesTestCase(SynchronousTestCase):
     def make_engine(self) -> StorageEngine:
-        return RocksEngine(self.mktemp())
+        return real_engine("rocksdb", self.mktemp())
 
     def setUp(self) -> None:
         """Commit 20 MB with the lease 1, and none of it in the history."""
@@ -143,7 +141,7 @@ class MemoryTests(LargeValuesTestCase):
 
 class LmdbMemoryTests(LargeValuesTestCase):
     def make_engine(self) -> StorageEngine:
-        return LmdbEngine(self.mktemp())
+        return real_engine("lmdb", self.mktemp())
 
     def test_range(self) -> None:
         """The values of a deleted range are found before and after LMDB has changed its file."""

@@ -6,20 +6,26 @@ import errno
 import os
 import random
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 
-import rocksdict
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine.commit_files import export_snapshot, open_store
 from raftkv.engine.job_process import run_in_child
-from raftkv.engine.rocksdb_engine import RocksEngine, engine_error
 from raftkv.errors import CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import in_session, pack_batch, put
 from raftkv.kvstore.commit_chunks import OverlayRecords, overlay_of
 from tests.unit.engine.engine_stores import Commits
 from tests.unit.kvstore.helpers import apply
+
+if find_spec("rocksdict") is None:
+    skip = "rocksdict is not installed"  # trial skips all tests of this module
+else:
+    import rocksdict
+
+    from raftkv.engine.rocksdb_engine import RocksEngine, engine_error
 
 
 class TableTests(SynchronousTestCase):

@@ -10,7 +10,6 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine.commit_files import export_snapshot, read_commit
-from raftkv.engine.engine_directory import load_engine
 from raftkv.engine.sealed_engine import SealedEngine, table_name
 from raftkv.errors import CorruptData, KeyUnavailable
 from raftkv.kvstore import Store
@@ -18,7 +17,7 @@ from raftkv.kvstore.commands import delete, put
 from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.offline.archive_replay import StoredFile, read_snapshot
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
-from tests.unit.engine.engine_stores import Commits
+from tests.unit.engine.engine_stores import Commits, real_engine
 from tests.unit.kvstore.helpers import apply, snapshot
 from tests.unit.persistence.sample_keys import CANARY, WRONG, keys
 
@@ -27,7 +26,7 @@ class RocksTests(SynchronousTestCase):
     engine_name = "rocksdb"
 
     def setUp(self) -> None:
-        self.stored = load_engine(self.engine_name, self.mktemp())
+        self.stored = real_engine(self.engine_name, self.mktemp())
         self.engine = SealedEngine(self.stored, Keyring(keys("k1", "k2"), os.urandom))
         self.commits = Commits(self.engine)
         self.label = self.commits.label
