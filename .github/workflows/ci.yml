@@ -14,9 +14,9 @@ jobs:
       options: --privileged --init # they mount small disks, and create networks
     steps:
       - run: apt-get update && apt-get install -y bzip2 curl git make procps python3-venv
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the tests run earlier releases
       - run: git config --system safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run
