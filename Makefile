@@ -1,14 +1,28 @@
-# Requires git, make and Python 3.11 or later with venv. Everything else is installed into .venv.
+# Requires make and Python 3.11 to 3.14 with venv. Everything else is installed into .venv.
 
+PYTHONS := 3.11 3.12 3.13 3.14
+SUPPORTED := import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(PYTHONS)".split())
 # The system's Python comes first: it is an optimised build, and those of pyenv take a quarter longer for the tests.
-PYTHON ?= $(shell /usr/bin/python3.11 -c 'import ensurepip' 2>/dev/null && echo /usr/bin/python3.11 || \
-	command -v python3.11 || command -v python3)
+CANDIDATES := $(addsuffix /python3,$(firstword $(filter /usr/bin,$(subst :, ,$(PATH))))) python3 $(addprefix python,$(PYTHONS))
+PYTHON ?= $(shell for python in $(CANDIDATES); do \
+	$$python -c 'import ensurepip; $(SUPPORTED)' >/dev/null 2>&1 && { echo $$python; exit; }; done; echo python3)
+OTHER_PYTHON := Install Python $(firstword $(PYTHONS)) to $(lastword $(PYTHONS)) from your system or with \
+	'uv python install $(lastword $(PYTHONS))', and run make again; PYTHON=PATH selects it.
 VENV := .venv
 BIN := $(VENV)/bin
-JOBS ?= 2
+JOBS ?= $(shell getconf _NPROCESSORS_ONLN | awk '{ print ($$1 < 8 ? $$1 : 8) }')
 # Variables and not options, so that pip also pins the tools that it installs to build a package.
-INSTALL := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check
+PIP := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check >$(VENV)/install.log 2>&1
+# Installs its argument. After a failure, the last lines say what to do.
+install = echo "installing $(subst ',,$(lastword $(1))) into $(VENV)"; $(PIP) $(1) || { tail -n 25 $(VENV)/install.log; echo; \
+	if $(BIN)/python -c '$(SUPPORTED)'; then \
+		echo "The installation has failed; see $(VENV)/install.log. It needs access to a package index. If a package"; \
+		echo "has no wheel for this machine, install a C compiler, Rust and Python's headers (gcc, cargo, python3-dev)."; \
+	else \
+		echo "Some packages cannot be installed for $$($(BIN)/python -V), which raftkv does not support yet."; \
+		echo "Remove $(VENV). $(OTHER_PYTHON)"; \
+	fi; exit 1; }
 APT_INSTALL := env DEBIAN_FRONTEND=noninteractive apt-get install -yqq --no-install-recommends
 
 SEED ?= 1
@@ -16,42 +30,51 @@ SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal mutants bench docs lint format upgrade clean distclean
+.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls mutants bench docs lint format upgrade clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 # Reinstalled only if the requirements have changed. A stamp is written last, so a failed installation is repeated.
 $(VENV)/.created: setup.cfg pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "raftkv needs Python 3.11 or later; run: make PYTHON=/path/to/python3.11"; exit 1; }
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@python='$(PYTHON)'; test -x $(BIN)/python -a -x $(BIN)/pip || { \
+		$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || \
+			{ echo "$$python is missing or too old."; echo "$(OTHER_PYTHON)"; exit 1; }; \
+		$$python -c 'import ensurepip' 2>/dev/null || \
+			{ echo "$$python lacks the module venv. On Debian and Ubuntu: sudo apt install python3-venv"; exit 1; }; \
+		$$python -m venv $(VENV); }
 	@touch $@
 
 $(VENV)/.product: $(VENV)/.created
-	$(INSTALL) --editable .
+	@$(call install,--editable .)
 	@touch $@
 
 # The tests import few modules of these packages, so compiling all of them would be wasted.
 $(VENV)/.tests: $(VENV)/.created
-	$(INSTALL) --no-compile --editable '.[test]'
+	@$(call install,--no-compile --editable '.[test]')
+	@for engine in lmdb rocksdict; do $(PIP) --only-binary rocksdict $$engine || \
+		echo "$$engine cannot be installed, so the tests of its engine are skipped"; done
+	@touch $@
+
+$(VENV)/.docs: $(VENV)/.created
+	@$(call install,--editable '.[docs]')
 	@touch $@
 
 $(VENV)/.installed: $(VENV)/.created
-	$(INSTALL) --editable '.[dev]'
-	@touch $@
+	@$(call install,--editable '.[dev]')
+	@touch $@ $(VENV)/.product $(VENV)/.tests $(VENV)/.docs
 
 cluster: $(VENV)/.product ## Run a cluster of three nodes on this machine until Ctrl-C
 	@$(BIN)/raftkv cluster
 
-test: $(VENV)/.tests ## Run the quick tests; the last line is "N passed, N failed, N skipped"
-	@$(BIN)/python tests/run.py -j $(JOBS)
+test: $(VENV)/.tests ## Run the quick tests; the last line is "N passed, N failed, N skipped" (FLAGS=--verbose)
+	@$(BIN)/python tests/run.py -j $(JOBS) $(FLAGS)
 
 unit: $(VENV)/.tests ## Run only the quick unit tests
-	@$(BIN)/python tests/run.py -j $(JOBS) --unit
+	@$(BIN)/python tests/run.py -j $(JOBS) --unit $(FLAGS)
 
 functional: $(VENV)/.tests ## Run only the quick tests with real processes
-	@$(BIN)/python tests/run.py -j $(JOBS) --functional
+	@$(BIN)/python tests/run.py -j $(JOBS) --functional $(FLAGS)
 
 long: $(VENV)/.installed ## Run the tests that "make test" leaves out, except the acceptance tests
 	@$(BIN)/python tests/run.py -j $(JOBS) --long $(FLAGS)
@@ -70,28 +93,26 @@ components: ## Install programs that some tests need (as root)
 .components/etcd-newest:
 	@tests/unpack_etcd.sh $@ sid
 
-acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites: upgrades, other programs, browsers
+# One process more than cores, since most modules wait for much of their time.
+acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites that are due: upgrades, other programs, browsers (FLAGS="test_way_back", FLAGS=--all)
 	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
 	@$(APT_INSTALL) debootstrap e2fsprogs iproute2 nftables postgresql qemu-system-common wine wine64 xfsprogs >/dev/null
 	@test -d .components/debian-12 || tests/bootstrap_debian.sh .components/debian-12
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
 		--platform win-64 --override-channels -c conda-forge python=3.11
-	@for python in python3.11 python3.12 python3.13 python3.14; do \
-		$$python -V >/dev/null 2>&1 || test -x .components/$$python/bin/python || \
-		micromamba create -qy -p "$(CURDIR)/.components/$$python" -c conda-forge "python=$${python#python}"; \
-	done
+	@for version in $(PYTHONS); do tests/find_python.sh $$version >/dev/null || exit 1; done
 	@test -x .components/etcd-clients/bin/vault || micromamba create -qy -p "$(CURDIR)/.components/etcd-clients" \
 		--override-channels -c conda-forge traefik=3.7 coredns=1.8 vault=2.0
 	@test -x .components/actionlint/bin/actionlint || micromamba create -qy -p "$(CURDIR)/.components/actionlint" \
 		--override-channels -c conda-forge actionlint
-	@$(BIN)/python tests/run.py -j 1 --acceptance
+	@$(BIN)/python -m tests.acceptance_queue -j $$(($(JOBS) + 1)) $(FLAGS)
 
 systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated machine without a network (as root)
 	@install="$(APT_INSTALL) debootstrap e2fsprogs qemu-system-x86"; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
 	@test -d .components/debian-12-systemd || \
 		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl
-	@$(BIN)/python tests/run.py -j $(JOBS) tests.tools.systemd.scenarios
+	@$(BIN)/python tests/run.py -j 2 --verbose tests.tools.systemd.scenarios
 
 conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
@@ -103,17 +124,20 @@ simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and 
 rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under checks (SEED=1-10 FLAGS="--jobs 3")
 	@$(BIN)/python -m tests.tools.rehearsal --seed $(SEED) $(FLAGS)
 
+stalls: $(VENV)/.tests ## Find quick tests that fail if their process stops for two seconds (FLAGS="--rounds 5 tests.unit.client")
+	@$(BIN)/python -m tests.tools.stalls $(FLAGS)
+
 mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
 bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 35 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
-	@$(INSTALL) --editable '.[bench]' || \
+	@$(PIP) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
 	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart docs/performance.svg \
 		--page docs/performance.md --readme README.md $(BENCH)
 
-docs: $(VENV)/.installed ## Build the manual into docs/_build
+docs: $(VENV)/.docs ## Build the manual into docs/_build
 	@$(BIN)/python docs/tables.py
 	@$(BIN)/python -m sphinx -q -W --keep-going -b html docs docs/_build
 	@echo "the manual is in docs/_build/index.html"
@@ -136,4 +160,4 @@ clean: ## Remove files of tests and builds; keeps the nodes' data
 	rm -f twisted/plugins/dropin.cache
 
 distclean: clean ## Also remove the virtual environment and the data of "make cluster"
-	rm -rf $(VENV) *.egg-info data/node1 data/node2 data/node3
+	rm -rf $(VENV) .venv-newest *.egg-info data/node1 data/node2 data/node3

@@ -30,33 +30,11 @@ QUICK = {
     ],
     "seeds": ["tests.seeds.test_seeds.SeedTests.test_from_2000000000"],
 }
-#: Acceptance tests run one at a time, since many build packages in the checkout. These do not, and run beside the rest.
-_BESIDE = [
-    "tests.acceptance.test_alerts",
-    "tests.acceptance.test_all_costs",
-    "tests.acceptance.test_discovery_matrix",
-    "tests.acceptance.test_etcd_differences",
-    "tests.acceptance.test_freed_connections",
-    "tests.acceptance.test_freed_requests",
-    "tests.acceptance.test_http_workers",
-    "tests.acceptance.test_more_seeds",
-    "tests.acceptance.test_power_loss",
-    "tests.acceptance.test_proxy_configurations",
-    "tests.acceptance.test_replaced_machines",
-]
 
 
 def modules_of(tier: str) -> list[str]:
     """Return the packages and modules in which the tests of a tier are."""
-    kind = tier.removeprefix("long-")
-    if tier in QUICK:
-        return QUICK[tier]
-    if tier == "acceptance-beside":
-        return _BESIDE
-    if tier == "acceptance":  # has no __init__.py, so that "trial tests" leaves it out
-        modules = {f"tests.acceptance.{path.stem}" for path in TESTS.glob("acceptance/test_*.py")}
-        return sorted(modules.difference(_BESIDE))
-    return [f"tests.{kind}"]
+    return QUICK.get(tier, [f"tests.{tier.removeprefix('long-')}"])
 
 
 def long_names() -> list[str]:
@@ -80,11 +58,16 @@ def _tests_in(suite: Any) -> Iterator[TestCase]:
         yield suite
 
 
-def main(tier: str, *options: str) -> None:
-    """Run trial, which ends the process."""
+def tests_of(tier: str) -> list[str]:
+    """Return the names of the tests of a tier."""
     loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
     # A module that cannot be imported has its name as id, and so fails again in trial.
-    ids = select(tier, (test.id() for test in _tests_in(loaded)), long_names())
+    return select(tier, (test.id() for test in _tests_in(loaded)), long_names())
+
+
+def main(tier: str, *options: str) -> None:
+    """Run trial, which ends the process."""
+    ids = tests_of(tier)
     print(f"{len(ids)} tests are selected", flush=True)
     sys.argv = ["trial", *options, *ids]
     trial.run()

@@ -52,13 +52,18 @@ class PythonTestCase(ClientProgramTests):
         self.python = str(home / "bin" / "python")
         if not (home / "installed").exists():
             self.call(self.interpreter, "-m", "venv", "--clear", str(home))
+            # pip builds in the folder that it is given, and other modules run meanwhile.
+            unwanted = shutil.ignore_patterns(
+                ".*", "_trial_temp*", "data", "*.egg-info", "build", "tests", "__pycache__"
+            )
+            source = shutil.copytree(ROOT, home / "source", ignore=unwanted)
             self.call(
                 self.python,
                 "-m",
                 "pip",
                 "install",
                 "--quiet",
-                str(ROOT),
+                str(source),
                 "gunicorn",
                 "cryptography",
                 "hypothesis",

@@ -20,15 +20,58 @@ from tests.functional.processes import ROOT
 class PackagingTests(SynchronousTestCase):
     """The Makefile and ``setup.py``."""
 
+    def setUp(self) -> None:
+        self.programs = Path(self.mktemp()).absolute()
+        self.programs.mkdir()
+
+    def fake_python(self, name: str, version: tuple[int, int], *, has_venv: bool = True) -> None:
+        """Add a Python to the path of :meth:`make`. Its pip fails."""
+        changes = f"import sys; sys.version_info = {version}; sys.modules['ensurepip'] = {'sys' if has_venv else None}"
+        script = f"""[ "$1" = -c ] && exec '{sys.executable}' -IS -c "{changes}; $2"; echo no wheel of orjson; exit 1"""
+        (self.programs / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.programs / name).chmod(0o755)
+
+    def make(self, *arguments: str) -> list[str]:
+        """Return the standard output of ``make``, on a machine that has only the fake Pythons."""
+        for name in ("make", "awk", "getconf", "tail", "touch"):
+            if (program := shutil.which(name)) is None:
+                raise SkipTest(f"{name} is not installed")
+            if not (self.programs / name).exists():
+                (self.programs / name).symlink_to(program)
+        venv = Path(self.mktemp()).absolute()
+        venv.mkdir()
+        command = [self.programs / "make", f"VENV={venv}", *arguments]
+        variables = {"PATH": str(self.programs)}
+        return subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True).stdout.splitlines()
+
     def test_make_cluster(self) -> None:
         """In a new clone, ``make cluster`` installs raftkv and its requirements, but no tools for developers."""
-        make = shutil.which("make")
-        if make is None:
-            raise SkipTest("make is not installed")
-        command = [make, "--dry-run", f"VENV={self.mktemp()}", "cluster"]
-        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
-        (installation,) = (line for line in done.stdout.splitlines() if " pip install " in line)
-        self.assertTrue(installation.endswith(" --editable ."), installation)
+        (installation,) = (line for line in self.make("--dry-run", "cluster") if " pip install " in line)
+        self.assertIn(" --editable . ", installation)
+
+    def test_supported_python_first(self) -> None:
+        """``make`` passes over a Python that is too new or lacks ``venv``, if another one is on the path."""
+        self.fake_python("python3", (3, 15))
+        self.fake_python("python3.12", (3, 12), has_venv=False)
+        self.fake_python("python3.13", (3, 13))
+        self.assertIn("python='python3.13'", " ".join(self.make("--dry-run", "cluster")))
+
+    def test_advice(self) -> None:
+        """Without a usable Python, the last lines of ``make`` say what to install."""
+        self.assertIn("Install Python 3.11 to 3.14", self.make("cluster")[-1])
+        self.fake_python("python3", (3, 10))
+        self.assertIn("Install Python 3.11 to 3.14", self.make("cluster")[-1])
+        self.fake_python("python3", (3, 12), has_venv=False)
+        self.assertIn("apt install python3-venv", self.make("cluster")[-1])
+
+    def test_failed_installation(self) -> None:
+        """If pip fails, its error is followed by advice that depends on the version of Python."""
+        for version, advice in (((3, 15), "Install Python 3.11 to 3.14"), ((3, 14), "install a C compiler")):
+            self.fake_python("python", version)
+            self.fake_python("pip", version)
+            lines = self.make("cluster", f"BIN={self.programs}")
+            self.assertIn("no wheel of orjson", lines)
+            self.assertIn(advice, lines[-1])
 
     def test_constraints(self) -> None:
         """Each requirement is pinned to a version in its range, and the file has only pins, so it names no index."""

@@ -52,18 +52,45 @@ class VerdictTests(SynchronousTestCase):
         ):
             self.assertEqual(summarize(counts), (line, status))
 
-    def test_missing_component(self) -> None:
-        """Tests that lack a component are listed, and fail if components are required. Other skips remain skips."""
+    def output_of(self, source: str, *options: str, status: int) -> str:
+        """Run a module of tests."""
         folder = Path(self.mktemp()).resolve()
         folder.mkdir()
-        (folder / "sample.py").write_text(SAMPLE)
+        (folder / "sample.py").write_text(source)
         self.patch(run, "ROOT", folder)
         self.patch(run, "TEMPORARY", folder / "temporary")
         with redirect_stdout(io.StringIO()) as output:
-            self.assertEqual(run.main(["--jobs=1", "--require-components", "sample"]), 1)
-        self.assertEqual(output.getvalue().splitlines()[-1], "1 passed, 2 failed, 1 skipped")
-        listed = (folder / "temporary" / "without-components").read_text().split()
+            self.assertEqual(run.main(["--jobs=1", *options, "sample"]), status)
+        return output.getvalue()
+
+    def test_missing_component(self) -> None:
+        """Tests that lack a component are listed, and fail if components are required. Other skips remain skips."""
+        output = self.output_of(SAMPLE, "--require-components", status=1)
+        self.assertEqual(output.splitlines()[-1], "1 passed, 2 failed, 1 skipped")
+        listed = (run.TEMPORARY / "without-components").read_text().split()
         self.assertEqual(listed, ["sample.Tests.test_b", "sample.Tests.test_c"])
+
+    def test_output(self) -> None:
+        """Failures are shown in full, and skips by their reason. Only ``--verbose`` names the tests that pass."""
+        source = SAMPLE + "    def test_e(self): self.fail('first line\\n\\nlast line')"
+        output = self.output_of(source, status=1)
+        self.assertRegex(output, r"(?s)\[FAIL\]\nTraceback.*first line\n\nlast line\n\nsample.Tests.test_e\n")
+        self.assertIn("     2 skipped: etcd is not installed\n     1 skipped: needs root\n", output)
+        self.assertNotIn("test_a", output)
+        self.assertIn("test_a", self.output_of(source, "--verbose", status=1))
+
+    def test_broken_run(self) -> None:
+        """If trial ends without a verdict, its last lines are shown, and the run fails."""
+        output = self.output_of("import os; os.write(2, b'the cause'); os._exit(0)", status=1)
+        self.assertIn("the cause", output)
+
+    def test_progress(self) -> None:
+        """A file gets five lines for a tier, however many tests it has."""
+        progress = run.Progress("unit", verbose=False)
+        with redirect_stdout(io.StringIO()) as output:
+            for line in ["5000 tests are selected\n", "  test ... [FAIL]\n", *["  test ... [OK]\n"] * 4999]:
+                progress.take(line)
+        self.assertEqual(output.getvalue().splitlines(), [f"unit {part}000/5000, 1 failed" for part in range(1, 6)])
 
 
 class TierTests(SynchronousTestCase):
@@ -73,8 +100,8 @@ class TierTests(SynchronousTestCase):
         """Each test is in exactly one tier of ``make test``, ``make long`` or ``make acceptance``."""
         names = [".".join(path.relative_to(TESTS.parent).with_suffix("").parts) for path in TESTS.rglob("test_*.py")]
         long = [name for name in names[::2] if not name.startswith("tests.acceptance")]
-        selected = []
-        for tier in (tier for plan in ("test", "long", "acceptance") for step in PLANS[plan] for tier in step):
+        selected = [name for name in names if name.startswith("tests.acceptance")]
+        for tier in (tier for plan in ("test", "long") for step in PLANS[plan] for tier in step):
             modules = tuple(f"{module}." for module in modules_of(tier))
             selected += select(tier, [name for name in names if f"{name}.".startswith(modules)], long)
         self.assertCountEqual(selected, names)

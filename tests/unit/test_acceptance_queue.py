@@ -1,0 +1,97 @@
+"""``make acceptance`` runs only the modules that are due, side by side."""
+
+from __future__ import annotations
+
+import io
+import re
+from contextlib import redirect_stderr, redirect_stdout
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests import acceptance_queue, run
+from tests.module_inputs import ModuleInputs
+
+MODULE = "import os, time, unittest\nclass Tests(unittest.TestCase):\n    def test_it(self):\n        {}\n"
+MEETING = """open("../../{own}", "w").close()
+        for _ in range(900):
+            time.sleep(0.1 * (not os.path.exists("../../{other}")))
+        self.assertTrue(os.path.exists("../../{other}"))"""
+
+
+class CheckoutTestCase(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.root = Path(self.mktemp()).resolve()
+        self.write("raftkv/node.py", "")
+        self.write("tests/__init__.py", "")
+
+    def write(self, name: str, text: str) -> None:
+        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / name).write_text(text)
+
+
+class QueueTests(CheckoutTestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(run, "ROOT", self.root)
+        self.patch(run, "TEMPORARY", self.root / "_trial_temp")
+
+    def accept(self, *arguments: str) -> tuple[int, list[str]]:
+        """Return the exit status, and the modules that have run."""
+        with redirect_stdout(io.StringIO()) as output:
+            status = acceptance_queue.main(list(arguments))
+        self.output = output.getvalue()
+        return status, sorted(re.findall(r"(?m) s  (test_\w+): ", self.output))
+
+    def test_continues(self) -> None:
+        """A later run repeats failed and skipped modules; all are due after a change of the product."""
+        self.write("tests/acceptance/test_good.py", MODULE.format("pass"))
+        self.write("tests/acceptance/test_bad.py", MODULE.format("self.skipTest('Wine is not installed')"))
+        self.assertEqual(self.accept(), (1, ["test_bad", "test_good"]))
+        self.assertEqual(self.accept(), (1, ["test_bad"]))
+        self.assertIn("1 have passed with the same inputs", self.output)
+        self.assertIn("Wine is not installed", self.output)
+        self.assertEqual(self.output.splitlines()[-1], "1 passed, 1 failed, 0 skipped")
+        self.assertEqual(self.accept("test_good"), (0, []))
+        self.assertEqual(self.accept("--all", "tests/acceptance/test_good.py"), (0, ["test_good"]))
+        self.write("raftkv/node.py", "changed = True")
+        self.assertEqual(self.accept(), (1, ["test_bad", "test_good"]))
+
+    def test_side_by_side(self) -> None:
+        """Two new modules run at the same time."""
+        self.write("tests/acceptance/test_a.py", MODULE.format(MEETING.format(own="a", other="b")))
+        self.write("tests/acceptance/test_b.py", MODULE.format(MEETING.format(own="b", other="a")))
+        self.assertEqual(self.accept(), (0, ["test_a", "test_b"]), self.output)
+
+    def test_unknown_module(self) -> None:
+        """A mistyped name is an error, and no success without tests."""
+        with redirect_stderr(io.StringIO()) as errors:
+            self.assertRaises(SystemExit, self.accept, "test_typo")
+        self.assertIn("has no module test_typo", errors.getvalue())
+
+    def test_order(self) -> None:
+        """Failed modules start first, then new ones, then the longest."""
+        last = {"short": (True, 1), "failed": (False, 2), "long": (True, 300)}
+        records = {name: {"passed": passed, "seconds": seconds} for name, (passed, seconds) in last.items()}
+        self.assertEqual(acceptance_queue.in_order([*last, "new"], records), ["failed", "new", "long", "short"])
+
+
+class InputTests(CheckoutTestCase):
+    def test_inputs(self) -> None:
+        """The digest follows imported and started code, data, named pages and components, and nothing else."""
+        module = "tests/acceptance/test_a.py"
+        inputs = [
+            *("raftkv/web/page.js", "constraints.txt", "docs/guide.md", ".components/etcd/etcd"),
+            *("tests/support/__init__.py", "tests/support/indirect.py", "tests/support/data/stored.json"),
+            *("tests/acceptance/program.py", "tests/acceptance/program.go", "tests/unit/client/test_started.py"),
+        ]
+        others = ["README.md", "docs/_build/a.html", "tests/acceptance/test_b.py", "tests/support/unused.py"]
+        self.write("tests/support/helper.py", '"""See README.md."""\nimport tests.support.indirect')
+        self.write(
+            module,
+            "from tests.support import helper\nA = 'docs/guide.md', 'program.py', 'tests.unit.client', '.components'",
+        )
+        for name in (*inputs, *others):
+            before = ModuleInputs(self.root).digest(self.root / module)
+            self.write(name, "changed = True")
+            self.assertEqual(ModuleInputs(self.root).digest(self.root / module) != before, name in inputs, name)
