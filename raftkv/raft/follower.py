@@ -52,34 +52,34 @@ def accept_heartbeat(state: ServerState, message: Heartbeat, *, promised_seconds
         elif state.log.last_term == message.term:
             # Otherwise our log may be an old copy that ends with entries of a former leader. AppendEntries checks that.
             state.commit_to(message.commit_index)
+    _report(state, message.sender, message.read_round, message.sent_at, promised_seconds)
+
+
+def report_condition(state: ServerState) -> None:
+    """Send the leader a response without a heartbeat, since it must not wait for its next one to learn of a change.
+
+    It could accept more than we can store, or withhold commit indexes that a new watch needs.
+    """
+    if state.leader is not None and state.leader != state.node_id:
+        _report(state, state.leader, read_round=0, sent_at=0.0, promised_seconds=0.0)
+
+
+def _report(state: ServerState, leader: str, read_round: int, sent_at: float, promised_seconds: float) -> None:
     state.send(
         HeartbeatResponse(
             term=state.current_term,
             sender=state.node_id,
-            to=message.sender,
-            read_round=message.read_round,
-            sent_at=message.sent_at,
+            to=leader,
+            read_round=read_round,
+            sent_at=sent_at,
             promised_seconds=promised_seconds,
             room=state.room.level,
             memory=state.memory,
             priority=state.preference.priority,
             is_fit=state.preference.is_fit and not (state.disk.stalled or state.may_lack_entries),
+            has_listeners=state.has_listeners,
         )
     )
-
-
-def report_room(state: ServerState) -> None:
-    """Tell the leader our space now: until its next heartbeat, it could accept more than we can store."""
-    if state.leader is not None:
-        state.send(
-            HeartbeatResponse(
-                term=state.current_term,
-                sender=state.node_id,
-                to=state.leader,
-                room=state.room.level,
-                memory=state.memory,
-            )
-        )
 
 
 def accept_snapshot(state: ServerState, message: InstallSnapshot) -> None:

@@ -178,6 +178,7 @@ class HeartbeatResponse(Message):
     :ivar memory: likewise a value of :class:`~raftkv.raft.disk_condition.Memory`.
     :ivar priority: the sender's priority as leader; ``None`` if unknown.
     :ivar is_fit: whether the sender could serve as leader now.
+    :ivar has_listeners: whether the sender needs each new commit index at once.
     """
 
     read_round: int = 0
@@ -187,6 +188,7 @@ class HeartbeatResponse(Message):
     priority: int | None = None
     is_fit: bool = True
     memory: int = 0
+    has_listeners: bool = True
 
 
 @quick_value

@@ -102,7 +102,7 @@ class PeerProgress:
     :ivar reading: the entries that are being read from the disk for it; ``None`` for none.
     :ivar departing: whether it was removed from the configuration, and only has to learn that.
     :ivar room: how much space its disk has, according to its last report in this term; ``None`` before the first one.
-    :ivar priority: from its last response to a heartbeat, like ``is_fit`` and ``memory``.
+    :ivar priority: from its last response to a heartbeat, like ``is_fit``, ``memory`` and ``has_listeners``.
     :ivar turn: for its next heartbeat.
     :ivar is_reachable: see :meth:`~raftkv.raft.node.RaftNode.note_successor`, like ``is_approved``.
     :ivar healthy_ticks: for how long it has been healthy without interruption.
@@ -126,6 +126,7 @@ class PeerProgress:
         self.memory = Memory.AMPLE
         self.priority: int | None = None
         self.is_fit = True
+        self.has_listeners = True
         self.turn: int | None = None
         self.is_reachable = self.is_approved = True
         self.healthy_ticks = 0

@@ -100,6 +100,8 @@ class Ready:
     :ivar committed: committed entries to apply, contiguous with those of earlier ``Ready`` values and limited in size.
         If there are more, ``has_ready()`` remains true. They may not be on this node's disk yet. The state machine must
         restore ``write.snapshot`` first.
+    :ivar withheld_index: a new commit index that some follower gets only with its next message; 0 for none. Call
+        ``announce_commit`` if ``announced_index`` has not reached it after a while.
     :ivar entries_wanted: entries to read from the disk in the background.
     :ivar reads: reads whose index is known now, or which failed because the leader changed.
     :ivar configuration_changed: whether the configuration in force changed (appended, truncated or restored).
@@ -111,6 +113,7 @@ class Ready:
     send_snapshots: tuple[str, ...] = ()
     write: Write | None = None
     committed: tuple[Entry, ...] = ()
+    withheld_index: int = 0
     entries_wanted: tuple[EntriesWanted, ...] = ()
     reads: tuple[ReadState, ...] = ()
     configuration_changed: bool = False

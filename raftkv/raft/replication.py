@@ -119,8 +119,9 @@ class Replication:
                 progress.note_round_trip(self._state.now - message.sent_at)
             progress.room, progress.memory = Room(message.room), Memory(message.memory)
             progress.priority, progress.is_fit = message.priority, message.is_fit
+            progress.has_listeners = message.has_listeners
             progress.heartbeat_answered(self._state.log.last_index)
-            self.wanted = self.wanted or progress.contact_wanted
+            self.wanted = self.wanted or progress.contact_wanted or self._needs_commit_index(progress)
 
     def _dismiss_if_told(self, peer: str, progress: PeerProgress) -> None:
         """Remove the progress of a removed member after it has received the entry and knows that it is committed."""
@@ -275,6 +276,8 @@ class Replication:
         for progress in self.peers.values():
             if self._needs_commit_index(progress):
                 self.wanted = True
+            else:
+                self._state.withheld_index = self._state.commit_index
 
     @property
     def announced_index(self) -> int:
@@ -337,7 +340,8 @@ class Replication:
 
     def _needs_commit_index(self, progress: PeerProgress) -> bool:
         """Return whether our commit index must be sent to a peer now, even without entries."""
-        is_due = progress.commit_wanted or progress.departing or self._state.settings.announce_commit_at_once
+        is_listening = progress.has_listeners and self._state.settings.announce_commit_at_once
+        is_due = is_listening or progress.commit_wanted or progress.departing
         return is_due and progress.commit_sent < self._state.commit_index
 
     def _append_to(

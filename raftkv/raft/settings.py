@@ -22,8 +22,8 @@ class RaftSettings:
     :ivar max_read_bytes: size of the entries that are read from the disk at once, for each peer and for the state
         machine; a larger entry comes alone.
     :ivar log_cache_bytes: size of the entries in memory. Entries that are not stable or not committed may exceed it.
-    :ivar announce_commit_at_once: whether a new commit index is sent to followers at once, in its own message.
-        Otherwise it is sent with the next entries or heartbeat, or after
+    :ivar announce_commit_at_once: whether a new commit index is sent at once, in its own message, to followers with
+        listeners. Otherwise it is sent with the next entries or heartbeat, or after
         :meth:`~raftkv.raft.node.RaftNode.announce_commit`, for a driver whose clock is finer than ticks.
     :ivar vote_grace_ticks: a restarted node with data does not vote in its first ticks, since it may have promised this
         to a leader with a lease (thesis 6.4.1); 0 if there are no leases.

@@ -38,6 +38,8 @@ class ServerState:
         leases nor promises.
     :ivar admits_missed: returns whether we have the memory for an entry that was committed without us.
     :ivar may_apply: whether the state machine accepts entries now.
+    :ivar has_listeners: whether this server needs each new commit index at once while it follows.
+    :ivar withheld_index: for the next ``Ready``; 0 for none.
     :ivar messages: to be returned by the next ``Ready``, like ``reads``, ``snapshot_peers``, ``entries_wanted`` and
         ``events``.
     :ivar send: sends a message that does not depend on our disk.
@@ -93,6 +95,8 @@ class ServerState:
         self.last_rejection = 0, 0, 0
         self.now: float | None = None
         self.may_apply = True
+        self.has_listeners = True
+        self.withheld_index = 0
         self._wanted_to_apply: EntriesWanted | None = None
         self._read_to_apply: tuple[Entry, ...] = ()
         self._last_request = 0

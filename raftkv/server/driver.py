@@ -28,6 +28,8 @@ from raftkv.transport.reactor_calls import reactor_calls
 #: Reads wait at most twice this time for the confirmation of earlier reads. On a fast network that arrives sooner, and
 #: all reads that have waited share one round. On a slow network, waiting for it would add up to a round trip.
 READ_OVERLAP_SECONDS: Final = 0.002
+#: A follower without listeners learns of a commit within twice this time. The next write usually brings it sooner.
+ANNOUNCEMENT_SECONDS: Final = 0.004
 
 _FIRST_TURN_TICKS: Final = 0.2
 _TURN_TICKS: Final = 2  # between two candidates; enough for the request of one to reach the next
@@ -133,6 +135,8 @@ class Driver(Service):
         self._turn_is_due = False
         self._early_campaign: IDelayedCall | None = None
         self._read_overlap: IDelayedCall | None = None
+        self._announcement: IDelayedCall | None = None
+        self._withheld_index = 0  # the latest one
         self._draining = False
         self._disk_is_done = False  # a write became durable during this turn
         self._wanted_again = False
@@ -232,11 +236,11 @@ class Driver(Service):
     def _stop_turning(self) -> None:
         if self._ticking.running:
             self._ticking.stop()
-        for call in (self._early_campaign, self._read_overlap):
+        for call in (self._early_campaign, self._read_overlap, self._announcement):
             if call is not None:
                 call.cancel()
         self._turn_is_due = False
-        self._early_campaign = self._read_overlap = None
+        self._early_campaign = self._read_overlap = self._announcement = None
 
     # -- what arrives --------------------------------------------------------------------------------------------
 
@@ -426,6 +430,20 @@ class Driver(Service):
         else:
             self._schedule_read_overlap()
 
+    def _schedule_announcement(self) -> None:
+        if self.failure is None and self.running:
+            self._announcement = self._clock.callLater(
+                ANNOUNCEMENT_SECONDS, self._announce_commit, self._withheld_index
+            )
+
+    def _announce_commit(self, index: int) -> None:
+        """Send the commit index if ``index`` is still withheld. One timer serves many commits, since it is costly."""
+        self._announcement = None
+        if self.node.announced_index < index:
+            self._feed(self.node.announce_commit)
+        elif self._withheld_index > index:
+            self._schedule_announcement()
+
     def _carry_out(self, ready: Ready) -> None:
         if ready.configuration_changed:
             self._connect()
@@ -450,9 +468,13 @@ class Driver(Service):
         for event in ready.events:
             self._log.info("{node_id}: {what}", node_id=self.node.node_id, what=event)
         if ready.soft_state is not None:
-            self._announce(ready.soft_state)
+            self._report_role(ready.soft_state)
         if ready.committed:
             self._applier.apply(ready.committed)
+        if ready.withheld_index:
+            self._withheld_index = ready.withheld_index
+            if self._announcement is None:
+                self._schedule_announcement()
         for wanted in ready.entries_wanted:
             self._read_back(wanted)
         if ready.reads:
@@ -465,7 +487,7 @@ class Driver(Service):
 
         self._storage.read(wanted.start, wanted.stop, wanted.max_bytes, read)
 
-    def _announce(self, state: SoftState) -> None:
+    def _report_role(self, state: SoftState) -> None:
         self._leader_changes += state.leader not in (None, self._announced_leader)
         self._announced_leader = state.leader
         self._log.info(

@@ -57,6 +57,7 @@ from raftkv.raft.ready import RaftStatus, Role
 from raftkv.server.driver import Driver, Participant
 from raftkv.server.log_repair_service import LogEntriesSource
 from raftkv.server.readiness import CatchUpCheck, Reachability
+from raftkv.server.requests.commit_listeners import CommitListeners
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.server.requests.proposals import Proposals
 from raftkv.server.requests.read_barriers import Reads
@@ -116,6 +117,7 @@ class NodeParts:
     reads: Reads
     lock_waiters: LockWaiters
     watches: Watches
+    listeners: CommitListeners
     catch_up_check: CatchUpCheck
     reachability: Reachability
     directory: MemberDirectory
@@ -312,6 +314,7 @@ class Replica(Service):
         caller: Caller = NODE,
         callers: CallerRuns = (),
     ) -> None:
+        self._parts.listeners.note_request()
         refusal = self._refusal()
         if refusal is not None:
             done(refusal)
@@ -321,6 +324,7 @@ class Replica(Service):
     def acquire(
         self, command: Command, done: Callable[[Result | RaftKVError], None], *, caller: Caller = NODE
     ) -> Callable[[], None]:
+        self._parts.listeners.note_request()
         refusal = self._refusal()
         if refusal is None:
             return self._parts.lock_waiters.acquire(command, done, caller=caller)
@@ -360,6 +364,7 @@ class Replica(Service):
         *,
         max_stale_seconds: float | None = None,
     ) -> None:
+        self._parts.listeners.note_request()
         refusal = self._refusal(consistency)
         if refusal is not None:
             done(refusal)
@@ -397,6 +402,7 @@ class Replica(Service):
         return self.state_machine.store
 
     def watch(self, request: WatchRequest, receiver: WatchReceiver) -> IWatch:
+        self._parts.listeners.note_request()
         return self._parts.watches.open(request, receiver)
 
     def leadership(self) -> Leadership:

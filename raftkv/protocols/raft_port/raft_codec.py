@@ -51,6 +51,7 @@ TIMEOUT_NOW: Final = 19  # (19, term)
 RANKED_HEARTBEAT: Final = 50  # (50, the elements of 14, turn, is_outranked)
 RANKED_HEARTBEAT_RESPONSE: Final = 51  # (51, the elements of 15, priority, is_fit)
 _MEMORY_FACTOR: Final = 16  # from version 3 on, room includes the level of the memory, times this
+IDLE_HEARTBEAT_RESPONSE: Final = 52  # from version 4 on: (52, the elements of 51), from a node without listeners
 
 # Entries are grouped by term and kind: (term, kind, payload, payload, ...). Their indexes follow from prev_log_index.
 # A message with more entries than this is sent as several messages (see split), since the limit on the length of arrays
@@ -83,7 +84,8 @@ def encode_ranked(message: Message) -> Wire:
     if type(message) is Heartbeat and message.turn is not None:
         return (RANKED_HEARTBEAT, *_encode_heartbeat(message)[1:], message.turn, message.is_outranked)
     if type(message) is HeartbeatResponse and message.priority is not None:
-        return (RANKED_HEARTBEAT_RESPONSE, *_encode_heartbeat_response(message)[1:], message.priority, message.is_fit)
+        code = RANKED_HEARTBEAT_RESPONSE if message.has_listeners else IDLE_HEARTBEAT_RESPONSE
+        return (code, *_encode_heartbeat_response(message)[1:], message.priority, message.is_fit)
     return encode(message)
 
 
@@ -380,7 +382,7 @@ def _decode_heartbeat(value: Wire, sender: str, to: str) -> Message:
 
 
 def _decode_heartbeat_response(value: Wire, sender: str, to: str) -> Message:
-    _, term, read_round, sent_at, promised_seconds, room = value[:6]
+    code, term, read_round, sent_at, promised_seconds, room = value[:6]
     priority, is_fit = value[6:] or (None, True)
     if not (math.isfinite(sent_at) and 0 <= promised_seconds < math.inf):
         raise ProtocolViolation("a HeartbeatResponse with an invalid time or promise")
@@ -398,6 +400,7 @@ def _decode_heartbeat_response(value: Wire, sender: str, to: str) -> Message:
         memory=memory,
         priority=priority,
         is_fit=is_fit,
+        has_listeners=code != IDLE_HEARTBEAT_RESPONSE,
     )
 
 
@@ -430,6 +433,7 @@ _FORMATS: Final[dict[int, tuple[tuple[type, ...], Callable[[Wire, str, str], Mes
     TIMEOUT_NOW: ((int, int), _decode_timeout_now),
     RANKED_HEARTBEAT: ((int, int, int, int, bool, float, int, bool), _decode_heartbeat),
     RANKED_HEARTBEAT_RESPONSE: ((int, int, int, float, float, int, int, bool), _decode_heartbeat_response),
+    IDLE_HEARTBEAT_RESPONSE: ((int, int, int, float, float, int, int, bool), _decode_heartbeat_response),
 }
 _DECODERS: Final = {
     code: (types, itemgetter(*(place for place, each in enumerate(types) if each is int)), decoder)

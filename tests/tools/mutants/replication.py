@@ -12,9 +12,12 @@ QUORUM = "raftkv/raft/quorum.py"
 RECOVERY = "raftkv/raft/state.py"
 REPLICATION = "raftkv/raft/replication.py"
 STATE = "raftkv/raft/state.py"
+DRIVER = "raftkv/server/driver.py"
+LISTENERS = "raftkv/server/requests/commit_listeners.py"
 DURABILITY = "raftkv/raft/durability.py"
 
 PAPER = ("tests.unit.raft.test_paper",)
+ANNOUNCEMENTS = ("tests.unit.server.test_commit_listeners",)
 BUGS = ("tests.unit.raft.test_bugs",)
 
 MUTANTS = (
@@ -398,5 +401,53 @@ MUTANTS = (
             ),
         ),
         hints=("tests.unit.raft.test_progress",),
+    ),
+    Mutant(
+        name="listeners-ignored",
+        rule="A follower with listeners gets each commit index at once.",
+        reference="our design",
+        edits=(Edit(REPLICATION, "progress.has_listeners = message.has_listeners", "progress.has_listeners = False"),),
+        hints=ANNOUNCEMENTS,
+    ),
+    Mutant(
+        name="first-listener-unreported",
+        rule="The leader learns of a follower's first listener before the next heartbeat.",
+        reference="our design",
+        edits=(Edit(NODE, "if has_listeners and not before:", "if False:"),),
+        hints=ANNOUNCEMENTS,
+    ),
+    Mutant(
+        name="quiet-watch-no-listener",
+        rule="A watch or a waiter is a listener for as long as it lasts.",
+        reference="our design",
+        edits=(Edit(LISTENERS, "if self._has_pending():", "if False:"),),
+        hints=ANNOUNCEMENTS,
+    ),
+    Mutant(
+        name="commit-withheld-for-a-tick",
+        rule="A follower without listeners learns of a commit within milliseconds.",
+        reference="our design",
+        edits=(Edit(DRIVER, "if self.node.announced_index < index:", "if False:"),),
+        hints=ANNOUNCEMENTS,
+    ),
+    Mutant(
+        name="later-commit-withheld-for-a-tick",
+        rule="That also holds for a commit while the timer runs for an earlier one.",
+        reference="our design",
+        edits=(Edit(DRIVER, "elif self._withheld_index > index:", "elif False:"),),
+        hints=ANNOUNCEMENTS,
+    ),
+    Mutant(
+        name="idle-report-to-older-leader",
+        rule="A leader with an earlier protocol gets no message that it cannot decode.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/protocols/raft_port/peer_service.py",
+                "version >= LISTENERS_VERSION",
+                "version >= DUPLEX_VERSION",
+            ),
+        ),
+        hints=("tests.unit.protocols.test_silence",),
     ),
 )

@@ -183,7 +183,7 @@ values = st.recursive(
 
 
 class RankedTests(SynchronousTestCase):
-    """The fields of version 2 of the protocol."""
+    """The fields of versions 2 and 4 of the protocol."""
 
     def test_both_versions(self) -> None:
         """They have types of their own, and version 1 leaves them out."""
@@ -197,6 +197,11 @@ class RankedTests(SynchronousTestCase):
                 HeartbeatResponse(term=3, **WAY, priority=0, is_fit=False),
                 (15, 3, 0, 0.0, 0.0, 0),
                 (51, 3, 0, 0.0, 0.0, 0, 0, False),
+            ),
+            (
+                HeartbeatResponse(term=3, **WAY, priority=0, has_listeners=False),
+                (15, 3, 0, 0.0, 0.0, 0),
+                (52, 3, 0, 0.0, 0.0, 0, 0, True),
             ),
         ):
             self.assertEqual((encode(message), encode_ranked(message)), (old, new))

@@ -85,7 +85,7 @@ class RemedyTests(SynchronousTestCase):
 
     def test_write_that_no_follower_could_store(self):
         """If it learns that late, the delete follows a write for which only the leader had space."""
-        self.patch(raft_node, "report_room", lambda state: None)
+        self.patch(raft_node, "report_condition", lambda state: None)
         self.fill_and_free(7, 12, 14, 16)
 
     def test_delete_before_the_next_check(self):
