@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
@@ -13,7 +14,7 @@ _RIG = (f"{_PRODUCT}/testing", f"{_PRODUCT}/simulation")
 
 
 def executed_lines(work: Callable[[], object]) -> int:
-    """Return how many lines a call executes. A built-in function counts as one, however long it takes."""
+    """Return how many lines a call executes, and how often it returns. A built-in function counts as one line."""
     count = 0
 
     def in_line(frame, event, argument):
@@ -21,6 +22,26 @@ def executed_lines(work: Callable[[], object]) -> int:
         count += 1
         return in_line
 
+    _trace(work, in_line)
+    return count
+
+
+def lines_by_function(work: Callable[[], object]) -> Counter[str]:
+    """Return how many lines a call executes in each function, by a name such as ``raft/log.py:Log.append``."""
+    counts = Counter()
+
+    def in_line(frame, event, argument):
+        counts[frame.f_code.co_filename, frame.f_code.co_qualname] += event == "line"
+        return in_line
+
+    _trace(work, in_line)
+    by_name = Counter()
+    for (path, name), count in counts.items():
+        by_name[f"{path[len(_PRODUCT) + 1 :]}:{name.partition('.<locals>')[0]}"] += count
+    return by_name
+
+
+def _trace(work, in_line):
     def in_call(frame, event, argument):
         path = frame.f_code.co_filename
         return in_line if path.startswith(_PRODUCT) and not path.startswith(_RIG) else None
@@ -31,4 +52,3 @@ def executed_lines(work: Callable[[], object]) -> int:
         work()
     finally:
         sys.settrace(previous)
-    return count
