@@ -18,6 +18,10 @@ HISTORY_ADVICE: Final = (
 THRESHOLD_ADVICE: Final = "remove raft.snapshotThreshold and restart the node; the default grows with the state"
 DISK_ADVICE: Final = "use a faster disk, or move other programs from it"
 SILENT_ADVICE: Final = "check whether it is paused, swapping or blocked by its disk"
+KEYS_ADVICE: Final = (
+    "keep a copy of each node's key file, since its backups need it. Run raftkv keys add on one file, append that line "
+    "to the others, and rotate to this key; then give all nodes the same file"
+)
 #: By what a slow request has waited for.
 SLOW_ADVICE: Final = {
     "leader": "check that a majority of the voters runs and can connect; the logs show each election",
@@ -228,6 +232,13 @@ ALARMS: Final = (
         meaning="for a minute, a member has had unencrypted files while others encrypt theirs",
         advice="give the key file to the member that raftkv doctor names, reload it, and take a snapshot there",
         page="encryption.md#turn-it-on",
+    ),
+    Alarm(
+        name="keys_differ",
+        meaning="a member has another key under the same ID, or one of the two has lacked the other's active key for a "
+        "minute; raftkv doctor names them",
+        advice=KEYS_ADVICE,
+        page="encryption.md#missing-keys",
     ),
     _nearly_full("sessions_nearly_full", "sessions", "limits.maxSessions"),
     _nearly_full("leases_nearly_full", "leases", "limits.maxLeases"),

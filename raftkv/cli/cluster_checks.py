@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftkv.alarms import ALARMS, DISK_ADVICE, HISTORY_ADVICE, SILENT_ADVICE, SLOW_ADVICE, THRESHOLD_ADVICE
+from raftkv.alarms import ALARMS, DISK_ADVICE, HISTORY_ADVICE, KEYS_ADVICE, SILENT_ADVICE, SLOW_ADVICE, THRESHOLD_ADVICE
 from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
-from raftkv.persistence.key_file import needs_keys
+from raftkv.persistence.key_file import NO_KEY, needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]
 
@@ -238,6 +238,9 @@ def _snapshots(answers: Statuses) -> Iterator[Finding]:
 
 
 def _encryption(answers: Statuses) -> Iterator[Finding]:
+    if differences := list(_key_differences(answers)):
+        yield from differences
+        return
     if not any(map(needs_keys, answers.values())):
         return
     reported = {name: status["encryption"] for name, status in answers.items() if status.get("encryption")}
@@ -249,7 +252,23 @@ def _encryption(answers: Statuses) -> Iterator[Finding]:
         found = ", ".join(f"{name} uses {_and(keys)}" for name, keys in used.items())
         yield warning("encryption", found, "reload all nodes with the same key file, and take a snapshot on each")
     else:
-        yield ok("encryption", f"the files of {_and(list(used))} have the key {first}")
+        older = [name for name in used if "key_checks" not in answers[name]]
+        note = f"; not compared, since its release reports only IDs: {_and(older)}" if older else ""
+        yield ok("encryption", f"the files of {_and(list(used))} have the key {first}{note}")
+
+
+def _key_differences(answers: Statuses) -> Iterator[Finding]:
+    """Compare the check values of the keys. Nodes up to version 0.4.0 report none."""
+    checks = {name: status["key_checks"] for name, status in answers.items() if "key_checks" in status}
+    active = {answers[name]["encryption"]["active"] for name in checks} - {NO_KEY}
+    for key_id in sorted(set().union(*checks.values())):
+        values = {name: each[key_id] for name, each in checks.items() if key_id in each}
+        if len(set(values.values())) > 1:
+            found = ", ".join(f"{name} {value}" for name, value in values.items())
+            yield problem("encryption", f"different keys have the ID {key_id}; check values: {found}", KEYS_ADVICE)
+        elif key_id in active and (lacking := [name for name in checks if name not in values]):
+            advice = "add its line to the key file there, and reload"
+            yield warning("encryption", f"the active key {key_id} is missing on {_and(lacking)}", advice)
 
 
 def _machines(statuses: Statuses) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ it may contain a key.
 from __future__ import annotations
 
 import base64
+import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -21,6 +22,7 @@ MAX_ID_BYTES: Final = 32  #: shorter than an encoded key, so that a key is never
 _ID: Final = re.compile(rf"[\w.-]{{1,{MAX_ID_BYTES}}}", re.ASCII)
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
 _BASE64: Final = re.compile(r"[\w+/-]{43}=?", re.ASCII)
+_CHECK_BYTES: Final = 8
 _MAX_FILE_BYTES: Final = 1024 * 1024
 
 
@@ -36,6 +38,16 @@ class MasterKeys:
     active: str = NO_KEY
     by_id: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     path: str = ""
+
+    def check_values(self) -> dict[str, str]:
+        """Return a public value for each key, by which nodes compare their keys.
+
+        It is the output of a pseudorandom function, with another personalization than the one for the keys of files.
+        """
+        return {
+            name: hashlib.blake2b(key=key, person=b"raftkv key check", digest_size=_CHECK_BYTES).hexdigest()
+            for name, key in self.by_id.items()
+        }
 
 
 def needs_keys(status: Mapping[str, Any]) -> bool:

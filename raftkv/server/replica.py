@@ -64,12 +64,12 @@ from raftkv.server.requests.read_barriers import Reads
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshotter import Snapshotter
+from raftkv.server.state.encryption_check import EncryptionCheck
 from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.server.state.quarantine import Quarantine
 from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.server.state.token_cleanup import TokenCleanup
-from raftkv.server.state.unencrypted_members import UnencryptedMembers
 from raftkv.server.watching import Watches
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
@@ -129,7 +129,7 @@ class NodeParts:
     quarantine: Quarantine
     resync: Resync
     tokens: TokenCleanup
-    unencrypted: UnencryptedMembers
+    encryption_check: EncryptionCheck
     participants: tuple[Participant, ...]
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
@@ -449,6 +449,7 @@ class Replica(Service):
             "uptime": round(self._clock.seconds() - self._started, 3),
             "version": __version__,
             "encryption": self._parts.keyring.status(),
+            **({"key_checks": checks} if (checks := self._parts.keyring.keys.check_values()) else {}),
             **tls,
             "alarms": [*alarms, *tls.get("alarms", ())],
             "unreachable": [*self._parts.reachability.problems(), *self._parts.successors.problems().values()],
@@ -616,7 +617,7 @@ class Replica(Service):
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
         """Return the calls that other nodes make: about members, states and the log."""
         calls = {**self._parts.membership.calls(), **self.quarantine.calls(), **self._parts.resync.calls()}
-        calls |= self._parts.tokens.calls() | self._parts.unencrypted.calls() | self._parts.successors.calls()
+        calls |= self._parts.tokens.calls() | self._parts.encryption_check.calls() | self._parts.successors.calls()
         calls = {name: self._unless_removed(call) for name, call in calls.items()}
         # A removed node still answers these two: others may learn from it that they were removed, and its log entries
         # are valid.

@@ -27,9 +27,9 @@ from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.membership.successor_check import UNREACHED
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
 from raftkv.server.snapshots.snapshot_backups import NoBackups
+from raftkv.server.state.encryption_check import EXPECT_ENCRYPTION
 from raftkv.server.state.resync import SEND_STATE
 from raftkv.server.state.token_cleanup import TOKEN_USES
-from raftkv.server.state.unencrypted_members import EXPECT_ENCRYPTION
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _CALLS: Final = (

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import shutil
 from functools import partial
 from itertools import product
+from pathlib import Path
 
 from tests.functional.processes import STEADY, Node
 from tests.functional.sealed_test_case import SMALL, SealedTestCase, texts_in
@@ -149,3 +151,26 @@ class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
         self.restart_with(new, self.release)
         self.assert_has_values(new)
         self.assertNotIn("Traceback", self.logs(10_000))
+
+    def test_keys_beside_release(self) -> None:
+        """Different keys under one ID raise an alarm among the new nodes; those of 0.4.0 are not compared."""
+        self.release = "ba2592e"
+        self.call(f"keys create {self.keys}")
+        old, new, other = nodes = self.make_mixed_cluster(encryption={"keyFile": str(self.keys)}, **STEADY)
+
+        def use_file(node: Node, path: Path) -> None:
+            node.configure(encryption={"keyFile": str(path)})
+            self.assertEqual(node.control("POST", "/v1/reload").status, 200)
+
+        def are_alarmed(*expected: Node) -> bool:
+            return tuple(node for node in nodes if "keys_differ" in node.status()["alarms"]) == expected
+
+        for node in nodes:
+            own = shutil.copy(self.keys, self.folder / f"{node.name}.keys")
+            self.call(f"keys add {own}")
+            use_file(node, own)
+        self.wait_until(partial(are_alarmed, new, other), "the alarms", 60)
+        self.assertRegex(self.call(f"doctor -a {old.url}", status=1), r"the ID k2; check values: n2 \w+, n3 \w+\n")
+        use_file(other, self.folder / "n2.keys")
+        self.wait_until(are_alarmed, "the end of the alarms", 60)
+        self.assertRegex(self.raftkv("doctor", "-a", new.url).stdout, "have the key k1; not compared.*: n1")

@@ -21,6 +21,7 @@ from raftkv.persistence.data_directory import (
 )
 from raftkv.persistence.file_cipher import Keyring, key_id_of
 from raftkv.persistence.key_file import KEY_BYTES, NO_KEY, MasterKeys
+from raftkv.server.state.encryption_check import CHECK_SECONDS
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
@@ -32,6 +33,7 @@ from raftkv.snapshot.snapshot_file import read_label
 
 _IDS: Final = ("k1", "k2", "k3")
 _WEIGHTS: Final = {"use_key": 4.0, "remove_key": 3.0, "finish_rotation": 2.0, "start_with_wrong_keys": 1.0}
+_OWN_KEY_SHARE: Final = 0.2  # of the runs; each takes two checks of the keys longer
 _ROUNDS: Final = 5  # of snapshots until a rotation is complete; archives and backups may delay it
 
 
@@ -128,6 +130,29 @@ class KeyChanges(WeightedFaultSchedule):
             node.reload_keys(replace(self.keys, active=self._last_id))
             liveness.require(liveness.is_in_sync, f"{name} takes part after its rotation")
             self._count("rotations completed")
+        if len(names) > 1 and self._random.random() < _OWN_KEY_SHARE:
+            self._check_own_key(names)
+
+    def _check_own_key(self, names: list[str]) -> None:
+        """Give one member another key under a common id. All must raise an alarm, until the files are equal again."""
+        nodes, shared = self._cluster.nodes, replace(self.keys, active=self._last_id)
+        unused_id = next(each for each in _IDS if each != self._last_id)
+
+        node = nodes[self._random.choice(names)]
+        node.reload_keys(replace(shared, by_id={**shared.by_id, unused_id: self._random.randbytes(KEY_BYTES)}))
+        self._require_key_alarms(names, is_raised=True)
+        node.reload_keys(shared)
+        self._require_key_alarms(names, is_raised=False)
+        self._count("different keys noticed")
+
+    def _require_key_alarms(self, names: list[str], *, is_raised: bool) -> None:
+        cluster = self._cluster
+        for _ in range(int(4 * CHECK_SECONDS)):  # a question may still meet a dead connection
+            cluster.clock.run_until(cluster.clock.seconds() + 1)
+            replicas = (life.replica for name in names if (life := cluster.nodes[name].life) is not None)
+            if all(("keys_differ" in each.status()["alarms"]) == is_raised for each in replicas if each is not None):
+                return
+        raise Violation("keys", f"the alarm keys_differ does not {'begin' if is_raised else 'end'} on all members")
 
     def _check_files(self, name: str) -> None:
         """Compare the disk of a stopped node with its report, that only the last key is in use."""

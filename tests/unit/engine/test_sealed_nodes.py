@@ -10,12 +10,13 @@ from typing import Any
 
 from twisted.logger import capturedLogs
 
+from raftkv.cli.cluster_checks import check_cluster
 from raftkv.engine.sealed_engine import table_key_id
 from raftkv.errors import KeyUnavailable, RaftKVError
 from raftkv.kvstore.commands import put
 from raftkv.offline.directory_inspection import inspect
 from raftkv.persistence.data_directory import load_existing_meta
-from raftkv.server.state import unencrypted_members
+from raftkv.server.state import encryption_check
 from raftkv.testing.disk import PowerLoss
 from tests.unit.engine.engine_test_case import EngineTestCase
 from tests.unit.persistence.sample_keys import CANARY, WRONG, has_canary, keys
@@ -187,8 +188,8 @@ class PowerLossTests(SealedNodeTestCase):
 class UnencryptedMemberTests(SealedNodeTestCase):
     def test_alarm(self) -> None:
         """After a while, the unencrypted member and the encrypted ones raise an alarm, until all are encrypted."""
-        self.patch(unencrypted_members, "CHECK_SECONDS", 1)
-        self.patch(unencrypted_members, "GRACE_SECONDS", 4)
+        self.patch(encryption_check, "CHECK_SECONDS", 1)
+        self.patch(encryption_check, "GRACE_SECONDS", 4)
         self.begin(3)
         with capturedLogs() as events:
             for name in ("n1", "n2"):
@@ -201,3 +202,84 @@ class UnencryptedMemberTests(SealedNodeTestCase):
         self.rotate("k1", name="n3")
         self.advance(2)
         self.assertEqual([*map(self.alarms, self.cluster.names)], [[]] * 3)
+
+
+class KeyComparisonTests(SealedNodeTestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(encryption_check, "CHECK_SECONDS", 1)
+        self.patch(encryption_check, "GRACE_SECONDS", 3)
+        self.begin(3)
+        self.names = self.cluster.names
+        for name in self.names:
+            self.rotate("k1", name=name)
+
+    def reload(self, name: str, *ids: str, **other_keys: bytes) -> None:
+        usual = keys(*ids)
+        self.cluster.nodes[name].reload_keys(replace(usual, by_id={**usual.by_id, **other_keys}))
+
+    def alarmed(self, seconds: float) -> list[str]:
+        self.advance(seconds)
+        return [name for name in self.names if self.cluster.nodes[name].is_running and self.alarms(name)]
+
+    def doctor(self) -> list[tuple[str, str]]:
+        found = check_cluster(
+            self.replica().local_cluster(), {each: self.replica(each).status() for each in self.names}
+        )
+        return [(each.result, each.message) for each in found if each.check == "encryption"]
+
+    def test_other_key_under_one_id(self) -> None:
+        """Keys that were added on each machine raise an alarm before they are used. The alarm's advice ends it."""
+        own = {name: name.encode() * 16 for name in self.names}
+        with capturedLogs() as events:
+            for name in self.names:
+                self.reload(name, "k1", k2=own[name])
+            self.advance(3)
+        self.assertEqual([*map(self.alarms, self.names)], [["keys_differ"]] * 3)
+        self.assertEqual(sum(each.get("alarm") == "keys_differ" for each in events), 6)
+        [(result, message)] = self.doctor()
+        self.assertRegex(f"{result}: {message}", r"problem: different keys have the ID k2; check values: n1 \w{16}, n2")
+        for ids in (("k2", "k1"), ("k2", "k3"), ("k3", "k2")):
+            for name in self.names:
+                self.reload(name, *ids, k2=own[name])
+                self.advance(0.2)
+                self.wait(self.replica(name).backups.take("linearizable"))
+        for name in self.names:
+            self.reload(name, "k3")
+        self.assertEqual((self.alarmed(2), self.doctor()[0][0]), ([], "ok"))
+
+    def test_missing_active_key(self) -> None:
+        """A key that one node uses and the others lack raises the alarm after a while."""
+        self.reload("n3", "k2", "k1")
+        self.assertEqual(self.alarmed(2), [])
+        self.assertEqual(self.doctor(), [("warning", "the active key k2 is missing on n1 and n2")])
+        self.assertEqual(self.alarmed(3), self.names)
+        self.reload("n1", "k1", "k2")
+        self.assertEqual(self.alarmed(2), ["n2", "n3"])
+        self.cluster.crash("n2", power_loss=False)
+        self.assertEqual(self.alarmed(8), [])
+
+    def test_slow_rotation(self) -> None:
+        """A rotation by the manual raises no alarm, however long each node takes."""
+        for name in self.names:
+            self.reload(name, "k1", "k2")
+            self.assertEqual(self.alarmed(4.5), [])
+        for ids in (("k2", "k1"), ("k2",)):
+            for name in self.names:
+                self.rotate(*ids, name=name)
+                self.assertEqual(self.alarmed(4.5), [])
+
+    def test_release_without_check_values(self) -> None:
+        """The keys of a node that reports no check values count as not compared."""
+        older, status = self.replica("n3"), self.replica("n3").status
+        self.patch(older, "status", lambda: {name: value for name, value in status().items() if name != "key_checks"})
+        self.reload("n1", "k1", "k2")
+        self.reload("n3", "k1", k2=bytes(32))
+        self.advance(5)
+        self.assertEqual([self.alarms("n1"), self.alarms("n2")], [[], []])
+        [(result, message)] = self.doctor()
+        self.assertRegex(f"{result}: {message}", "ok: .*; not compared.*: n3$")
+
+    def test_check_value(self) -> None:
+        """The check value is BLAKE2b, keyed and personalized. Other releases compare it, so it must not change."""
+        self.assertEqual(self.replica().status()["key_checks"], {"k1": "fee148013c09e4e0"})

@@ -1,6 +1,7 @@
-"""Raises an alarm if some members encrypt their files, and others do not.
+"""Raises an alarm if only some members encrypt their files, or if their keys differ.
 
-The encrypted members ask, so a cluster without encryption sends nothing, and a member of an older release is found too.
+The members with keys ask, so a cluster without encryption sends nothing, and an unencrypted member of an older release
+is found too. Releases up to 0.4.0 report no check values, so their keys are not compared.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ from raftkv.persistence.node_keyring import NodeKeyring
 
 EXPECT_ENCRYPTION: Final = "expect_encryption"  #: name of the call that notifies an unencrypted member
 CHECK_SECONDS: Final = 10.0
-GRACE_SECONDS: Final = 60.0  #: for turning encryption on or off node by node
+GRACE_SECONDS: Final = 60.0  #: for changing the key files node by node
 _NOTICE_SECONDS: Final = 2.5 * CHECK_SECONDS  # so long a notification counts
 _ALARM: Final = "unencrypted_member"
+_KEYS_ALARM: Final = "keys_differ"
 _UNSUPPORTED: Final = {"active": NO_KEY, "in_use": ()}  # for the status of a release without encryption
 
 
@@ -28,7 +30,7 @@ def _is_encrypted(keys: Mapping[str, Any]) -> bool:
     return NO_KEY not in (keys["active"], *keys["in_use"])
 
 
-class UnencryptedMembers:
+class EncryptionCheck:
     """A participant of the driver.
 
     :param peers: returns the RPC address of each other member, if it is known.
@@ -53,33 +55,49 @@ class UnencryptedMembers:
         self._since_seconds: dict[str, float] = {}  # by unencrypted peer
         self._overdue: set[str] = set()
         self._notice_end_seconds = seconds()
+        self._lacking_since_seconds: dict[str, float] = {}  # by peer, if it or this node lacks the other's active key
+        self._with_other_keys: set[str] = set()
 
     def alarms(self) -> list[str]:
         """Return the active alarms."""
         is_notified = self._seconds() < self._notice_end_seconds
-        return [_ALARM] if (self._overdue if _is_encrypted(self._keyring.status()) else is_notified) else []
+        is_mixed = self._overdue if _is_encrypted(self._keyring.status()) else is_notified
+        return [name for name, is_raised in ((_ALARM, is_mixed), (_KEYS_ALARM, self._with_other_keys)) if is_raised]
 
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:
         """Return the calls that other nodes make."""
         return {EXPECT_ENCRYPTION: self._notified}
 
     def tick(self) -> None:
-        """Ask the peers if that is due. One that does not answer keeps its last result."""
+        """Ask the peers if that is due."""
         if self._seconds() < self._next_check_seconds:
             return
         self._next_check_seconds = self._seconds() + CHECK_SECONDS
-        peers = self._peers() if _is_encrypted(self._keyring.status()) else {}
+        peers = self._peers() if self._keyring.keys.by_id else {}
         for name in self._since_seconds.keys() - peers.keys():
             self._forget(name)
+        for name in {*self._lacking_since_seconds, *self._with_other_keys} - peers.keys():
+            self._forget_keys(name)
         for name, address in peers.items():
-            asked = self._call(address, "status", {}).addCallback(self._answered, name, address)
+            asked = self._call(address, "status", {})
+            asked.addCallbacks(self._answered, self._not_answered, callbackArgs=(name, address), errbackArgs=(name,))
             asked.addErrback(Failure.trap, RaftKVError)  # the peer is down, or its release lacks the notification
 
+    def _not_answered(self, failure: Failure, name: str) -> Failure:
+        """An unencrypted peer stays so while it is down. But its key file may be replaced before it starts."""
+        self._forget_keys(name)
+        return failure
+
     def _answered(self, status: Mapping[str, Any], name: str, address: str) -> Deferred[Any] | None:
+        if status.get("node_id") != name:  # another member has the address of a former one
+            self._forget(name)
+            self._forget_keys(name)
+            return None
+        self._compare_keys(status, name)
         keys, now = status.get("encryption", _UNSUPPORTED), self._seconds()
         if keys is None:  # it has not read its files yet
             return None
-        if _is_encrypted(keys):
+        if _is_encrypted(keys) or not _is_encrypted(self._keyring.status()):
             self._forget(name)
         elif now - self._since_seconds.setdefault(name, now) >= GRACE_SECONDS:
             if name not in self._overdue:
@@ -87,6 +105,32 @@ class UnencryptedMembers:
                 self._log.warn("this node encrypts its files, but {peer} has unencrypted ones", peer=name, alarm=_ALARM)
             return self._call(address, EXPECT_ENCRYPTION, {})
         return None
+
+    def _compare_keys(self, status: Mapping[str, Any], name: str) -> None:
+        """No step of a rotation gives one id to two keys, so that raises the alarm at once."""
+        ours, theirs, now = self._keyring.keys.check_values(), status.get("key_checks"), self._seconds()
+        if not ours or not theirs:
+            self._forget_keys(name)
+            return
+        active = {self._keyring.keys.active, status["encryption"]["active"]} - {NO_KEY}
+        common = ours.keys() & theirs.keys()
+        if unequal := sorted(key_id for key_id in common if ours[key_id] != theirs[key_id]):
+            self._raise_keys_alarm(name, f"they have different keys under the ID {', '.join(unequal)}")
+        elif not (lacking := sorted(active - common)):
+            self._forget_keys(name)
+        elif now - self._lacking_since_seconds.setdefault(name, now) >= GRACE_SECONDS:
+            self._raise_keys_alarm(name, f"only one of them has the active key {', '.join(lacking)}")
+
+    def _raise_keys_alarm(self, name: str, reason: str) -> None:
+        if name not in self._with_other_keys:
+            self._with_other_keys.add(name)
+            self._log.warn(
+                "the key files of this node and {peer} differ: {reason}", peer=name, reason=reason, alarm=_KEYS_ALARM
+            )
+
+    def _forget_keys(self, name: str) -> None:
+        self._lacking_since_seconds.pop(name, None)
+        self._with_other_keys.discard(name)
 
     def _forget(self, name: str) -> None:
         self._since_seconds.pop(name, None)
