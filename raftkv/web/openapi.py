@@ -22,12 +22,9 @@ from raftkv.web.api_schemas import (
 from raftkv.web.http.exchange import Exchange, json_response
 from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import LARGEST_INTEGER, MAX_CLIENT_ID_BYTES, Parameters
+from raftkv.web.route_details import DETAILS, GENERAL
 from raftkv.web.routes import BYTES_TYPE, EVENT_STREAM_TYPE, HttpRoute, Operation, RouteMethod
 
-_DESCRIPTION: Final = (
-    "A replicated, linearizable key-value store. Every node serves this API. A write with `X-Client-Id` and "
-    "`X-Request-Seq` can be repeated without being applied twice. `/ns/NAME` before a path selects a namespace."
-)
 _SCHEMES: Final = {scheme: {"type": "http", "scheme": scheme} for scheme in ("bearer", "basic")}
 _PATH_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 _LISTS: Final = ("/v1/leases", "/v1/locks", "/v1/watches", "/v1/audit")  #: with a maximum for ``limit``
@@ -80,7 +77,7 @@ def openapi_document(routes: Iterable[HttpRoute], limits: Limits) -> dict[str, A
     }
     return {
         "openapi": "3.1.0",
-        "info": {"title": "raftkv", "version": __version__, "description": _DESCRIPTION},
+        "info": {"title": "raftkv", "version": __version__, "description": GENERAL},
         "paths": paths,
         "security": [{}, *({scheme: []} for scheme in _SCHEMES)],  # an open cluster needs none
         "components": {"schemas": document_schemas(limits), "securitySchemes": _SCHEMES},
@@ -111,6 +108,8 @@ def _operation(
         "parameters": parameters,
         "responses": _responses(entry),
     }
+    if details := DETAILS.get(f"{method.decode('ascii')} {route.template}"):
+        operation["description"] = details
     if entry.body == "value":
         operation["requestBody"] = {"content": {BYTES_TYPE: {}}}
     elif entry.body == "json":

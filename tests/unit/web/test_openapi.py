@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from raftkv.transport import connection_facts
+from raftkv.web.route_details import DETAILS
 from tests.unit.web.api_test_case import ApiTestCase
 
 _METHODS_WITH_DOCUMENTS = ("post", "put")
@@ -39,6 +40,12 @@ class OpenApiTests(ApiTestCase):
         for path, methods in self.document["paths"].items():
             for method, operation in methods.items():
                 self.assertTrue(operation["responses"]["200"]["content"], f"{method} {path}")
+
+    def test_details(self) -> None:
+        """Each text for authors of clients is the description of a route."""
+        for route, details in DETAILS.items():
+            method, path = route.split()
+            self.assertEqual(self.document["paths"][path][method.lower()]["description"], details)
 
     def test_references(self) -> None:
         """Every schema that is referred to exists, and each one is used."""
