@@ -31,11 +31,15 @@ autodoc_member_order = "bysource"
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented"
 autodoc_preserve_defaults = True
+toc_object_entries_show_parents = "hide"
 
 
 def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
-    """Make the navigation from the links of each index, so that the pages need no syntax beyond plain Markdown."""
-    if Path(name).name != "index":
+    """Make the navigation from the links of each index, so that the pages need no syntax beyond plain Markdown.
+
+    Links to a heading are shortcuts, and stay out of it.
+    """
+    if Path(name).name not in ("index", "internals"):
         return
     for section in source[0].split("\n## "):
         pages = "\n".join(re.findall(r"\]\(([\w/-]+)\.(?:md|rst)\)", section))

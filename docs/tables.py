@@ -1,4 +1,4 @@
-"""Writes the example programs and the tables of settings, alarms and metrics into the manual.
+"""Writes the example programs and the tables of settings, routes, errors, commands, alarms and metrics into the manual.
 
 Run it as ``python docs/tables.py``. A test checks that the pages are up to date.
 """
@@ -9,15 +9,24 @@ import re
 from pathlib import Path
 from typing import Any
 
+import raftkv.web.http_api  # noqa: F401  # declares all routes
 from raftkv.alarms import ALARMS
-from raftkv.config import SETTINGS, Setting
+from raftkv.cli import COMMANDS
+from raftkv.config import SETTINGS, Limits, Setting
 from raftkv.config.value_text import number_text
+from raftkv.errors import BY_CODE
+from raftkv.web.api_schemas import document_schemas, parameter_schemas
+from raftkv.web.cluster_routes import NotReady
+from raftkv.web.http.error_responses import STATUS_CODES
+from raftkv.web.klein_app import app
 from raftkv.web.metric_descriptions import METRICS
 
 DOCS = Path(__file__).resolve().parent
 BEGIN = "<!-- the table below is written by docs/tables.py -->\n"
 END = "<!-- end of the table -->\n"
 
+#: etcd's version, the dashboard's files, and a range that is written like an empty key.
+_UNLISTED_PATHS = ("/version", "/dashboard/{name}", "/v1/kv/")
 _SECTIONS = (
     ("", "Listeners"),
     ("tls.", "TLS"),
@@ -29,13 +38,6 @@ _SECTIONS = (
     ("history.", "History"),
     ("limits.", "Limits"),
 )
-
-
-_VALUES = {
-    "NodeId": "1 to 128 letters, digits, `.`, `_` or `-`",
-    "ListenAddress": "`host:port` or `:port`",
-    "ReachableAddress": "`host:port`",
-}
 
 
 def default_text(setting: Setting) -> str:
@@ -50,12 +52,13 @@ def default_text(setting: Setting) -> str:
     return f"`{number_text(setting, value) if isinstance(value, int | float) else value}`"
 
 
-def values_text(setting: Setting) -> str:
-    """Return which values a setting accepts."""
-    kind: Any = setting.kind
-    if hasattr(kind, "low"):
-        return f"{number_text(setting, kind.low)} to {number_text(setting, kind.high)}"
-    return _VALUES.get(type(kind).__name__, str(kind.expected))
+def meaning_text(setting: Setting) -> str:
+    """Return the description of a setting, with its choices if it does not name them."""
+    _, _, listed = str(getattr(setting.kind, "expected", "")).partition("one of ")
+    choices = [f"`{each}`" for each in listed.split(", ") if each]
+    return (
+        setting.doc if all(each in setting.doc for each in choices) else f"{setting.doc} Values: {', '.join(choices)}."
+    )
 
 
 def configuration_table() -> str:
@@ -63,8 +66,8 @@ def configuration_table() -> str:
     parts = []
     for prefix, title in _SECTIONS:
         keys = [s for s in SETTINGS if s.key.rpartition(".")[0] == prefix.rstrip(".")]
-        parts.append(f"\n## {title}\n\n| key | meaning | values | default |\n| --- | --- | --- | --- |\n")
-        parts.extend(f"| `{s.key}` | {s.doc} | {values_text(s)} | {default_text(s)} |\n" for s in keys)
+        parts.append(f"\n## {title}\n\n| key | meaning | default |\n| --- | --- | --- |\n")
+        parts.extend(f"| `{s.key}` | {meaning_text(s)} | {default_text(s)} |\n" for s in keys)
     return "".join(parts) + "\n"
 
 
@@ -72,7 +75,9 @@ def as_code(text: str) -> str:
     """Return a text with its settings, metrics, alarms and paths marked as code."""
     names = "|".join(alarm.name for alarm in ALARMS if "_" in alarm.name)
     return re.sub(
-        rf"(?<!\w)(?:(?:raft|limits|tls|audit)\.\w+|(?:raftkv|process)_\w+|/health/\w+|{names})", r"`\g<0>`", text
+        rf"(?<!\w)(?:(?:raft|limits|tls|audit|history|encryption|discovery)\.\w+|(?:raftkv|process)_\w+|/health/\w+|{names})",
+        r"`\g<0>`",
+        text,
     )
 
 
@@ -94,6 +99,48 @@ def metric_table() -> str:
     return "\n| metric | type | meaning |\n| --- | --- | --- |\n" + "".join(rows) + "\n"
 
 
+def body_fields(document: str) -> list[str]:
+    """Return the fields of a request's document, without their forms in Base64."""
+    schema = document_schemas(Limits()).get(document, {})
+    fields = {
+        name: field for each in schema.get("oneOf", [schema]) for name, field in each.get("properties", {}).items()
+    }
+    return [name for name, field in fields.items() if not name.endswith("_base64") and not field.get("readOnly")]
+
+
+def route_table() -> str:
+    """Return the table of raftkv's own routes, in the order of their paths."""
+    rows = []
+    for path, method, operation in sorted(app.operations(), key=lambda each: each[0]):
+        if method != b"OPTIONS" and operation.checks_query and path not in _UNLISTED_PATHS:
+            query = [f"`?{name}`" for name in sorted(operation.query)]
+            names = ", ".join([*query, *(f"`{name}`" for name in body_fields(operation.document))])
+            rows.append(f"| `{method.decode()} {path}` | {operation.summary} | {names} | {operation.right} |\n")
+    return "\n| request | effect | parameters and fields | right |\n| --- | --- | --- | --- |\n" + "".join(rows) + "\n"
+
+
+def parameter_table() -> str:
+    """Return the table of the query parameters."""
+    rows = (f"| `?{name}` | {meaning} |\n" for name, (meaning, _) in sorted(parameter_schemas(Limits()).items()))
+    return "\n| parameter | meaning |\n| --- | --- |\n" + "".join(rows) + "\n"
+
+
+def error_table() -> str:
+    """Return the table of the HTTP API's errors, each with the summary of its class."""
+    classes = {code: error for (code, kind), error in BY_CODE.items() if not kind} | {NotReady.code: NotReady}
+    rows = []
+    for code, status in sorted(STATUS_CODES.items(), key=lambda each: each[1]):
+        summary = str(classes[code].__doc__).splitlines()[0].replace("``", "`")
+        rows.append(f"| {status} | `{code}` | {summary} |\n")
+    return "\n| status | `code` | meaning |\n| --- | --- | --- |\n" + "".join(rows) + "\n"
+
+
+def command_table() -> str:
+    """Return the table of the commands, in the order of ``raftkv --help``."""
+    rows = (f"| `{name}` | {summary} |\n" for section in COMMANDS.values() for name, (_, summary) in section.items())
+    return "\n| `raftkv …` | effect |\n| --- | --- |\n" + "".join(rows) + "\n"
+
+
 def with_tables(page: str, *tables: str) -> str:
     """Return a page with its tables, in order, replaced by these."""
     head, *parts = page.split(BEGIN)
@@ -108,7 +155,12 @@ def with_examples(page: str) -> str:
 
 
 #: The pages with their tables.
-TABLES = {"configuration.md": (configuration_table,), "monitoring.md": (alarm_table, metric_table)}
+TABLES = {
+    "alarms.md": (alarm_table, metric_table),
+    "commands.md": (command_table,),
+    "configuration.md": (configuration_table,),
+    "http-api.md": (route_table, parameter_table, error_table),
+}
 PAGES = sorted(path.name for path in DOCS.glob("*.md"))
 
 

@@ -116,7 +116,7 @@ class KeyNotFound(RaftKVError):
 
 
 class NotFound(RaftKVError):
-    """The path does not exist."""
+    """The path does not exist, or the member, account or namespace in it."""
 
     code = "not_found"
 

@@ -66,6 +66,9 @@ def save(file: str, consistency: str, **options: Any) -> None:
     """Save a backup of the cluster's current state to FILE.
 
     An existing FILE is replaced only after the backup is complete, verified and synced. - is standard output.
+
+    With --consistency stale, check the printed revision: a node that has restarted without a leader knows only its last
+    snapshot. The later writes are in its log, which "raftkv recover" keeps.
     """
     try:
         calls = take_calls(options)

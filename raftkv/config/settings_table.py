@@ -113,7 +113,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="httpWorkers",
         field="http_workers",
         kind=Integer(0, 32),
-        doc="Number of processes that serve HTTP and its TLS on [more cores](running.md#more-cores).",
+        doc="Number of processes that serve HTTP and its TLS on [more cores](sizing.md#scaling).",
     ),
     Setting(
         key="etcdApi",
@@ -188,7 +188,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="discovery_source",
         kind=DiscoverySource(),
         derived="none",
-        doc="Where to [find the other nodes](discovery.md).",
+        doc="Where to [find the other nodes](membership.md#discovery).",
     ),
     Setting(
         key="discovery.expect",
@@ -201,7 +201,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="discovery.replaceMembers",
         field="discovery_replace_members",
         kind=Boolean(),
-        doc="Take the vote of a machine that [has been replaced](discovery.md#replacing-machines).",
+        doc="Take the vote of a machine that [has been replaced](membership.md#replacing-machines).",
     ),
     Setting(
         key="discovery.voters",
@@ -347,7 +347,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Seconds(0, 0.02),
         unit="seconds",
         doc="If a sync takes at most this on average, a follower or a cluster of one node syncs small writes in its"
-        " main thread. 0: always use the log thread. See [slow disks](disks.md#slow-disks).",
+        " main thread. 0: always use the log thread. See [disks](sizing.md#disks).",
     ),
     Setting(
         key="raft.diskReserve",
@@ -355,7 +355,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Size(0, 2**50),
         unit="bytes",
         doc="Disk space to reserve, with which the node continues when [the disk is "
-        "full](disks.md#full-disks). At least twice `raft.logSegmentBytes`; 0: the node stops when the "
+        "full](troubleshooting.md#full-disk). At least twice `raft.logSegmentBytes`; 0: the node stops when the "
         "disk is full.",
     ),
     Setting(
@@ -424,7 +424,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="leader_priority",
         kind=Integer(0, 100),
         doc="Leadership moves to the healthy voter with the highest value. Any voter leads if it must. See "
-        "[preferred leaders](membership.md#preferred-leaders).",
+        "[preferred leaders](membership.md#prefer-a-leader).",
     ),
     Setting(
         key="raft.leaseReads",
@@ -565,7 +565,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Size(KIB, 2**40),
         unit="bytes",
         doc="Memory for incomplete requests of all HTTP connections, and separately of all RPC connections; "
-        "beyond it `429 overloaded`. See [memory](running.md#memory).",
+        "beyond it `429 overloaded`. See [memory](decisions/overload.md#memory-of-clients).",
     ),
     Setting(
         key="limits.maxUnreadBytes",
@@ -574,7 +574,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="bytes",
         doc="Memory for unread responses of all HTTP connections, and separately of all RPC connections. "
         "Reads of etcd's API wait for it. Beyond it, the connection that has not read for the longest time is closed. "
-        "See [memory](running.md#memory).",
+        "See [memory](decisions/overload.md#memory-of-clients).",
     ),
     Setting(
         key="limits.maxHeaderBytes",
@@ -595,15 +595,15 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="max_queue_delay_seconds",
         kind=Seconds(0, 3600),
         unit="seconds",
-        doc="An [overloaded](running.md#overload) node refuses requests that would wait longer than this, with "
-        "`429 overloaded`. With 0, it lets them wait.",
+        doc="An [overloaded](troubleshooting.md#overload-and-limits) node refuses requests that would wait longer "
+        "than this, with `429 overloaded`. With 0, it lets them wait.",
     ),
     Setting(
         key="limits.slowRequest",
         field="slow_request_seconds",
         kind=Seconds(0.001, 3600),
         unit="seconds",
-        doc="A request that takes longer is [logged with its cause](monitoring.md#slow-requests).",
+        doc="A request that takes longer is [logged with its cause](troubleshooting.md#slow-requests).",
     ),
     Setting(
         key="limits.leaderWait",
@@ -639,7 +639,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="max_connections",
         kind=Integer(1, 1_000_000),
         doc="Maximum number of clients, for each of the HTTP port and the RPC port. Idle HTTP connections are"
-        " closed for new ones. The limit of [open files](running.md#open-files) may allow fewer.",
+        " closed for new ones. The limit of [open files](decisions/overload.md#open-files) may allow fewer.",
     ),
     Setting(
         key="limits.maxBatchBytes",
@@ -676,7 +676,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="bytes",
         derived="the limit of the cgroup, or the machine's memory",
         doc="Memory of the node with its child processes. Before a majority reaches it, writes that need space get "
-        "`507 disk_full`. 0: no [protection](memory.md).",
+        "`507 disk_full`. 0: no [protection](sizing.md#memory-and-disk).",
     ),
     Setting(
         key="limits.maxSessions",

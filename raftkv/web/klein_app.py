@@ -12,7 +12,7 @@ rest of a small request.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from types import MethodType
 from typing import Any, ClassVar, Final, cast
@@ -25,7 +25,7 @@ from werkzeug.exceptions import HTTPException, NotFound
 from werkzeug.routing import BaseConverter
 
 from raftkv.web.request_credentials import NAMESPACE_PATH, split_namespace
-from raftkv.web.routes import Handler, HttpRoute, RouteMethod
+from raftkv.web.routes import Handler, HttpRoute, Operation, RouteMethod
 
 _Serve = Callable[[HttpRoute, Any], Any]
 _Unrouted = Callable[[IRequest], Any]
@@ -104,6 +104,12 @@ class ApiKlein(Klein):
             return handler
 
         return declare
+
+    def operations(self) -> Iterator[tuple[str, bytes, Operation]]:
+        """Yield the path, method and declaration of every handler, without a node to serve them."""
+        for handler, declared in self._declared.items():
+            for template, method in declared:
+                yield template, method, vars(handler)["operation"]
 
     def routes_of(self, *topics: object) -> tuple[HttpRoute, ...]:
         """Return the routes whose handlers are methods of these objects, in the order of their declarations."""

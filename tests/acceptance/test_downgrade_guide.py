@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raftkv.config import SETTINGS
 from tests.functional.load import Load
-from tests.functional.operator_shell import OperatorTestCase, commands_in, section
+from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, section
 from tests.functional.processes import ROOT, Node, free_port
 from tests.support.released.programs import released_program
 from tests.unit.discovery.source_servers import NameServer
@@ -49,7 +49,8 @@ class DowngradeGuideTests(OperatorTestCase):
         await self.type(commands_in(section("Releases"))[1])
         nodes = await self.start_with_former_member()
         load = Load(nodes, writers=2, pause_seconds=0.1, token=self.add_tenant(nodes))
-        former, tenants, encryption, level, settings, wheel = re.split(r"\n\d\. ", section("Downgrade"))[1:]
+        steps = re.split(r"\n\d\. ", release_notes("Going back to 0.3.0"))[1:]
+        former, tenants, encryption, level, settings, wheel = steps
         try:
             await load.wait_for_writes(10)
             await self.type(*commands_in(former), *commands_in(tenants))

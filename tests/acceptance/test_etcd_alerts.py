@@ -1,4 +1,4 @@
-"""An alert that was written for etcd, in a real Prometheus with the job name of ``docs/etcd.md``."""
+"""An alert that was written for etcd, in a real Prometheus with the job name of ``docs/migration.md``."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class GuideTests(CommandTestCase):
         save, check = guide("backup.md", "Saving a backup")
         self.assertIn("the backup is valid", self.type(save, f"{check} --key-file raftkv.keys"))
 
-        self.type(*guide("disaster-recovery.md", "Mistaken writes"))
+        self.type(*guide("troubleshooting.md", "Mistaken writes"))
         self.assertEqual(self.type("raftkv get greeting"), "hello")
         self.type("raftkv set later value")
 

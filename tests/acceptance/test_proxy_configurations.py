@@ -53,7 +53,7 @@ class ProxyScenarios:
             "".join(f"{address} {host}.example\n" for host, address in addresses.items())
         )
         # This process cannot resolve the proxy's name, so the certificates also get its address.
-        creation = blocks("proxies.md", "Proxies", "console")[0].replace("kv.example", f"kv.example,{addresses['kv']}")
+        creation = blocks("network.md", "Proxies", "console")[0].replace("kv.example", f"kv.example,{addresses['kv']}")
         self.assertEqual(run_here(self.folder, *creation.split()[2:]).returncode, 0)
         self.url, self.ca = f"https://{addresses['kv']}:8080", str(self.certs.authority_path)
         self.members = [self.start_member(name) for name in NODES]

@@ -1,6 +1,7 @@
 """Sends the same random gRPC calls to raftkv and to a real etcd, and compares the responses and the watched events.
 
-Each known difference is left out where the requests are drawn or the responses are read, and ``docs/etcd.md`` lists it.
+Each known difference is left out where the requests are drawn or the responses are read, and
+``docs/etcd.md`` or ``tests/tools/conformance/README.md`` lists it.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import subprocess
 import sys
@@ -35,6 +36,13 @@ ssh() ( host=${1%.example}; shift; cd "$host" && eval "$*" )
 def section(heading: str) -> str:
     """Return a section of the page."""
     return (ROOT / "docs" / "rolling-upgrades.md").read_text().split(f"# {heading}\n")[1].partition("\n## ")[0]
+
+
+def release_notes(heading: str) -> str:
+    """Return a section of ``NEWS.rst``, with its code marked as in Markdown."""
+    text = (ROOT / "NEWS.rst").read_text().split(f"\n{heading}\n")[1]
+    text = re.split(r"\n.+\n[-=]{3,}\n", text)[0].replace("``", "`")
+    return re.sub(r"\.\. code-block:: (\w+)\n\n((?: +.*\n)+)", r"```\1\n\2```\n", text)
 
 
 def commands_in(text: str) -> list[str]:
@@ -78,7 +86,7 @@ class OperatorTestCase(ClusterTestCase):
             f'curl() {{ command curl {connect} "$@"; }}',
             f'raftkv() {{ {shlex.join(RAFTKV)} "$@"; }}',
             f"python3() {{ {self.python}; }}",
-            *(each for each in commands_in(section("Upgrade")) if "() {" in each),
+            *(each for each in commands_in(section("Upgrade the nodes")) if "() {" in each),
             text,
         ]
         with (self.folder / "shell.out").open("ab") as output:

@@ -25,8 +25,8 @@ fcntl.ioctl(socket.socket(), SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", IFF_UP)
 print("ready", flush=True)
 sys.stdin.read()
 """
-INSTALLATION = ("pipx ", "pip ", "python3 -m venv ")
-SERVERS = ("raftkv cluster", "raftkv run ", ".venv/bin/twistd -n ")
+INSTALLATION = ("git clone ", "pipx ", "pip ")
+SERVERS = ("make cluster", "raftkv cluster", "raftkv run ", ".venv/bin/twistd -n ")
 STARTED = re.compile(r"Ctrl-C to stop|has caught up|waiting for an answer")
 #: These differ in each run.
 VARIABLE = (
@@ -82,6 +82,7 @@ class FirstStepsTests(FunctionalTestCase):
     def start_server(self, text: str) -> list[str]:
         """Stop the running server, start another one, and return its output when it serves clients."""
         self.stop_server()
+        text = text.replace("make cluster", "raftkv cluster")  # without the installation
         output = self.folder / "server.out"
         self.server = subprocess.Popen(
             self.shell(f"exec {text}"),  # in place of bash, which would not pass on signals

@@ -15,10 +15,8 @@ from tests.functional.manual_commands import Command, commands_of
 from tests.functional.processes import ROOT, FunctionalTestCase, environment
 
 ADDRESS = "localhost:8080"  # in the manual
-# These differ in each run: tokens depend on the id of the cluster, and times on the clock.
-TOKEN = re.compile(r'(?<="continue":")[\w-]+(?=")')
+# These differ in each run.
 TIME = re.compile(r'"(remaining|held|age)":[0-9.]+')
-TOLD_TOKEN = "CmYw4fZ1…"
 _COMMANDS = """
 curl() { command curl --silent --max-time 20 "$@"; }
 raftkv() { "$PYTHON" -m raftkv.cli "$@"; }
@@ -30,23 +28,7 @@ class TranscriptTests(FunctionalTestCase):
 
     def test_http_api(self) -> None:
         """The page about the HTTP API."""
-        self.check("http-api.md", at_least=10)
-
-    def test_key_value_model(self) -> None:
-        """The page about revisions, ranges, counters and transactions."""
-        self.check("key-value-model.md", at_least=12)
-
-    def test_watches(self) -> None:
-        """The page about watches."""
-        self.check("watches.md", at_least=7)
-
-    def test_leases(self) -> None:
-        """The page about leases."""
-        self.check("leases.md", at_least=7)
-
-    def test_locks(self) -> None:
-        """The page about locks and elections."""
-        self.check("locks.md", at_least=10)
+        self.check("http-api.md", at_least=20)
 
     def test_accounts(self) -> None:
         """The page about accounts."""
@@ -74,10 +56,8 @@ class TranscriptTests(FunctionalTestCase):
         self.wait_ready(node)
         lines = page.read_text().splitlines()
         found: list[tuple[Command, list[str]]] = []
-        token = ""
         for command in commands_of(lines):
-            text = command.text.replace(ADDRESS, f"127.0.0.1:{node.http_port}").replace(TOLD_TOKEN, token)
-            text = text.replace("continue=TOKEN", f"continue={token}")
+            text = command.text.replace(ADDRESS, f"127.0.0.1:{node.http_port}")
             done = subprocess.run(
                 ["bash", "-c", _COMMANDS + text],
                 cwd=self.folder,
@@ -88,14 +68,11 @@ class TranscriptTests(FunctionalTestCase):
                 timeout=60,
                 check=False,
             )
-            told = TOKEN.search(done.stdout)
-            token = told[0] if told else token
-            found.append((command, TOKEN.sub(TOLD_TOKEN, done.stdout).splitlines()))
+            found.append((command, done.stdout.splitlines()))
         self.assertGreaterEqual(len(found), at_least)
         if os.environ.get("RAFTKV_REWRITE"):
             for command, printed in reversed(found):
-                written = command.text.replace("continue=TOKEN", f"continue={TOLD_TOKEN}")
-                lines[command.first : command.last] = [f"$ {written}", *printed]
+                lines[command.first : command.last] = [f"$ {command.text}", *printed]
             page.write_text("\n".join(lines) + "\n")
             return
         for command, printed in found:

@@ -74,14 +74,22 @@ class OperationsPagesTests(FunctionalTestCase):
         self.assertIn(".entries", self.run_next(node))
         self.assertIn("33 keys as of revision 33", self.run_next(node))
 
-    def test_disaster_recovery(self) -> None:
-        """A delete is undone, and a damaged log is checked and listed."""
-        self.open_page("disaster-recovery.md")
+    def test_troubleshooting(self) -> None:
+        """A delete is undone, the space of keys is freed, and a damaged log is checked."""
+        self.open_page("troubleshooting.md")
+        *others, delete, history, undo = self.commands
+        self.commands = [delete, history, undo, *others]  # the undo shows the first revisions
         node = self.start_node(keys=0, logSegmentBytes=65536)
         node.set("greeting", "hello")
         for _ in range(3):
             self.run_next(node)
         self.assertEqual(node.request("GET", "/v1/kv/greeting").json["value"], "hello")
+        node.set("one-more-key", "value")
+        for commands in (3, 2):  # for the disk, and for the memory
+            node.set("cache/a", "value")
+            for _ in range(commands):
+                self.run_next(node)
+            self.assertEqual(node.request("GET", "/v1/kv/cache/a").status, 404)
         for number in range(40):
             node.set(f"key{number}", f"<value {number}>" * 50)
         node.kill()
@@ -89,11 +97,10 @@ class OperationsPagesTests(FunctionalTestCase):
         whole = segment.read_bytes()
         segment.write_bytes(whole.replace(b"<value 30>", b"<VALUE 30>"))
         self.run_next(node, status=1)
-        self.run_next(node, status=1)
 
     def test_benchmark(self) -> None:
         """A cluster is measured."""
-        self.open_page("benchmark.md")
+        self.open_page("sizing.md")
         self.assertIn("p99", self.run_next(self.start_node(keys=0)))
 
     def test_configuration(self) -> None:

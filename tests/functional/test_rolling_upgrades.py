@@ -9,7 +9,7 @@ import time
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.functional.load import Load
-from tests.functional.operator_shell import OperatorTestCase, commands_in, section
+from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, section
 from tests.functional.processes import ROOT, free_port, sleep
 from tests.support.released.programs import (
     FIRST_RELEASE,
@@ -25,7 +25,8 @@ class ReleaseTableTests(SynchronousTestCase):
     def test_commits(self) -> None:
         """The table has the commits that the tests run, and the commands build its first two rows."""
         rows = re.findall(r"(?m)^\| ([\d.]+).*? \| `(\w+)` \|", section("Releases"))
-        self.assertLessEqual({FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE}, {row[1] for row in rows})
+        self.assertLessEqual({SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE}, {row[1] for row in rows})
+        self.assertIn(FIRST_RELEASE, release_notes("Going back to 0.1.0"))
         self.assertEqual(re.findall(r"-w raftkv-(\S+) .*@(\w+)", section("Releases")), rows[:2])
 
 
@@ -46,7 +47,7 @@ class RollingTests(OperatorTestCase):
         self.start_machines(released_program(self.release))
         await self.type(commands_in(section("Releases"))[0])
         load = Load(nodes, writers=3, pause_seconds=0.03)
-        for command in commands_in("\n".join(map(section, ("Rolling restarts and upgrades", "Restart", "Upgrade")))):
+        for command in commands_in("\n".join(map(section, ("Upgrade", "Restart", "Upgrade the nodes")))):
             if self.leader(nodes) is not nodes[0]:  # as in the lists of the page
                 await sleep(1)
                 nodes[0].request("POST", "/v1/cluster/transfer-leadership", {"to": "node1"})

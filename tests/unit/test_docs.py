@@ -6,15 +6,23 @@ import ast
 import dataclasses
 import importlib.util
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.alarms import ALARMS
 from raftkv.config import SETTINGS, Limits, load_config
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/decisions/*.md")]
+PAGES = [
+    ROOT / "README.md",
+    ROOT / "CONTRIBUTING.md",
+    *ROOT.glob("docs/*.md"),
+    *ROOT.glob("docs/decisions/*.md"),
+    *ROOT.glob("tests/tools/*/*.md"),
+]
 
 
 def prose(page: Path) -> str:
@@ -26,6 +34,25 @@ def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub and Sphinx make of the headings of a page."""
     headings = re.findall(r"(?m)^#{1,3} (.*)", prose(page))
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def leads_to_page(link: str) -> bool:
+    """Return whether a path below ``docs``, with or without an anchor, exists."""
+    name, _, anchor = link.partition("#")
+    return (ROOT / "docs" / name).exists() and (not anchor or anchor in anchors(ROOT / "docs" / name))
+
+
+def shipped_texts() -> Iterator[tuple[str, str]]:
+    """Yield the name and text of each file that users get beside the manual."""
+    files = [
+        ROOT / "NEWS.rst",
+        ROOT / "Makefile",
+        *ROOT.glob("raftkv/**/*.py"),
+        *ROOT.glob("raftkv/web/dashboard/*.js"),
+    ]
+    files += [path for folder in ("conf", "deploy", "newsfragments") for path in (ROOT / folder).rglob("*")]
+    for path in filter(Path.is_file, files):
+        yield str(path.relative_to(ROOT)), path.read_text(errors="replace")
 
 
 def tables() -> ModuleType:
@@ -82,10 +109,32 @@ class ManualTests(SynchronousTestCase):
         self.assertEqual(broken, [])
 
     def test_indexes(self) -> None:
-        """The index of each folder lists all of its pages."""
+        """The index of each folder lists all of its pages, or leaves them to its page on the internals."""
         for index in (ROOT / "docs").rglob("index.md"):
+            listed = "".join(page.read_text() for page in (index, *index.parent.glob("internals.md")))
             for page in {*index.parent.glob("*.md"), *index.parent.glob("*.rst")} - {index}:
-                self.assertIn(f"]({page.name})", index.read_text())
+                self.assertIn(f"]({page.name})", listed)
+
+    def test_pages_that_files_name(self) -> None:
+        """Messages, alarms, docstrings and the files for deployments name only pages and headings that exist."""
+        headings = {each for page in ROOT.glob("docs/*.md") for each in re.findall(r"(?m)^#+ (.*)", prose(page))}
+        links = [(alarm.name, alarm.page) for alarm in ALARMS]
+        titles = []
+        for name, text in shipped_texts():
+            links += [(name, link) for link in re.findall(r"\bdocs/([\w/-]+\.(?:md|rst)(?:#[\w-]+)?)", text)]
+            titles += [(name, title) for title in re.findall(r"'([^'\n]+)' in the manual", text)]
+        self.assertIn(("conf/node1.yaml", "configuration.md"), links)
+        self.assertIn(("raftkv/offline/local_founding.py", "Two histories"), titles)
+        self.assertEqual([(name, link) for name, link in links if not leads_to_page(link)], [])
+        self.assertEqual([(name, title) for name, title in titles if title not in headings], [])
+
+    def test_named_settings(self) -> None:
+        """The settings that the pages name exist."""
+        keys = {setting.key for setting in SETTINGS}
+        sections = "|".join({key.partition(".")[0] for key in keys if "." in key})
+        for page in ROOT.glob("docs/*.md"):
+            named = set(re.findall(rf"`((?:{sections})\.\w+)[`:]", prose(page)))
+            self.assertEqual(named - keys - {"tls.crt", "tls.key"}, set(), page.name)
 
     def test_every_limit_is_kept(self) -> None:
         """Each limit is used somewhere in the package."""
@@ -111,7 +160,9 @@ class ManualTests(SynchronousTestCase):
             *(ROOT / "docs").glob("*/*.md"),
         ]
         for page in pages:
-            for path in re.findall(r"`((?:raftkv|tests|benchmarks|conf|docs|twisted)/[\w./-]+)`", page.read_text()):
+            for path in re.findall(
+                r"`((?:raftkv|tests|benchmarks|conf|deploy|docs|twisted)/[\w./-]+)`", page.read_text()
+            ):
                 self.assertTrue((ROOT / path).exists() or path == "docs/_build", f"{page.name}: {path}")
 
     def test_every_bug_has_a_test(self) -> None:

@@ -2,7 +2,7 @@
 #   Rights         passing would weaken a right
 #   Released       passing would change what a release does
 #   Internals      the test needs etcd's internals
-#   Unimplemented  the test needs a call that docs/etcd.md names as unimplemented
+#   Unimplemented  the test needs a call that README.md or docs/etcd.md names as unimplemented
 
 - reason: "Rights: only its creator and administrators may renew a lease or attach keys, which the creator can delete with it."
   tests:

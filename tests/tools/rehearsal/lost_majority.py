@@ -32,7 +32,7 @@ _PASSED_ON, _UNKNOWN = "lost/passed-on", "lost/unknown"
 
 def guide() -> list[str]:
     """Return the numbered steps of the manual."""
-    section = (ROOT / "docs/disaster-recovery.md").read_text().partition("\n## Lost majority\n")[2].partition("\n#")[0]
+    section = (ROOT / "docs/troubleshooting.md").read_text().partition("\n## Lost majority\n")[2].partition("\n#")[0]
     return [" ".join(step.split()) for step in re.split(r"\n\d+\. ", section)[1:]]
 
 

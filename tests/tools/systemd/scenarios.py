@@ -36,7 +36,7 @@ def commands(page: str, heading: str) -> list[list[str]]:
     return [re.findall(r"(?m)^[#$] (.*)", block) for block in blocks(page, heading, "console")]
 
 
-(*INSTALLATION, ENABLE), (ALIAS, STATUS) = commands("deployment.md", "systemd")
+(*INSTALLATION, ENABLE), (ALIAS, STATUS) = commands("deployment.md", "Installation")
 #: These run on the host with chroot, since the guest cannot download packages.
 PYTHON_STEPS = [command for command in INSTALLATION if "/opt/raftkv" in command]
 

@@ -1,4 +1,4 @@
-"""Runs the code on the manual's page about the client, and compares the output."""
+"""Runs the code on the manual's pages about the clients, and compares the output."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from tests.unit.client.flavour_drivers import DeferredDriver
 from tests.unit.client.onenode import OneNode
 from tests.unit.client.rpcnet import RpcNetwork
 
-PAGE = Path(__file__).parents[3] / "docs" / "python-client.md"
+DOCS = Path(__file__).parents[3] / "docs"
 
 
 class ManualTests(SynchronousTestCase):
-    """The page's Python blocks, run one after the other, against the fake cluster."""
+    """The Python blocks of a page, run one after the other, against the fake cluster."""
 
     def setUp(self) -> None:
-        if not PAGE.exists():
-            raise SkipTest(f"there is no {PAGE} beside an installed package")
+        if not DOCS.exists():
+            raise SkipTest(f"there is no {DOCS} beside an installed package")
         self.cluster = FakeCluster()
         self.addCleanup(self.cluster.close)
         self.driver = DeferredDriver()
@@ -49,21 +49,38 @@ class ManualTests(SynchronousTestCase):
         )
         self.printed: list[str] = []
         self.scope: dict[str, Any] = {"print": lambda *values: self.printed.append(" ".join(map(str, values)))}
+        self.addCleanup(lambda: self.scope["client"].close() if "client" in self.scope else None)
 
-    def test_page(self) -> None:
-        """Every block runs, and prints the output on the page."""
+    def test_front_page(self) -> None:
+        """The example of the front page."""
+        self.check("index.md", at_least=1)
+
+    def test_keys(self) -> None:
+        """The page about keys and watches."""
+        self.check("python-client.md", at_least=20)
+
+    def test_locks(self) -> None:
+        """The page about locks and elections."""
+        self.check("locks.md", at_least=7)
+
+    def test_frameworks(self) -> None:
+        """The page about frameworks and processes."""
+        self.check("frameworks.md", at_least=4)
+
+    def check(self, name: str, *, at_least: int) -> None:
+        """Run every block that is no copy of an example's file, and compare the output with the page."""
         shown: list[str] = []
-        text = "".join(page.read_text(encoding="utf-8") for page in (PAGE, PAGE.with_name("native-client.md")))
-        for block in re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
+        text = (DOCS / name).read_text(encoding="utf-8")
+        for block in re.findall(r"(?<!-->)\n```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
             # After the print, or below a loop on separate lines.
             shown.extend(re.findall(r"(?:print\(.*\)  |^)# (.*)$", block, re.MULTILINE))
-            exec(compile(block, str(PAGE), "exec"), self.scope)
+            exec(compile(block, name, "exec"), self.scope)
             if "NativeClient" in block:
-                running = Deferred.fromCoroutine(self.scope.pop("main")(self.clock))
+                running = Deferred.fromCoroutine(self.scope.pop("load")(self.clock))
                 self.clock.pump([0] * 50)
                 self.successResultOf(running)
             elif "react(" in block:
                 self.driver.run(lambda: self.scope.pop("main")(self.driver.reactor))
             self.assertEqual(self.printed, shown)
-        self.assertGreater(len(shown), 30)
+        self.assertGreaterEqual(len(shown), at_least)
         self.assertEqual(self.clock.getDelayedCalls(), [])
