@@ -29,6 +29,7 @@ from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.garbage_collector import GarbageCollector
 from raftkv.daemon.listening_ports import BoundEndpoint
 from raftkv.daemon.lock_files import DirectoryLock, PidFile
+from raftkv.daemon.log_output import process_writer
 from raftkv.daemon.machine_figures import MachineFigures
 from raftkv.daemon.node_process import (
     Supervisor,
@@ -88,7 +89,7 @@ from raftkv.transport.descriptors import ConnectionQuota, descriptors_for, peer_
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.tls_endpoints import MemberDialer, TlsListener
 from raftkv.web import HttpService
-from raftkv.web.prometheus_metrics import DurationMetric
+from raftkv.web.prometheus_metrics import CounterMetric, DurationMetric
 from raftkv.workers.worker_pool import HttpWorkerPool, WorkerEndpoint
 
 _log = Logger()
@@ -293,13 +294,14 @@ class _NodeServices:
 
     def _client_ports(self, node: Replica | UnavailableNode) -> list[Any]:
         self._node_changed(node)
+        dropped_lines = CounterMetric("raftkv_dropped_log_lines_total", lambda: process_writer.dropped)
         environment = PortEnvironment(
             clock=self._reactor,
             wall_seconds=time.time,
             run_blocking=self._run_blocking,
             rpc_endpoint=self._rpc_port,
             quota=self._quota,
-            collectors=(ProcessCollector(registry=None), self._log_writes, self._workers),
+            collectors=(ProcessCollector(registry=None), self._log_writes, self._workers, dropped_lines),
         )
         ports = client_ports(node, self._live, environment)
         self._authorizer = ports.authorizer

@@ -31,6 +31,7 @@ with quick_imports():
     )
     from raftkv.daemon.service_user import ServiceUser
     from raftkv.errors import ConfigurationError, StorageError
+    from raftkv.log_lines.hidden_keys import without_keys
     from raftkv.persistence.data_directory import load_joined, load_meta
     from raftkv.persistence.disk import LocalDisk
 
@@ -124,6 +125,7 @@ class Options(usage.Options):
                 syslog_prefix=syslog_prefix,
                 user=self.user,
                 as_json=bool(self["json"]),
+                is_encrypted=lambda: bool(self.live.current.encryption_key_file),
             )
         )
         twistd["logger"] = OBSERVER_NAME
@@ -158,6 +160,8 @@ def makeService(options: Options) -> IService:
 
 def _refusal(error: Exception, options: Options) -> SystemExit:
     text = f"raftkv: {error}"
+    if isinstance(error, StorageError) and options.config.encryption_key_file:
+        text = without_keys(text)
     return SystemExit(with_priority("error", text) if is_journal(sys.stderr) and not options["json"] else text)
 
 

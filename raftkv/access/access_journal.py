@@ -7,7 +7,6 @@ records are bounded, and at each bound the user with the most records loses some
 from __future__ import annotations
 
 import os
-from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -19,6 +18,8 @@ from twisted.logger import Logger
 
 from raftkv.access.passwords import RunBlocking
 from raftkv.errors import RaftKVError
+from raftkv.log_lines.hidden_keys import hiding_keys
+from raftkv.log_lines.line_backlog import LineBacklog
 
 MAX_LISTED_CALLERS: Final = 1_000
 
@@ -26,7 +27,6 @@ _MAX_TALLIES: Final = 10_000
 _MAX_LINE_BYTES: Final = 16 * 1024
 _SHORTENED_CHARACTERS: Final = 200  # of each text in a line that is too long; JSON takes up to six bytes for each
 _MAX_UNWRITTEN_BYTES: Final = 32 * 1024 * 1024
-_RESERVE_BYTES: Final = 64 * 1024  # on top of that, for each source of lines
 _WARNING_SECONDS: Final = 60.0
 _MAX_WARNED: Final = 50  # callers of one user in that time
 
@@ -73,6 +73,7 @@ class AccessJournal:
     :param append: appends to the file with this path.
     :ivar records_writes: whether permitted writes belong in the audit file; likewise ``records_reads``.
     :ivar has_failed: whether the audit file cannot be written.
+    :ivar is_encrypted: whether the names of keys must stay out of the log; the audit file has them anyway.
     """
 
     _log = Logger()
@@ -80,7 +81,7 @@ class AccessJournal:
     def __init__(
         self, run: RunBlocking, append: Callable[[str, bytes], None], wall_seconds: Callable[[], float]
     ) -> None:
-        self.records_writes = self.records_reads = self.has_failed = False
+        self.records_writes = self.records_reads = self.has_failed = self.is_encrypted = False
         self._run = run
         self._append = append
         self._wall_seconds = wall_seconds
@@ -89,9 +90,8 @@ class AccessJournal:
         self._unreported: dict[str | None, dict[CallerTally, int]] = {}  # by user: refusals since a caller's warning
         self._reported_at = wall_seconds()
         self._path = ""
-        self._unwritten = bytearray()
-        self._unwritten_bytes: Counter[_Source] = Counter()
-        self._dropped_lines: Counter[_Source] = Counter()
+        self._unwritten: LineBacklog[_Source, bytes] = LineBacklog(_MAX_UNWRITTEN_BYTES)
+        self._retried_line = b""
         self._is_path_new = False
         self._writing = DeferredLock()
 
@@ -141,8 +141,8 @@ class AccessJournal:
             unreported[tally] += 1
         elif len(unreported) < _MAX_WARNED:
             unreported[tally] = 0
-            self._log.warn(
-                "refused {user} at {peer}: {reason}", user=_shown(tally), peer=tally.address, reason=str(error)
+            hiding_keys(self._log, self.is_encrypted).warn(
+                "refused {user} at {peer}: {reason}", user=_shown(tally), peer=tally.address, reason=error
             )
         self.record(tally, error.code, fields)
 
@@ -150,14 +150,10 @@ class AccessJournal:
         """Add a line to the audit file, if there is one."""
         if not self._path:
             return
-        source = tally.user, result
-        if len(self._unwritten) > _MAX_UNWRITTEN_BYTES and self._unwritten_bytes[source] > _RESERVE_BYTES:
-            self._dropped_lines[source] += 1
+        line = self._line({**tally.document(), **fields, "result": result})
+        # A copy, because the result of orjson keeps a buffer of several times its length.
+        if not self._unwritten.add((tally.user, result), bytes(memoryview(line)), len(line)):
             self._fail("it does not keep up with the requests")
-        else:
-            line = self._line({**tally.document(), **fields, "result": result})
-            self._unwritten += line
-            self._unwritten_bytes[source] += len(line)
 
     def _line(self, fields: Mapping[str, object]) -> bytes:
         """Return a line of the file. If it would be too long, it has only the beginnings of its texts and lists."""
@@ -189,12 +185,11 @@ class AccessJournal:
         return self._writing.run(self._write)
 
     async def _write(self) -> None:
-        for (user, result), count in self._dropped_lines.items():
-            self._unwritten += self._line({"user": user, "dropped": count, "result": result})
-        path, data = self._path, bytes(self._unwritten)
-        self._unwritten.clear()
-        self._unwritten_bytes.clear()
-        self._dropped_lines.clear()
+        lines, dropped = self._unwritten.take()
+        for (user, result), count in dropped.items():
+            lines.append(self._line({"user": user, "dropped": count, "result": result}))
+        path, data, self._retried_line = self._path, b"".join([self._retried_line, *lines]), b""
+        lines.clear()  # frees their memory while the write blocks
         if not path or not (data or self._is_path_new):  # a wrong path is reported before the first record
             return
         self._is_path_new = False
@@ -203,7 +198,7 @@ class AccessJournal:
         except OSError as error:
             self._fail(error.strerror or str(error))
             self._is_path_new = not data
-            self._unwritten[:0] = data[data.rfind(b"\n", 0, -1) + 1 :]  # retried, to notice when the file works again
+            self._retried_line = data[data.rfind(b"\n", 0, -1) + 1 :]  # to notice when the file works again
         else:
             self.has_failed = False
 

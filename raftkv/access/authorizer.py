@@ -114,6 +114,7 @@ class Authorizer(Service):
         """Use a reloaded configuration."""
         self._local.config = config
         self._journal.configure(config.audit_file, config.audit_level)
+        self._journal.is_encrypted = bool(config.encryption_key_file)
         self._known.clear()
 
     def startService(self) -> None:

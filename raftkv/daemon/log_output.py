@@ -6,21 +6,22 @@ twistd creates the log observer itself, from a name in ``--logger``. So :func:`c
 
 from __future__ import annotations
 
+import atexit
 import json
 import os
+import select
 import signal
 import sys
-import threading
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from io import FileIO
 from itertools import pairwise
-from typing import IO, Any
+from typing import IO, Any, cast
 
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.logger import (
-    FileLogObserver,
     FilteringLogObserver,
     ILogObserver,
     LegacyLogObserverWrapper,
@@ -31,8 +32,11 @@ from twisted.logger import (
     eventAsText,
     formatEventAsClassicLogText,
 )
+from zope.interface import provider
 
+from raftkv.daemon.log_writer import LogWriter
 from raftkv.daemon.service_user import ServiceUser, open_for_service
+from raftkv.log_lines.hidden_keys import KeyHidingObserver
 
 _ROTATE_BYTES = 16 * 1024 * 1024
 _KEPT_FILES = 10
@@ -49,6 +53,7 @@ class LogDestination:
     :ivar path: a file, or ``None`` for standard output.
     :ivar syslog_prefix: if set, lines are written to syslog with this prefix.
     :ivar user: the owner of the file.
+    :ivar is_encrypted: returns whether the names of keys must stay out of the log.
     """
 
     level: str = "info"
@@ -56,8 +61,10 @@ class LogDestination:
     syslog_prefix: str | None = None
     user: ServiceUser = field(default_factory=ServiceUser)
     as_json: bool = False
+    is_encrypted: Callable[[], bool] = field(default=lambda: False, compare=False)
 
 
+process_writer = LogWriter()  #: has no destination if twistd or twist uses another observer
 _chosen = LogDestination()
 _filter = LogLevelFilterPredicate()
 
@@ -75,13 +82,15 @@ def set_level(level: str) -> None:
 
 def observer() -> ILogObserver:
     """Return the log observer of the process; twistd calls this once, before it forks."""
-    return make_observer(_chosen)
+    atexit.register(process_writer.finish)
+    return make_observer(_chosen, process_writer)
 
 
-def make_observer(destination: LogDestination) -> ILogObserver:
-    """Return an observer for a destination."""
+def make_observer(destination: LogDestination, writer: LogWriter) -> ILogObserver:
+    """Return an observer for a destination, whose lines appear when the writer is started."""
     set_level(destination.level)
-    filtered: ILogObserver = FilteringLogObserver(_sink(destination), [_filter])
+    sink = KeyHidingObserver(destination.is_encrypted, _sink(destination, writer))
+    filtered: ILogObserver = FilteringLogObserver(sink, [_filter])
     return filtered
 
 
@@ -101,7 +110,7 @@ def with_priority(level: str, text: str) -> str:
 
 
 class LogFile:
-    """A log file that is rotated when it is large, and on request.
+    """A log file that is rotated when it is large, and on request. Only the thread of the writer uses it.
 
     Twisted's own class keeps an offset, so a file that logrotate truncates (``copytruncate``) would start with a hole.
     And it would continue to write to a file that was renamed.
@@ -113,33 +122,27 @@ class LogFile:
 
     def __init__(self, path: str) -> None:
         self._path = os.path.realpath(path) if os.path.isfile(path) else path
-        self._lock = threading.RLock()  # any thread may write, and this class logs, too
         self._file = self._open()
 
     def write(self, text: str) -> None:
-        """Write a part of a line; called by the observer."""
-        with self._lock:
-            if os.fstat(self._file.fileno()).st_size >= _ROTATE_BYTES:
-                self._rotate()
-            self._file.write(text.encode("utf-8", "backslashreplace"))
-
-    def flush(self) -> None:
-        """Do nothing, because the file has no buffer."""
+        """Append lines."""
+        if os.fstat(self._file.fileno()).st_size >= _ROTATE_BYTES:
+            self._rotate()
+        _write_all(self._file.fileno(), text)
 
     def renew(self) -> None:
         """Rotate the file; if it was renamed or replaced, open the path again."""
-        with self._lock:
+        try:
             try:
                 is_moved = not os.path.samestat(os.stat(self._path), os.fstat(self._file.fileno()))
             except FileNotFoundError:
                 is_moved = True
-            if not is_moved:
-                self._rotate()
-                return
-            try:
+            if is_moved:
                 self._reopen()
-            except OSError as error:
-                self._log.error("log file {path}: cannot be opened: {reason}", path=self._path, reason=error.strerror)
+            else:
+                self._rotate()
+        except OSError as error:
+            self._log.error("log file {path}: cannot be opened: {reason}", path=self._path, reason=error.strerror)
 
     def close(self) -> None:
         self._file.close()
@@ -161,24 +164,70 @@ class LogFile:
         return open(self._path, "ab", buffering=0)
 
 
-def _sink(destination: LogDestination) -> ILogObserver:
+def _sink(destination: LogDestination, writer: LogWriter) -> ILogObserver:
+    """Connect a writer to a destination. Events are formatted at once, because their fields may change later."""
     if destination.syslog_prefix is not None:
-        from twisted.python import syslog
-
-        return LegacyLogObserverWrapper(syslog.SyslogObserver(destination.syslog_prefix).emit)  # type: ignore[arg-type] # a function will do
-    format_line = _json_line if destination.as_json else formatEventAsClassicLogText
-    if destination.path is None:
+        return _syslog_sink(destination.syslog_prefix, writer)
+    format_line: Callable[[LogEvent], str | None] = _json_line if destination.as_json else formatEventAsClassicLogText
+    if destination.path is not None:
+        file = _open_file(destination.path, destination.user)
+        _renew_on_signal(partial(writer.call, file.renew))
+        writer.write = lambda lines: file.write("".join(lines))
+    elif sys.stdout is not None:
+        # Not through sys.stdout: Python aborts at its exit if a blocked thread holds the lock of that buffer.
+        descriptor, encoding = sys.stdout.fileno(), sys.stdout.encoding
+        writer.write = lambda lines: _write_all(descriptor, "".join(lines), encoding)
         if is_journal(sys.stdout):
-            return FileLogObserver(sys.stdout, partial(_journal_lines, as_json=destination.as_json))
-        return FileLogObserver(sys.stdout, format_line)
+            format_line = partial(_journal_lines, as_json=destination.as_json)
+    else:  # it was closed
+        writer.write = lambda lines: None
+
+    @provider(ILogObserver)
+    def add(event: LogEvent) -> None:
+        if line := format_line(event):
+            writer.add(event["log_level"], line, len(line))
+
+    return cast(ILogObserver, add)
+
+
+def _syslog_sink(prefix: str, writer: LogWriter) -> ILogObserver:
+    from twisted.python.syslog import SyslogObserver
+
+    emit = SyslogObserver(prefix).emit
+
+    def write(events: list[LogEvent]) -> None:
+        for event in events:
+            emit(event)
+
+    def add(event: LogEvent) -> None:
+        if text := eventAsText(event, includeTimestamp=False, includeSystem=False):
+            # Python's syslog rejects NUL and surrogates.
+            text = text.encode("utf-8", "backslashreplace").decode().replace("\0", "\\0")
+            formatted = {"message": (text,), "system": event["system"], "isError": event["isError"]}
+            writer.add(event["log_level"], formatted, len(text) + sys.getsizeof(formatted))
+
+    writer.write = write
+    return LegacyLogObserverWrapper(add)  # type: ignore[arg-type] # a function will do
+
+
+def _open_file(path: str, user: ServiceUser) -> LogFile:
     try:
-        with destination.user.effective():
-            os.close(open_for_service(destination.path, os.O_RDWR))
-            file = LogFile(destination.path)
+        with user.effective():
+            os.close(open_for_service(path, os.O_RDWR))
+            return LogFile(path)
     except OSError as error:
-        raise SystemExit(f"raftkv: log file {destination.path}: cannot be written: {error.strerror}") from None
-    _renew_on_signal(file)
-    return FileLogObserver(_as_text(file), format_line)
+        raise SystemExit(f"raftkv: log file {path}: cannot be written: {error.strerror}") from None
+
+
+def _write_all(descriptor: int, text: str, encoding: str = "utf-8") -> None:
+    rest = memoryview(text.encode(encoding, "backslashreplace"))
+    while rest:
+        try:
+            rest = rest[os.write(descriptor, rest) :]
+        except BlockingIOError:  # another process that shares the pipe has made it non-blocking
+            poller = select.poll()
+            poller.register(descriptor, select.POLLOUT)
+            poller.poll()
 
 
 def _journal_lines(event: LogEvent, *, as_json: bool) -> str:
@@ -196,19 +245,14 @@ def _json_line(event: LogEvent) -> str:
     return json.dumps(fields, separators=(",", ":")) + "\n"
 
 
-def _as_text(file: LogFile) -> IO[Any]:
-    # LogFile has the methods that the observer calls.
-    return file  # type: ignore[return-value]
-
-
-def _renew_on_signal(file: LogFile) -> None:
+def _renew_on_signal(renew: Callable[[], None]) -> None:
     """Rotate the file on SIGUSR1."""
 
-    def renew(_signal: int, _frame: object) -> None:
+    def handle(_signal: int, _frame: object) -> None:
         from twisted.internet import reactor
 
-        # A signal handler can interrupt a write in the same thread.
-        IReactorFromThreads(reactor).callFromThread(file.renew)
+        # A signal handler can interrupt the writer's methods in the same thread.
+        IReactorFromThreads(reactor).callFromThread(renew)
 
     if not signal.getsignal(signal.SIGUSR1):
-        signal.signal(signal.SIGUSR1, renew)
+        signal.signal(signal.SIGUSR1, handle)

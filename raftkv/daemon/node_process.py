@@ -24,6 +24,8 @@ from twisted.logger import ILogObserver, LogEvent, Logger, globalLogPublisher
 from zope.interface import implementer
 
 from raftkv.daemon.garbage_collector import tune_collector
+from raftkv.daemon.log_output import process_writer
+from raftkv.daemon.log_writer import LogWriter
 from raftkv.errors import ConfigurationError, InvariantViolation, StorageError
 
 EXIT_FATAL: Final = 70  #: EX_SOFTWARE of sysexits.h: the node stopped because it could not continue safely
@@ -97,6 +99,7 @@ class Supervisor(Service):
     :param reactor: the real reactor.
     :param node_id: for the log.
     :param reload: reloads the configuration, and logs the outcome.
+    :param log_writer: is started with this service, which is after the fork of twistd.
     :param exit_process: ends the process at once with a status.
     """
 
@@ -109,10 +112,12 @@ class Supervisor(Service):
         reactor: Any,
         node_id: str,
         reload: Callable[[], object],
+        log_writer: LogWriter = process_writer,
         exit_process: Callable[[int], object] = os._exit,
     ) -> None:
         self._reactor = reactor
         self._node_id = node_id
+        self._log_writer = log_writer
         self._exit_process = exit_process
         self._error: BaseException | None = None
         self._stopping = False
@@ -122,6 +127,7 @@ class Supervisor(Service):
     def startService(self) -> None:
         """Handle signals, and watch the log for fatal errors."""
         super().startService()
+        self._log_writer.start()
         globalLogPublisher.addObserver(self._watch)
         self._reactor.callWhenRunning(self._take_signals)
         self._reactor.addSystemEventTrigger("after", "shutdown", self._leave)
@@ -179,8 +185,7 @@ class Supervisor(Service):
 
     def _exit(self, status: int) -> None:
         # twistd always returns 0, and sys.exit would wait for a thread that hangs in a sync.
-        for stream in (sys.stdout, sys.stderr):
-            stream.flush()
+        self._log_writer.finish()
         self._exit_process(status)
 
 

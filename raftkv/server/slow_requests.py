@@ -9,6 +9,7 @@ from typing import Any, Final
 from twisted.logger import Logger
 
 from raftkv.interfaces import RequestReport
+from raftkv.log_lines.hidden_keys import hiding_keys
 from raftkv.server.wait_history import Cause, WaitHistory
 
 INTERVAL_SECONDS: Final = 10.0
@@ -79,10 +80,10 @@ class SlowRequests:
 
     def _write(self, request: RequestReport, cause: Cause) -> None:
         key = "-"
-        if request.key is not None and not self._is_encrypted():
+        if request.key is not None:
             # In ASCII, since other characters can end lines and control terminals.
             key = repr(request.key[:_MAX_KEY_BYTES])[1:] + "..." * (len(request.key) > _MAX_KEY_BYTES)
-        self._log.warn(
+        hiding_keys(self._log, self._is_encrypted()).warn(
             "slow request: {route} by {user} from {peer} took {duration_seconds} s "
             "(key {key}, {size_bytes} bytes, result {status}); it waited for {reason}",
             route=request.operation,

@@ -43,7 +43,7 @@ from raftkv.web.klein_app import app
 from raftkv.web.lease_routes import LeaseRoutes
 from raftkv.web.lock_routes import ElectionRoutes, LockRoutes
 from raftkv.web.openapi import OpenApiRoute
-from raftkv.web.prometheus_metrics import OverloadMetric, RequestMetrics, make_registry
+from raftkv.web.prometheus_metrics import CounterMetric, RequestMetrics, make_registry
 from raftkv.web.range_routes import EmptyKeyRoutes, RangeRoutes
 from raftkv.web.request_credentials import NAMESPACE_PATH, cookie_header, credentials_of, split_namespace
 from raftkv.web.request_observer import RequestObserver
@@ -111,7 +111,7 @@ class Api:
         store = StoreAccess(limits, turns)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
-        collectors = (OverloadMetric(self.overload), *collectors)
+        collectors = (CounterMetric("raftkv_overload_refusals_total", lambda: authorizer.overload.refused), *collectors)
         registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
         node_routes = NodeRoutes(node, registry, reload, guessed_http_addr, TurnBudget(clock))
         self._transactions = TransactionRoutes(store, tokens)

@@ -151,6 +151,11 @@ _TABLE: Final = (
     Metric("raftkv_http_workers", "gauge", "HTTP workers that are ready."),
     Metric("raftkv_http_worker_failures_total", "counter", "HTTP workers that have failed."),
     Metric("raftkv_http_worker_requests_total", "counter", "Requests that HTTP workers have parsed for the node."),
+    Metric(
+        "raftkv_dropped_log_lines_total",
+        "counter",
+        "Log messages that were lost because standard output, the log file or syslog was too slow or failed.",
+    ),
     # -- the process; exported by prometheus_client
     Metric("process_cpu_seconds_total", "counter", "Total user and system CPU time spent in seconds."),
     Metric("process_resident_memory_bytes", "gauge", "Resident memory size in bytes."),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from itertools import accumulate, chain, islice
 from typing import Any, Final
 
@@ -18,7 +18,6 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from raftkv.access.overload import OverloadControl
 from raftkv.alarms import ALARMS
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.interfaces import INode
@@ -146,15 +145,19 @@ class RequestMetrics(Collector):
         return family
 
 
-class OverloadMetric(Collector):
-    """Exports the number of requests that were refused in an overload."""
+class CounterMetric(Collector):
+    """Exports a counter without labels.
 
-    def __init__(self, overload: OverloadControl) -> None:
-        self._overload = overload
+    :param name: in the table of metrics.
+    """
+
+    def __init__(self, name: str, value: Callable[[], float]) -> None:
+        self._name = name
+        self._value = value
 
     def collect(self) -> Iterator[Metric]:
-        family = _labelled("raftkv_overload_refusals_total", CounterMetricFamily)
-        family.add_metric((), self._overload.refused)
+        family = _labelled(self._name, CounterMetricFamily)
+        family.add_metric((), self._value())
         yield family
 
 

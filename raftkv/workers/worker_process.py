@@ -86,7 +86,8 @@ def run_worker(reactor: Any, link_descriptor: int, sockets_descriptor: int) -> N
     link = socket.socket(fileno=link_descriptor)
     worker.attach(link)
     link.setblocking(True)  # input that the node cannot take yet stays in the clients' sockets; the node never blocks
-    globalLogBeginner.beginLoggingTo([worker.forward_error], redirectStandardIO=False)  # type: ignore[list-item]  # a function will do
+    # This includes standard error, on which a write could block.
+    globalLogBeginner.beginLoggingTo([worker.forward_error])  # type: ignore[list-item]  # a function will do
     freeze_long_lived()
     GarbageCollector(reactor).startService()
     reactor.run(installSignalHandlers=False)

@@ -90,7 +90,7 @@ class LayeringTests(SynchronousTestCase):
         "snapshot": {"errors", "interfaces", "raft", "persistence", "checksums"},
         "engine": {"errors", "interfaces", "raft", "kvstore", "persistence", "snapshot", "checksums"},
         "reading": {"key_text", "errors", "interfaces", "kvstore"},
-        "access": {"errors", "interfaces", "config", "transport", "kvstore", "reading", "watches"},
+        "access": {"log_lines", "errors", "interfaces", "config", "transport", "kvstore", "reading", "watches"},
         "protocols": {
             "key_text",
             *("errors", "interfaces", "config", "raft", "kvstore", "reading"),
@@ -112,6 +112,7 @@ class LayeringTests(SynchronousTestCase):
             "snapshot",
         },
         "server": {
+            "log_lines",
             "alarms",
             "key_text",
             *("dialing", "discovery", "tls"),
@@ -119,6 +120,7 @@ class LayeringTests(SynchronousTestCase):
             *("engine", "etcd", "offline", "protocols", "transport", "watches", "__version__"),
         },
         "watches": {"errors"},
+        "log_lines": {"errors"},
         "http2": set(),
         "etcd": {
             *("errors", "interfaces", "kvstore", "reading", "watches", "config", "access", "transport"),
@@ -160,7 +162,7 @@ class LayeringTests(SynchronousTestCase):
             *("errors", "interfaces", "config", "kvstore", "transport", "access"),
             *("protocols", "web", "daemon", "quick_imports", "__version__"),
         },
-        "daemon": {"transport", "persistence", "errors", "config", "interfaces"},
+        "daemon": {"log_lines", "transport", "persistence", "errors", "config", "interfaces"},
     }
 
     # The libraries that the parts without I/O may import, besides the standard library without IMPURE.

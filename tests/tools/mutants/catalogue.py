@@ -61,6 +61,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "workers": ("tests.unit.workers", "tests.unit.ports"),
     "errors.py": ("tests.unit.ports",),
     "daemon": ("tests.unit.daemon",),
+    "log_lines": ("tests.unit.log_lines", "tests.unit.daemon"),
     "client": ("tests.unit.client",),
 }
 

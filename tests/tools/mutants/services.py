@@ -281,4 +281,25 @@ MUTANTS = (
         ),
         hints=("tests.unit.client.test_batch", "tests.unit.protocols.test_rpc"),
     ),
+    Mutant(
+        name="last-log-line-lost",
+        rule="The pending lines of the log are written before the exit after a fatal error.",
+        reference="our design",
+        edits=(Edit("raftkv/daemon/node_process.py", "        self._log_writer.finish()\n", ""),),
+        hints=("tests.unit.daemon.test_node_process",),
+    ),
+    Mutant(
+        name="unread-log-fills-the-memory",
+        rule="The lines that wait for a blocked log are bounded.",
+        reference="our design",
+        edits=(Edit("raftkv/log_lines/line_backlog.py", "        self._size_bytes += size_bytes\n", ""),),
+        hints=("tests.unit.daemon.test_log_writer",),
+    ),
+    Mutant(
+        name="encrypted-node-logs-keys",
+        rule="An encrypted node logs no names of keys.",
+        reference="our design",
+        edits=(Edit("raftkv/log_lines/hidden_keys.py", "if self._is_encrypted():", "if False:"),),
+        hints=("tests.unit.log_lines.test_hidden_keys",),
+    ),
 )

@@ -32,6 +32,14 @@ class JournalTests(ServedClusterTestCase):
             self.assertEqual([(each["action"], each["result"]) for each in records], expected[:count])
             self.assertEqual((records[0]["user"], records[0]["needs"]), ("ann", [{"right": "write", "key": "b"}]))
 
+    def test_encrypted(self) -> None:
+        """An encrypted node logs a refusal without its key, for any observer of the log."""
+        ann = self.user("ann")
+        self.node.configure(encryption_key_file="keys")
+        with capturedLogs() as events:
+            self.expect(403, "PUT /v1/kv/planted", ann, body=b"")
+        self.assertIn("needs the right write in the namespace default", formatEvent(events[0]))
+
     def test_compacted_history(self) -> None:
         """Authors of keys that leave the history stay in the audit file, and changes of the accounts in the trail."""
         ann, bob = self.user("ann"), self.user("bob")
@@ -125,6 +133,7 @@ class FloodTests(SynchronousTestCase):
     def test_dropped_lines(self) -> None:
         """If the file does not keep up, only the flood loses lines, even in the name of a user; they are counted."""
         self.patch(access_journal, "_MAX_UNWRITTEN_BYTES", 10_000)
+        self.setUp()
         journal = self.journal
         for _ in range(100):
             journal.refused(journal.tally("ann", "password", "::2"), Unauthenticated(), {"key": "k" * 1000})

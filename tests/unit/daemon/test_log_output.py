@@ -2,30 +2,44 @@
 
 from __future__ import annotations
 
-import io
 import os
 import signal
 import sys
 from pathlib import Path
+from typing import Any
 
 from twisted.logger import Logger, LogPublisher
 from twisted.python.reflect import namedAny
+from twisted.python.syslog import SyslogObserver
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.daemon import log_output
 from raftkv.daemon.log_output import OBSERVER_NAME, LogDestination, LogFile, choose, make_observer
+from raftkv.daemon.log_writer import LogWriter
 
 
 class LogTests(SynchronousTestCase):
     """The process's log observer."""
 
+    def setUp(self) -> None:
+        self.writer = LogWriter()  # not started, so that its lines are written by ``finish``
+
+    def logger(self, **settings: Any) -> Logger:
+        return Logger("part", observer=make_observer(LogDestination(**settings), self.writer))
+
+    def redirect_output(self) -> Path:
+        path = Path(self.mktemp())
+        self.patch(sys, "stdout", self.enterContext(path.open("w")))
+        return path
+
     def lines_at(self, level: str) -> list[str]:
         """Return the messages that get through at a level, logged with each of the levels in turn."""
         path = self.mktemp()
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.getsignal(signal.SIGUSR1))
-        log = Logger(observer=LogPublisher(make_observer(LogDestination(level=level, path=path))))
+        log = self.logger(level=level, path=path)
         for name in ("debug", "info", "warn", "error", "critical"):
             getattr(log, name)(f"{name} line")
+        self.writer.finish()
         with open(path) as file:
             return [line.split()[-2] for line in file]
 
@@ -37,18 +51,37 @@ class LogTests(SynchronousTestCase):
 
     def test_standard_output(self) -> None:
         """Without a file the lines go to standard output."""
-        output = io.StringIO()
-        self.patch(sys, "stdout", output)
-        Logger(observer=LogPublisher(make_observer(LogDestination()))).info("hello")
-        self.assertIn("hello", output.getvalue())
+        path = self.redirect_output()
+        self.logger().info("hello")
+        self.writer.finish()
+        self.assertIn("hello", path.read_text())
+
+    def test_syslog(self) -> None:
+        """Only the writer calls syslog, which may block: for each line, with the text at the time of the event."""
+        calls, items = [], ["a"]
+        self.patch(SyslogObserver, "openlog", lambda *_: None)
+        self.patch(SyslogObserver, "syslog", lambda _, *arguments: calls.append(arguments))
+        log = self.logger(syslog_prefix="kv")
+        log.info("{what}", what=items)
+        log.error("b\nc\0")
+        items.clear()
+        self.assertEqual(calls, [])
+        self.writer.finish()
+        self.assertEqual(calls, [(6, "[-] ['a']"), (1, "[-] b"), (1, "[-] \tc\\0")])
+
+    def test_encrypted(self) -> None:
+        """The log of an encrypted node hides the names of keys, whichever part logs them."""
+        path = self.redirect_output()
+        self.logger(is_encrypted=lambda: True).warn("{reason}", reason=KeyError(b"name"))
+        self.writer.finish()
+        self.assertRegex(path.read_text(), r"warn\] -\n")
 
     def written_with_journal(self, text: str, *, inode_offset: int = 0, as_json: bool = False) -> str:
         """Return the output for a warning, if systemd has connected standard output or another file to the journal."""
-        path = Path(self.mktemp())
-        with path.open("w") as output:
-            self.patch(sys, "stdout", output)
-            self.patch(os, "environ", {"JOURNAL_STREAM": f"{path.stat().st_dev}:{path.stat().st_ino + inode_offset}"})
-            Logger("part", observer=make_observer(LogDestination(as_json=as_json))).warn("{what}", what=text)
+        path = self.redirect_output()
+        self.patch(os, "environ", {"JOURNAL_STREAM": f"{path.stat().st_dev}:{path.stat().st_ino + inode_offset}"})
+        self.logger(as_json=as_json).warn("{what}", what=text)
+        self.writer.finish()
         return path.read_text()
 
     def test_journal(self) -> None:
@@ -62,15 +95,16 @@ class LogTests(SynchronousTestCase):
 
     def test_found_by_name(self) -> None:
         """twistd finds the observer by its name, and it is the one that was chosen."""
-        output = io.StringIO()
-        self.patch(sys, "stdout", output)
+        path = self.redirect_output()
+        self.patch(log_output, "process_writer", self.writer)
         self.addCleanup(choose, LogDestination())
         choose(LogDestination(level="error"))
         log = Logger(observer=LogPublisher(namedAny(OBSERVER_NAME)()))
         log.info("quiet")
         log.error("loud")
-        self.assertIn("loud", output.getvalue())
-        self.assertNotIn("quiet", output.getvalue())
+        self.writer.finish()
+        self.assertIn("loud", path.read_text())
+        self.assertNotIn("quiet", path.read_text())
 
     def test_renewed(self) -> None:
         """A new file is begun on request: by rotating, and under the old name if the file was moved or replaced."""
@@ -134,5 +168,5 @@ class LogTests(SynchronousTestCase):
     def test_not_writable(self) -> None:
         """A log file that cannot be written ends the start with one line."""
         path = f"{self.mktemp()}/none/log"
-        error = self.assertRaises(SystemExit, make_observer, LogDestination(path=path))
+        error = self.assertRaises(SystemExit, make_observer, LogDestination(path=path), self.writer)
         self.assertEqual(str(error), f"raftkv: log file {path}: cannot be written: No such file or directory")

@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.daemon.log_writer import LogWriter
 from raftkv.daemon.node_process import EXIT_FATAL, Supervisor
 from raftkv.errors import InvariantViolation, StorageError
 
@@ -101,10 +102,12 @@ class SupervisorTests(SynchronousTestCase):
         self.reactor = Reactor()
         self.statuses: list[int] = []
         self.reloads: list[None] = []
+        self.log_writer = LogWriter()
         self.supervisor = Supervisor(
             reactor=self.reactor,
             node_id="n1",
             reload=lambda: self.reloads.append(None),
+            log_writer=self.log_writer,
             exit_process=self.statuses.append,
         )
         self.supervisor.startService()
@@ -144,6 +147,14 @@ class SupervisorTests(SynchronousTestCase):
         self.assertEqual((self.reactor.stopped, self.statuses), (1, []))
         self.reactor.finish()
         self.assertEqual(self.statuses, [EXIT_FATAL])
+
+    def test_last_line(self) -> None:
+        """The pending lines of the log are written before the exit after a fatal error."""
+        self.log_writer.write = self.statuses.extend
+        self.log_writer.add("critical", "last line", 9)
+        self.supervisor.fatal(InvariantViolation("broken"))
+        self.reactor.finish()
+        self.assertEqual(self.statuses, ["last line", EXIT_FATAL])
 
     def test_first_fatal_counts(self) -> None:
         """Of several fatal errors the first is the reason, since the others may follow from it."""
