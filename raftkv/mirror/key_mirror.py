@@ -49,7 +49,7 @@ class MirrorReport(Protocol):
 class Mirror:
     """Keeps the destination of a range equal to its source.
 
-    :param owner: a name that no other process uses.
+    :param owner: a random name without a slash.
     :param now: a monotonic clock, in seconds.
     """
 
@@ -110,7 +110,7 @@ class Mirror:
     def _resume(self) -> None:
         """Read the checkpoint, and write it again, which invalidates all transactions that are still on their way."""
         checkpoint, self._written_at, header = self._range.read_checkpoint()
-        if self._is_owner and checkpoint.owner != self._owner:
+        if self._is_owner and checkpoint.owner != self._owner + self._leases.salt:
             key = quoted_key(self._range.checkpoint_key)
             raise MirrorError(f"another mirror has taken over this range, or {key} was deleted in the destination")
         if not self._written_at and (existing := next(self._range.copies(), None)):
@@ -120,6 +120,7 @@ class Mirror:
                 f"the source is at revision {current}, but revision {checkpoint.revision} was copied from it. To "
                 f"replace the newer copy, set {quoted_key(self._range.checkpoint_key)} to {{}} in the destination"
             )
+        self._leases.salt = checkpoint.lease_salt if checkpoint.owner else f"/{self._owner}"
         # Only a pass over all keys finds the leases of an earlier process, and the keys that have expired since.
         self._revision = 0 if checkpoint.has_leases and not self._is_owner else checkpoint.revision
         self._pending, self._pending_bytes, self._pending_revision = {}, 0, self._revision
@@ -293,7 +294,7 @@ class Mirror:
             revision=revision,
             is_exact=is_exact and not was_lost and revision >= self._exact_from,
             has_leases=bool(self._leases) or was_lost,
-            owner=self._owner,
+            owner=self._owner + self._leases.salt,
         )
         key = self._range.checkpoint_key
         response = self._range.destination.call(

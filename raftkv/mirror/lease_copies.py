@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import heapq
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from raftkv.etcd.etcd_errors import PERMISSION_DENIED
+from raftkv.etcd.etcd_errors import PERMISSION_DENIED, UNAVAILABLE
 from raftkv.mirror.etcd_endpoint import EndpointError
-from raftkv.mirror.mirrored_range import MirroredRange
+from raftkv.mirror.mirrored_range import MirroredRange, MirrorError, quoted_key
 
 #: A lease keeps its first time to live. If the original is about to be renewed, its remaining time would be too short.
 MIN_TTL_SECONDS: Final = 10
@@ -18,6 +19,7 @@ TTL_REFUSAL: Final = "too large lease TTL"
 
 # A copy outlives its original by this time, in which a late renewal is noticed. Three of the seconds cover rounding.
 _GRACE_SECONDS: Final = 4
+_MAX_GRANTS: Final = 10  # of an id that is in use but not found; an expired lease is like that only for a moment
 
 _Copy = tuple[float, int, int, float]  # time of its next check, original id, time to live (0: unknown), earliest end
 
@@ -26,14 +28,17 @@ class LeaseCopies:
     """The leases that a mirror renews.
 
     :ivar was_lost: whether a copy has expired, with its keys, although the original lives. The caller resets it.
+    :ivar salt: part of all ids, from the checkpoint.
     """
 
     def __init__(self, mirrored: MirroredRange, now: Callable[[], float]) -> None:
         self.was_lost = False
+        self.salt = ""
         self._range = mirrored
         self._now = now
         self._granted_at: dict[int, int] = {}  # by original id: revision of the destination; 0 if it existed before
         self._due: list[_Copy] = []  # a heap
+        self._failed_grants: Counter[int] = Counter()  # by original id
 
     def __len__(self) -> int:
         return len(self._granted_at)
@@ -52,10 +57,26 @@ class LeaseCopies:
             except EndpointError as error:
                 if "lease already exists" not in str(error):
                     raise
+                self._require_own(lease)
                 granted_at = ttl = 0
+            del self._failed_grants[lease]
             self._granted_at[lease] = granted_at
             heapq.heappush(self._due, (now + ttl / 3, lease, ttl, now + ttl))
         return lease and self._id(lease)
+
+    def _require_own(self, lease: int) -> None:
+        """Fail unless the lease with the id of a copy can be used. Tenants share the ids, but not the leases."""
+        if self._range.destination.call("LeaseTimeToLive", ID=self._id(lease)).grantedTTL:
+            return
+        self.was_lost = True
+        self._failed_grants[lease] += 1
+        problem = f"the lease id {self._id(lease)} is in use in the destination, but its lease is not found"
+        if self._failed_grants[lease] < _MAX_GRANTS:
+            raise EndpointError(UNAVAILABLE, problem)
+        raise MirrorError(
+            f"{problem}; it probably belongs to another tenant. To use other ids, set "
+            f"{quoted_key(self._range.checkpoint_key)} to {{}} in the destination"
+        )
 
     def _times_of(self, record: Any) -> tuple[int, int]:
         """Return the remaining and the granted time of a record's lease; -1 and 0 if the key has lost it."""
@@ -126,5 +147,5 @@ class LeaseCopies:
 
     def _id(self, lease: int) -> int:
         """Derive the id of a copy, so that a restarted mirror finds it. It has the form of those of nodes."""
-        digest = hashlib.sha256(b"%b/%d" % (self._range.checkpoint_key, lease)).digest()
+        digest = hashlib.sha256(b"%b%b/%d" % (self._range.checkpoint_key, self.salt.encode(), lease)).digest()
         return int.from_bytes(digest) % 2**53 | 2**31

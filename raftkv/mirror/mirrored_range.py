@@ -37,13 +37,19 @@ class MirrorCheckpoint:
     :ivar revision: all changes of the source up to this revision are copied; 0 while the whole range is being copied.
     :ivar is_exact: whether the copy has no later changes. It has while a large revision takes several transactions.
     :ivar has_leases: whether copied keys may expire while no mirror runs.
-    :ivar owner: identifies the process that wrote it.
+    :ivar owner: identifies the process that wrote it, followed by the :attr:`lease_salt`. That has no field of its
+        own, because a mirror of 0.4.0 rejects unknown fields.
     """
 
     revision: int = 0
     is_exact: bool = False
     has_leases: bool = False
     owner: str = ""
+
+    @property
+    def lease_salt(self) -> str:
+        """Distinguishes the lease ids of this copy from those of other tenants; empty if 0.4.0 began the copy."""
+        return "".join(self.owner.partition("/")[1:])
 
 
 @dataclass(frozen=True, kw_only=True)

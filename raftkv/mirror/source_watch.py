@@ -45,6 +45,8 @@ class SourceWatch:
         if response.compact_revision:
             raise ChangesMissed(f"the source has compacted revision {self.revision + 1}")
         if response.canceled:
+            # The reason is only a text. A read renews the login, and fails permanently if a right is missing.
+            self._range.source.call("Range", **prefix_bounds(self._range.prefix), count_only=True)
             raise EndpointError(UNAVAILABLE, f"the source has canceled the watch: {response.cancel_reason}")
         revisions = []
         for revision, events in groupby(response.events, key=lambda event: event.kv.mod_revision):

@@ -182,6 +182,22 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
         self.start_mirror("--from", etcd.url, "--from-auth", str(login), "--to", node.url, "--to-auth", str(login))
         self.assertEqual([node.control("GET", f"/ns/{name}/v1/kv/k").status for name in ("own", "default")], [200, 404])
 
+    def test_second_tenant(self) -> None:
+        """Two tenants get copies of the same key with a lease, although they share the ids of leases."""
+        etcd, node = self.start_etcd(), self.started()
+        source = self.connect(etcd)
+        source.call("Put", key=b"k", lease=source.call("LeaseGrant", TTL=3600).ID)
+        node.control("PUT", "/v1/auth/users/root", {"roles": ["admin"], "password": "a long password"})
+        self.assertEqual(node.control("POST", "/v1/auth/close").status, 200)
+        for name in ("trial", "db"):
+            user = {"roles": ["admin"], "password": "a long password", "etcd_namespace": name}
+            for path, body in ((f"/v1/namespaces/{name}", {}), (f"/v1/auth/users/{name}", user)):
+                self.assertEqual(node.control("PUT", path, body).status, 200, path)
+            (self.folder / name).write_text(f"{name}:a long password")
+            self.assertEqual(self.start_mirror("--from", etcd.url, "--to", node.url, "--to-auth", name).stop(), 0)
+        leases = {node.control("GET", f"/ns/{name}/v1/kv/k").json["lease"] for name in ("trial", "db")}
+        self.assertEqual(len(leases), 2)
+
     def test_unreachable(self) -> None:
         """An address without a server is an error at once."""
         address = f"127.0.0.1:{free_port()}"

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import itertools
+import json
+import math
 from collections import deque
 from random import Random
 
@@ -11,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_errors import (
+    FAILED_PRECONDITION,
     INVALID_ARGUMENT,
     OUT_OF_RANGE,
     PERMISSION_DENIED,
@@ -308,6 +312,68 @@ class MirrorTests(SynchronousTestCase):
         self.mirror(self.assert_equal, pause, self.assert_equal, *[lambda: None] * 12)
         self.assertEqual(self.copies, [(1, 1), (2, 2), (2, 2)])
         self.assertEqual(list(self.destination.call("LeaseLeases").leases), [])
+
+    def unsalted_checkpoint(self):
+        """Write a checkpoint as 0.4.0 does, and return its key and the id that 0.4.0 gives the copy of a new lease."""
+        lease = self.source.call("LeaseGrant", TTL=600).ID
+        self.source.put(b"a/1", lease=lease)
+        key = MirroredRange(self.source, self.destination, **self.prefixes).checkpoint_key
+        self.destination.put(key, b'{"revision":0,"is_exact":false,"has_leases":true,"owner":"5f3a"}')
+        return key, int.from_bytes(hashlib.sha256(b"%b/%d" % (key, lease)).digest()) % 2**53 | 2**31
+
+    def test_existing_lease_ids(self):
+        """A checkpoint of 0.4.0 keeps its lease ids, and a new one has only the fields that 0.4.0 accepts."""
+        key, copy = self.unsalted_checkpoint()
+        self.destination.put(b"b/1", lease=self.destination.call("LeaseGrant", ID=copy, TTL=600).ID)
+        for _ in range(2):
+            self.mirror()
+        self.assertEqual(self.copies, [(1, 0), (1, 0)])
+        self.destination.put(key, b"{}")
+        for _ in range(2):
+            self.mirror()
+        self.assertEqual(self.copies[2:], [(1, 1), (1, 0)])
+        fields = json.loads(self.destination.call("Range", key=key).kvs[0].value)
+        self.assertEqual([*fields], ["revision", "is_exact", "has_leases", "owner"])
+
+    def test_lease_of_another_tenant(self):
+        """An id that stays in use by an invisible lease ends the mirror with advice that helps."""
+        key, taken = self.unsalted_checkpoint()
+        refusals = math.inf
+
+        def occupy(call, name, request):
+            nonlocal refusals
+            if name == "LeaseGrant" and request["ID"] == taken and refusals:
+                refusals -= 1
+                raise EndpointError(FAILED_PRECONDITION, "etcdserver: lease already exists")
+            return call()
+
+        self.assertIn("another tenant", str(self.assertRaises(MirrorError, self.mirror, intercept=occupy)))
+        refusals = 2  # as for a lease that has just expired
+        self.mirror(self.assert_equal, intercept=occupy)
+        self.destination.call("LeaseRevoke", ID=taken)
+        self.destination.put(key, b"{}")
+        refusals = math.inf
+        self.mirror(self.assert_equal, intercept=occupy)
+
+    def test_refused_watch(self):
+        """A watch that the source cancels for a missing right ends the mirror; other cancellations are retried."""
+        self.mirror()
+        is_denied, send = False, SimulatedStream.send
+
+        def cancel(stream, response):
+            return send(stream, {**response, "canceled": is_denied or not self.retries})
+
+        def deny(call, name, request):
+            if is_denied and request.get("range_end") == b"a0":
+                raise EndpointError(PERMISSION_DENIED, "permission denied")
+            return call()
+
+        self.patch(SimulatedStream, "send", cancel)
+        self.source.put(b"a/1")
+        self.mirror(self.assert_equal, intercept=deny)
+        is_denied = True
+        self.source.put(b"a/2")
+        self.assertIn("permission denied", str(self.assertRaises(EndpointError, self.mirror, intercept=deny)))
 
     def remaining_seconds(self, side):
         (lease,) = side.call("LeaseLeases").leases
