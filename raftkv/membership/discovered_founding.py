@@ -186,11 +186,10 @@ class DiscoveredFounding(ClusterSearch):
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
-        super().__init__(own=agreement.own, founded=founded, rejoin=rejoin, failed=failed)
+        super().__init__(own=agreement.own, clock=clock, founded=founded, rejoin=rejoin, failed=failed)
         self.reason = "asking discovery.source for the other nodes"
         self._agreement = agreement
         self._finder = finder
-        self._clock = clock
 
     async def _decide(self) -> None:
         agreement, pause_seconds = self._agreement, _ROUND_SECONDS

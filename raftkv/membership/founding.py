@@ -18,7 +18,7 @@ from twisted.internet import defer
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, ensureDeferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
+from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from raftkv.alarms import HISTORY_ADVICE
@@ -31,6 +31,7 @@ _UNSURE = "it is founding the cluster without this node, or waits for a node wit
 _STRANGER = "it has data, and does not know this node at this address"
 _ROUND_SECONDS = 0.2  #: first interval between two rounds of requests
 _LONGEST_ROUND_SECONDS = 2.0
+_NORMAL_WAIT_SECONDS = 60.0  # for the other nodes of a new cluster; a longer wait gets a warning
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,6 +192,7 @@ class ClusterSearch(Service):
         self,
         *,
         own: Identity,
+        clock: IReactorTime,
         founded: Callable[[Joined], None],
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],
@@ -198,6 +200,9 @@ class ClusterSearch(Service):
         self.reason = "asking the other nodes whether the cluster has begun"
         self.needs_operator = False
         self._own = own
+        self._clock = clock
+        self._began_seconds = clock.seconds()
+        self._level = LogLevel.info  # of the line with that reason
         self._founded = founded
         self._rejoin = rejoin
         self._failed = failed
@@ -257,7 +262,7 @@ class ClusterSearch(Service):
         self.addresses = decision.addresses or self.addresses
         self._with_data = decision.peers
         if is_new and self.addresses:
-            self._log.warn(
+            self._log.info(
                 "{node_id} has an empty data directory, but {peer} belong to an existing cluster: "
                 "it joins as a learner",
                 node_id=self._own.node_id,
@@ -282,9 +287,11 @@ class ClusterSearch(Service):
         )
 
     def _wait_for(self, reason: str) -> None:
-        if reason != self.reason:
-            self.reason = reason
-            self._log.warn("{node_id} cannot start yet: {reason}", node_id=self._own.node_id, reason=reason)
+        is_normal = not self.needs_operator and self._clock.seconds() < self._began_seconds + _NORMAL_WAIT_SECONDS
+        level = LogLevel.info if is_normal else LogLevel.warn
+        if (reason, level) != (self.reason, self._level):
+            self.reason, self._level = reason, level
+            self._log.emit(level, "{node_id} cannot start yet: {reason}", node_id=self._own.node_id, reason=reason)
 
 
 class Founding(ClusterSearch):
@@ -308,10 +315,9 @@ class Founding(ClusterSearch):
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
-        super().__init__(own=own, founded=founded, rejoin=rejoin, failed=failed)
+        super().__init__(own=own, clock=clock, founded=founded, rejoin=rejoin, failed=failed)
         self._peers = peers
         self._ask = ask
-        self._clock = clock
         self._patience_seconds = patience_seconds
         self._needs_all = needs_all
         # These outlast a silence, since the operator restarts such a node to change its settings.

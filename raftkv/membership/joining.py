@@ -13,7 +13,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
+from twisted.logger import Logger, LogLevel
 
 from raftkv.config import NodeConfig
 from raftkv.errors import LOST_MAJORITY_ADVICE, TO_DO, BadRequest, Conflict, NotFound, RaftKVError
@@ -143,7 +143,8 @@ class Joining(Service):
             # Nodes that name only each other would quote each other's reasons without an end.
             why = str(error).partition(f": {_ASKING}")[0].partition(TO_DO)[0]
             self.reason = f"{_ASKING}: {address}: {why}{TO_DO}{_ADVICE}"
-            self._log.warn(
+            self._log.emit(
+                LogLevel.info if self._has_advised else LogLevel.warn,
                 "{node_id} cannot join yet, and will try again: {address}: {reason}",
                 node_id=self._request["id"],
                 address=address,

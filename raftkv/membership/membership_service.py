@@ -336,7 +336,10 @@ class Membership:
         configuration, _ = self._node.committed_configuration()
         known = configuration.members.get(member.id)
         if known is None or known.incarnation != member.incarnation:
-            self._log.info("{peer} has lost its data directory, and joins again with an empty one", peer=member.id)
+            if before is not None and before.incarnation:
+                self._log.info("{peer} has lost its data directory, and joins again with an empty one", peer=member.id)
+            else:  # the cluster was founded without it
+                self._log.info("{peer} joins for the first time", peer=member.id)
             return False
         if before is None or before.incarnation != known.incarnation:
             self._log.info("{peer} is a member with data directory {what}", peer=member.id, what=known.incarnation)

@@ -23,7 +23,7 @@ from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import FoundingReport, Identity, Standing
 from raftkv.protocols.connecting import ListeningPort, ProtocolFactory, Unreachable
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
-from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
+from raftkv.protocols.handshake import NOT_STARTED, HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 
 STANDING: Final = 0  # (STANDING, holds[, attempt, seen, promised]), or (STANDING, holds, knows_address) of a member
@@ -171,7 +171,7 @@ class EmptyNodeProtocol(HandshakeProtocol):
         if hello.identity.node_id == self._identity.node_id and not is_discovery_probe(hello):
             raise Refused(f"its name is {hello.identity.node_id!r}, which is this node's name")
         if hello.purpose is not Purpose.PROBE:
-            raise Refused(f"{self._identity.node_id!r} has not started yet; its data directory is empty")
+            raise Refused(f"{self._identity.node_id!r} {NOT_STARTED}")
 
     def handshake_done(self, hello: Hello) -> None:
         """Respond."""
