@@ -31,6 +31,13 @@ SLOW_ADVICE: Final = {
     "unless it has encryption. If all are small, check the load of its processor",
     "unknown": "compare the time with the metrics of that node",
 }
+#: By the cause of a pause of a node's process.
+PAUSE_ADVICE: Final = {
+    "not_running": "check whether it was stopped, swapping, throttled by a limit or short of processors, or its "
+    "virtual machine was paused",
+    "busy": SLOW_ADVICE["node"],
+    "disk": DISK_ADVICE,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

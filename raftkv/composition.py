@@ -334,6 +334,7 @@ class _NodeServices:
             log_settings=LogSettings.sized(config.log_segment_bytes),
             unreadable=_log_unreadable_snapshot,
             check_snapshots=_in_thread,
+            cpu_seconds=time.process_time,
             machine=MachineFigures(
                 config.data_dir,
                 max_open_files=self._open_files,

@@ -6,7 +6,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftkv.alarms import ALARMS, DISK_ADVICE, HISTORY_ADVICE, KEYS_ADVICE, SILENT_ADVICE, SLOW_ADVICE, THRESHOLD_ADVICE
+from raftkv.alarms import (
+    ALARMS,
+    DISK_ADVICE,
+    HISTORY_ADVICE,
+    KEYS_ADVICE,
+    PAUSE_ADVICE,
+    SILENT_ADVICE,
+    SLOW_ADVICE,
+    THRESHOLD_ADVICE,
+)
 from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
 from raftkv.persistence.key_file import NO_KEY, needs_keys
 
@@ -93,6 +102,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _encryption(answers)
     yield from _machines(answers)
     yield from _slow_requests(answers)
+    yield from _pauses(answers)
 
 
 def _voters(cluster: Mapping[str, Any]) -> list[str]:
@@ -162,6 +172,15 @@ def _slow_requests(answers: Statuses) -> Iterator[Finding]:
             yield warning("slow requests", message, advice if each is group[-1] else "")
     if not found and any("slow_requests" in status for status in answers.values()):
         yield ok("slow requests", "none recently")
+
+
+def _pauses(answers: Statuses) -> Iterator[Finding]:
+    for name, status in answers.items():
+        for each in status.get("pauses", ()):
+            message = f"the process of {name} {each['reason']} for {each['duration']:g} s, {each['age']:.0f} s ago"
+            if each["count"] > 1:
+                message += f"; {each['count']:,} times recently, for up to {each['longest']:g} s"
+            yield warning("pauses", message, PAUSE_ADVICE.get(each["cause"], SILENT_ADVICE))
 
 
 def _histories(answers: Statuses) -> str:

@@ -67,6 +67,7 @@ class Environment:
     :ivar check_snapshots: may begin the search for the newest valid snapshot in a thread, while the log is read. It
         provides a function that returns the result.
     :ivar watch: returns the storage that the driver uses: the given one, or a test's wrapper.
+    :ivar cpu_seconds: returns the processor time that the process has used.
     :ivar machine: returns figures about the machine for the status, as a JSON object.
     :ivar memory: measures the memory of the process; ``None`` if it has no limit.
     :ivar tls_status: returns the fields of the status about TLS, with their ``alarms``.
@@ -98,6 +99,7 @@ class Environment:
     feature_level: int = ANNOUNCED_LEVEL
     check_snapshots: Callable[[NewestSnapshot], AbstractContextManager[NewestSnapshot]] = nullcontext
     watch: Callable[[IStorage], IStorage] = lambda storage: storage
+    cpu_seconds: Callable[[], float] = float
     machine: Callable[[], dict[str, Any]] = dict
     memory: MemoryGauge | None = None
     tls_status: Callable[[], dict[str, Any]] = dict

@@ -56,6 +56,7 @@ from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
 from raftkv.server.driver import Driver, Participant
 from raftkv.server.log_repair_service import LogEntriesSource
+from raftkv.server.process_pauses import ProcessPauses
 from raftkv.server.readiness import CatchUpCheck, Reachability
 from raftkv.server.requests.commit_listeners import CommitListeners
 from raftkv.server.requests.lock_waiters import LockWaiters
@@ -136,6 +137,7 @@ class NodeParts:
     accounts_index: int  # the last entry of feature level 2 at the start, in the log or the snapshot; 0 for none
     log_changes_users: bool  # at the start
     slow_requests: SlowRequests
+    pauses: ProcessPauses
     machine: Callable[[], dict[str, Any]]
     tls_status: Callable[[], dict[str, Any]]
 
@@ -456,6 +458,7 @@ class Replica(Service):
             "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
             **self.snapshotter.status(),
             "slow_requests": self._parts.slow_requests.listed(),
+            **({"pauses": pauses} if (pauses := self._parts.pauses.listed()) else {}),
             "machine": self._parts.machine(),
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),
         }

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import signal
+import time
 from typing import Any
 
 from tests.functional.closed_node import ClosedNodeTestCase
@@ -31,6 +33,15 @@ class DoctorTests(ClosedNodeTestCase):
         self.leader(nodes)
         status, found = self.doctor("-a", nodes[0].url)
         self.assertEqual((status, found["members"]["message"]), (1, "no answer from n3"))
+
+    def test_frozen_node(self) -> None:
+        """A node that was suspended says so, in its log and as a warning."""
+        [node] = self.make_cluster(1)
+        node.signal(signal.SIGSTOP)
+        time.sleep(2)
+        node.signal(signal.SIGCONT)
+        self.wait_until(lambda: "the process of n1 did not run for" in node.log(), "the line")
+        self.assertRegex(run_here(self.folder, "doctor", "-a", node.url).stdout, "warning +pauses: .* n1 did not run")
 
     def test_machine(self) -> None:
         """With a configuration file, the node at its address is asked, and a stopped node is one of the problems."""
