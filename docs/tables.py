@@ -109,9 +109,9 @@ def body_fields(document: str) -> list[str]:
 
 
 def route_table() -> str:
-    """Return the table of raftkv's own routes, in the order of their paths."""
+    """Return the table of raftkv's own routes: first those for keys, and then the others."""
     rows = []
-    for path, method, operation in sorted(app.operations(), key=lambda each: each[0]):
+    for path, method, operation in sorted(app.operations(), key=lambda each: (each[2].right != "keys", each[0])):
         if method != b"OPTIONS" and operation.checks_query and path not in _UNLISTED_PATHS:
             query = [f"`?{name}`" for name in sorted(operation.query)]
             names = ", ".join([*query, *(f"`{name}`" for name in body_fields(operation.document))])

@@ -210,7 +210,7 @@ class KVClient(CallsHandle):
         several strings, or a list. A URL can end with ``/ns/NAME``; ``"unix:PATH"`` is the control socket of a node.
     :param discover: a source of addresses, such as ``"dns:kv.example"``. It is asked again when an address fails.
     :param reactor: ``None``: the global reactor.
-    :param timeout: seconds for a whole call, including retries; at most 600, or ``None`` for that.
+    :param timeout: seconds for a whole call, including retries; at most 600. ``None`` means 600.
     :param attempt_timeout: seconds for one attempt. It should be longer than the nodes' ``limits.leaderWait``,
         otherwise a call ends without a response while there is no leader.
     :param connect_timeout: seconds to open a connection.
