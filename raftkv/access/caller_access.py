@@ -20,6 +20,7 @@ from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.kvstore.lock_reports import is_recent_grant
 from raftkv.kvstore.rights import MONITOR, READ, WRITE
 from raftkv.kvstore.store import Store
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
@@ -325,6 +326,10 @@ class Access:
         """
         count = self._rate_refusal if is_request else None
         return GuardedWatch(self._local, self.rights, request, receiver, count, for_write)
+
+    def is_recent_grant(self, *, lease: int, revision: int, age_seconds: float) -> bool:
+        """Return whether a lock that a write of this client has acquired can be reported without a :meth:`barrier`."""
+        return is_recent_grant(self._key_value.state(), lease=lease, revision=revision, age_seconds=age_seconds)
 
     def revision(self) -> int:
         return self._key_value.revision()

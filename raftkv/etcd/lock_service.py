@@ -1,7 +1,8 @@
 """etcd's Lock and Election services.
 
 Each contender has the key ``NAME/LEASE``, with the lease in hex, and the oldest key wins. Go's client library uses the
-same keys without these services, so both kinds of clients exclude each other.
+same keys without these services, so both kinds of clients exclude each other. A free lock needs no read round, see
+``docs/decisions/lock-grants.md``.
 """
 
 from __future__ import annotations
@@ -20,8 +21,10 @@ from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_service import grant_lease, possible_lease
 from raftkv.etcd.kv_translation import key_range
 from raftkv.etcd.sorted_ranges import RevisionReader
+from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import TARGET_CREATE_REVISION
+from raftkv.kvstore.rights import READ
 from raftkv.watches import WatchEvent, WatchRequest
 
 _DEFAULT_TTL_SECONDS: Final = 60  # for a request without a lease
@@ -34,8 +37,8 @@ def is_contender(key: bytes, lease: int) -> bool:
 
 
 async def lock(call: EtcdCall, request: Request) -> Response:
-    holder = await _acquire(call, request, b"")
-    return {"header": call.header(), "key": holder["key"]}
+    header, holder = await _acquire(call, request, b"")
+    return {"header": header, "key": holder["key"]}
 
 
 async def unlock(call: EtcdCall, request: Request) -> Response:
@@ -45,8 +48,8 @@ async def unlock(call: EtcdCall, request: Request) -> Response:
 
 
 async def campaign(call: EtcdCall, request: Request) -> Response:
-    holder = await _acquire(call, request, request.value)
-    return {"header": call.header(), "leader": holder}
+    header, holder = await _acquire(call, request, request.value)
+    return {"header": header, "leader": holder}
 
 
 async def proclaim(call: EtcdCall, request: Request) -> Response:
@@ -89,17 +92,26 @@ async def observe(stream: EtcdStream) -> None:
         revision = await _NextChange(call, watched, after=revision).wait()
 
 
-async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
-    """Join the contenders, wait until all earlier ones are gone, and return a ``LeaderKey``."""
-    name = request.name
-    # Fails before anything is written if the caller may not see the other contenders.
-    (await call.barrier()).count(*_keys_of(name))
+async def _acquire(call: EtcdCall, request: Request, value: bytes) -> tuple[Response, Response]:
+    """Join the contenders, wait until all earlier ones are gone, and return a header and a ``LeaderKey``."""
+    name, clock = request.name, call.member.clock
+    start, end = _keys_of(name)
+    if not request.lease and call.store.rights.range_refusal(READ, start, end):
+        # Grant no lease to a caller that may not see the other contenders. Its right may be newer than our state.
+        (await call.barrier()).count(start, end)
     lease = possible_lease(request.lease) if request.lease else (await grant_lease(call, _DEFAULT_TTL_SECONDS))[0]
     key = b"%b/%x" % (name, lease)
-    is_repeat = commands.compare(commands.TARGET_VALUE, commands.EQUAL, key, value)
-    get = commands.get(key)
-    result = await call.write(commands.transaction([is_repeat], [get], [commands.put(key, value, lease=lease), get]))
-    created = result[3][-1][1][TARGET_CREATE_REVISION]
+    put, count = commands.put(key, value, lease=lease), commands.range_of(start, end, 1, commands.COUNT_ONLY)
+    is_absent, sent = commands.compare(TARGET_CREATE_REVISION, commands.EQUAL, key, 0), clock.seconds()
+    _, created, is_new, results = await call.write(commands.transaction([is_absent], [count, put]))
+    if not is_new:
+        is_same, get = commands.compare(commands.TARGET_VALUE, commands.EQUAL, key, value), commands.get(key)
+        _, _, _, results = await call.write(commands.transaction([is_same], [get], [put, get]))
+        created = results[-1][1][TARGET_CREATE_REVISION]
+    holder = {"name": name, "key": key, "rev": created, "lease": lease}
+    is_free = is_new and not _count_of(results[0])
+    if is_free and call.store.is_recent_grant(lease=lease, revision=created, age_seconds=clock.seconds() - sent):
+        return call.header(created), holder
     candidacy = commands.put(key, b"")  # stands for the right that the wait needs
     try:
         while True:
@@ -111,11 +123,16 @@ async def _acquire(call: EtcdCall, request: Request, value: bytes) -> Response:
                 raise EtcdError(UNKNOWN, "mutex: session is expired")
             earlier = await _contender(call, name, before=created) if created > 1 else None
             if earlier is None:
-                return {"name": name, "key": key, "rev": created, "lease": lease}
+                return call.header(), holder
             await _NextChange(call, key_range(earlier["key"], b""), after=revision, for_write=candidacy).wait()
     except (EtcdError, RaftKVError):
         await _withdraw(call, name, key, created)
         raise
+
+
+def _count_of(range_result: Result) -> int:
+    _, _, count, _ = range_result
+    return int(count)
 
 
 async def _withdraw(call: EtcdCall, name: bytes, key: bytes, created: int) -> None:

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.persistence.segmented_log import SegmentedLog
 from raftkv.server.requests import keepalive_batching
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
-from raftkv.server.requests.lock_waiters import _Request
+from raftkv.server.requests.lock_waiters import LockWaiters, _Request
 from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
 from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
@@ -68,6 +68,11 @@ class RunTests(SynchronousTestCase):
         """A voter from an old copy that forgets its loss at a restart is detected."""
         self.patch(SegmentedLog, "record_loss", lambda log, lost_term: None)
         assert_caught(self, partial(run_seed, features=["old-copies"]), "leader completeness")
+
+    def test_grant_too_early(self) -> None:
+        """A node that reports each hand-over as soon as it has applied it is detected."""
+        self.patch(LockWaiters, "_is_confirmed_by_commit", lambda waiters, store, holder: True)
+        assert_caught(self, partial(run_seed, features=["locks"]), "ended lock reported")
 
     def test_delayed_keepalives(self) -> None:
         """A lease that ends because its keepalive waits for a long command is detected."""

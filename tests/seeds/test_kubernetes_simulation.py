@@ -132,3 +132,8 @@ class PlantedBugTests(SynchronousTestCase):
         """A contender for a lock overlooks the earlier ones."""
         self.plant(lock_service, "_contender", lambda find, call, name, **bounds: find(call, b"other", **bounds))
         self.assert_caught("lock exclusion")
+
+    def test_lock_too_early(self) -> None:
+        """A request takes a lock for free although its transaction has found contenders."""
+        self.patch(lock_service, "_count_of", lambda range_result: 0)
+        self.assert_caught("lock exclusion")

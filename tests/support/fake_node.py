@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any
@@ -79,6 +80,7 @@ class FakeNode:
             store=lambda: self.store,
             submit=self.write,
             barrier=self.barrier,
+            last_entry_age=lambda: math.inf,
             seconds=lambda: self.now_seconds,
             patience_seconds=lambda: 5.0,
         )

@@ -12,12 +12,7 @@ from collections.abc import Sequence
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import GRANT, KEEPALIVE, LEASE_NOT_FOUND, LOCK, LOCK_HELD, OK, SESSION, innermost
-
-
-def lasts_beyond(store: Store, lease: int, time_ms: float) -> bool:
-    """Return whether a lease exists, and has its deadline after a cluster time."""
-    found = store.lease(lease)
-    return found is not None and found.deadline_ms > time_ms
+from raftkv.kvstore.lock_reports import lasts_beyond
 
 
 def present_results(

@@ -1,7 +1,8 @@
 """Clients that wait for locks, give up, repeat their requests on other nodes, and renew the locks that they hold.
 
 A lock may end only by its holder's release, by the end of its lease, or by an operator who revokes the lease. The
-holders check this from outside, by their own clocks. In half of the runs, they name themselves with labels.
+holders check this from outside, by their own clocks. In half of the runs, they name themselves with labels. At the end,
+the leader freezes while it hands a lock over.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from raftkv.raft.messages import Entry, EntryKind
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.features.port_clients import Ports
+from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.network import ProcessConnections
 from raftkv.testing.transport import RemoteCall
@@ -33,6 +35,8 @@ _CLIENTS: Final = 3
 _NAME: Final = b"held"
 _TTL_MS: Final = 3000
 _ATTEMPTS: Final = 4
+_HANDED_OVER: Final = b"handed over"
+_STEP_SECONDS: Final = 8.0  # for each step of that hand-over; enough for an election and the end of a lease
 
 
 class Locks(Feature, ClusterObserver):
@@ -66,6 +70,44 @@ class Locks(Feature, ClusterObserver):
 
     def recover(self) -> None:
         self.simulation.liveness.require(lambda: not self._running, "the holders of locks finish")
+
+    def settle(self) -> None:
+        """Freeze the leader between the proposal and the commit of a hand-over, until the others have ended it."""
+        cluster, live = self.cluster, self.simulation.liveness
+        if not cluster.starts_empty or self._rng.random() < 0.5:
+            return
+        live.require(live.is_in_sync, "all nodes have the same leader and the same log")
+        leader = cluster.leader() or ""
+        life, raft = cluster.nodes[leader].life, cluster.nodes[leader].raft
+        assert life is not None  # for mypy: the leader runs
+        assert raft is not None
+        answers: list[Any] = []
+
+        def tickets() -> int:
+            return len(cluster.replay.reference.queues.get(_HANDED_OVER, ()))
+
+        def wait_for(condition: Callable[[], bool]) -> bool:
+            return cluster.clock.run_while(lambda: not condition(), limit_seconds=_STEP_SECONDS)
+
+        def ask(command: Command) -> None:
+            run_in(cluster, leader, lambda replica: replica.acquire(command, answers.append, caller=ANONYMOUS))
+
+        ask(commands.lock(_HANDED_OVER, ttl_ms=_TTL_MS))
+        ask(commands.lock(_HANDED_OVER, ttl_ms=_TTL_MS // 2, wait_ms=10 * _TTL_MS))
+        if wait_for(lambda: tickets() == 2 and live.is_in_sync()) and len(answers) == 1:
+            before, release = raft.last_index, commands.unlock(_HANDED_OVER)
+            run_in(cluster, leader, lambda replica: replica.write([release], lambda _: None, caller=ANONYMOUS))
+            wait_for(lambda: raft.last_index > before)
+            life.clock.pause()
+            has_ended = wait_for(lambda: not tickets()) and len(answers) == 1
+            life.clock.resume()
+            if has_ended and wait_for(lambda: len(answers) == 2):
+                self.counts["leaders_frozen_in_a_hand_over"] += 1
+                if not isinstance(answers[1], RaftKVError) and answers[1][0] == OK:
+                    raise Violation("ended lock reported", f"{leader} returns {answers[1]} after the lease has ended")
+        live.require(
+            lambda: not tickets() and live.has_answered_all_writes() and live.is_in_sync(), "the cluster is idle"
+        )
 
     def check(self) -> None:
         if unfounded := self._confirmed - self._logged:

@@ -15,7 +15,11 @@ READING = "raftkv/kvstore/store.py"
 RECORDS = "raftkv/kvstore/records.py"
 STORE = "raftkv/kvstore/store.py"
 LEASE_COMMANDS = "raftkv/kvstore/lease_commands.py"
+ETCD_LOCKS = "raftkv/etcd/lock_service.py"
+REPORTS = "raftkv/kvstore/lock_reports.py"
 
+FREE_LOCK_TESTS = ("tests.unit.etcd.test_etcd_services",)
+HAND_OVER_TESTS = ("tests.unit.server.test_lock_waiters",)
 HISTORY_TESTS = ("tests.unit.kvstore.test_history", "tests.unit.kvstore.test_twin")
 HOUSEKEEPING_TESTS = ("tests.unit.server.test_leader_tasks",)
 LEASE_TESTS = ("tests.unit.kvstore.test_leases",)
@@ -387,6 +391,48 @@ MUTANTS = (
         reference="B62",
         edits=(Edit(WAITERS, "self._unlock(request, token, left)", "self._unlock(request, 0, left)"),),
         hints=("tests.unit.server.test_lock_waiters",),
+    ),
+    Mutant(
+        name="contended-lock-taken-for-free",
+        rule="etcd's lock is granted at once only if it has no other contender.",
+        reference="B62",
+        edits=(Edit(ETCD_LOCKS, " and not _count_of(results[0])", ""),),
+        hints=FREE_LOCK_TESTS,
+    ),
+    Mutant(
+        name="old-grant-reported",
+        rule="An entry that took long does not confirm its lock.",
+        reference="B62",
+        edits=(Edit(REPORTS, "age_seconds > MAX_GRANT_AGE_SECONDS or ", ""),),
+        hints=HAND_OVER_TESTS,
+    ),
+    Mutant(
+        name="grant-outlasts-its-lease",
+        rule="The time that an entry took counts against the lease of its lock.",
+        reference="B62",
+        edits=(Edit(REPORTS, " + age_seconds * 1000", ""),),
+        hints=HAND_OVER_TESTS,
+    ),
+    Mutant(
+        name="revoked-lease-taken-for-new",
+        rule="A lease may be missing only in a state before the grant.",
+        reference="B62",
+        edits=(Edit(REPORTS, "store.revision < revision and ", ""),),
+        hints=FREE_LOCK_TESTS,
+    ),
+    Mutant(
+        name="deposed-leader-confirms",
+        rule="Only a node that has led since its entry hands a lock over without a round.",
+        reference="B62",
+        edits=(Edit(PROPOSALS, " and term == node.current_term and node.role is Role.LEADER", ""),),
+        hints=HAND_OVER_TESTS,
+    ),
+    Mutant(
+        name="grant-overtakes-rights",
+        rule="A hand-over does not overtake the check of changed rights.",
+        reference="B62",
+        edits=(Edit(WAITERS, "request.accounts_version is not store.accounts.version", "False"),),
+        hints=HAND_OVER_TESTS,
     ),
     Mutant(
         name="keepalive-of-a-revoked-lease",

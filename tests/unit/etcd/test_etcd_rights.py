@@ -157,6 +157,18 @@ class RightsTests(EtcdTestCase):
         self.native(account_commands.revoke_token(token_id(sha256(b"app").digest())))
         self.assertEqual([error and error.args for error in stream.ends], [(14, "etcdserver: invalid auth token")])
 
+    def test_lock_without_reading(self) -> None:
+        """A user that may use its own key, but not see the other contenders, gets neither a free lock nor a lease."""
+        grants = [APP._replace(rights=("write",)), APP._replace(start=b"app/l/8")]
+        self.native(account_commands.set_role("app", grants, []))
+        self.use("app")
+        self.call("LeaseGrant", ID=8, TTL=1000)
+        state = self.replica(self.stabilize()).state()
+        before = (state.revision, state.lease_count)
+        for lease in (8, 0):
+            self.assert_fails(7, DENIED, "Lock", name=b"app/l", lease=lease)
+        self.assertEqual((state.revision, state.lease_count), before)
+
     def test_candidate_without_right(self) -> None:
         """A candidate that loses only the right to write stops waiting, and does not become the leader."""
         first = self.call("Campaign", name=b"app/e", value=b"root").leader

@@ -310,6 +310,89 @@ class LockTests(EtcdTestCase):
         self.assertEqual([each.kv.value for each in observer.responses], [b"a", b"b", b"c", b"d"])
 
 
+class FreeLockTests(EtcdTestCase):
+    """Whether a request for a free lock takes a read round."""
+
+    settings = replace(EtcdTestCase.settings, step_keys=64, step_seconds=0.3)
+    EXPIRED = "mutex: session is expired"
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.follower, self.node = self.node, self.stabilize()
+        for lease in (1, 2):
+            self.call("LeaseGrant", TTL=100, ID=lease)
+        self.run_for(1)
+
+    def rounds(self) -> float:
+        """Return how many read rounds the nodes have asked for."""
+        return sum(self.replica(name).counters()["read_rounds"] for name in NAMES)
+
+    def test_no_round(self) -> None:
+        """A free lock or election takes none on any node, with or without a lease. The header has its revision."""
+        for name in (self.node, self.follower):
+            self.node, before = name, self.rounds()
+            for lease in (1, 0):
+                self.call("Unlock", key=self.call("Lock", name=b"n", lease=lease).key)
+                won = self.call("Campaign", name=b"n", lease=lease, value=b"v")
+                self.assertEqual(won.header.revision, won.leader.rev)
+                self.call("Resign", leader={"key": won.leader.key, "rev": won.leader.rev})
+            self.assertEqual(self.rounds(), before)
+
+    def test_contended(self) -> None:
+        """A second contender waits. The repeat of the holder's request takes a round, and returns the same key."""
+        key, waiting = self.call("Lock", name=b"n", lease=1).key, self.begin("Lock", name=b"n", lease=2)
+        self.run_for(0.2)
+        before = self.rounds()
+        self.assertEqual((self.call("Lock", name=b"n", lease=1).key, self.rounds(), waiting), (key, before + 1, []))
+
+    def test_new_value(self) -> None:
+        """A leader that campaigns again keeps its key, which gets the new value."""
+        first, second = (self.call("Campaign", name=b"n", lease=1, value=value).leader for value in (b"a", b"b"))
+        self.assertEqual((second, self.call("Leader", name=b"n").kv.value), (first, b"b"))
+
+    def test_paused_leader(self) -> None:
+        """A leader that was paused and deposed does not report a lock that another client has (B62)."""
+        former, outcomes = self.node, self.begin("Lock", name=b"n", lease=1)
+        resume = self.freeze_after_proposal(former)
+        self.wait(lambda: self.cluster.leader() not in (None, former))
+        self.node = self.follower
+        self.call("Unlock", key=b"n/1")
+        self.call("Lock", name=b"n", lease=2)
+        resume()
+        self.wait(lambda: outcomes)
+        self.assertEqual(str(outcomes[0]), self.EXPIRED)
+
+    def test_lease_ends_in_a_pause(self) -> None:
+        """A lease that ends during a short pause of the leader takes a round."""
+        self.call("LeaseGrant", TTL=1, ID=3)
+        self.run_for(0.7)
+        before, outcomes = self.rounds(), self.begin("Lock", name=b"n", lease=3)
+        resume = self.freeze_after_proposal(self.node)
+        self.run_for(0.3)
+        resume()
+        self.wait(lambda: outcomes)
+        self.assertEqual(self.rounds(), before + 1)
+
+    def test_lease_revoked_in_the_same_entry(self) -> None:
+        """A lock is not reported if the node has already applied the end of its lease."""
+        outcomes = self.begin("Lock", name=b"n", lease=1)
+        self.call("LeaseRevoke", ID=1)
+        self.wait(lambda: outcomes)
+        self.assertEqual(str(outcomes[0]), self.EXPIRED)
+
+    def test_long_command(self) -> None:
+        """No node reports a lock whose lease has expired while the request waited for a long command."""
+        leader = self.node
+        for lease, name in ((3, leader), (4, self.follower)):
+            self.node = name
+            for part in range(4):
+                self.native(commands.transaction((), [commands.put(b"k%d/%d" % (part, n), b"") for n in range(128)]))
+            self.call("LeaseGrant", TTL=1, ID=lease)
+            self.write(leader, commands.delete_range(b"k", b"l"))
+            self.run_for(0.1)
+            self.assert_fails(2, self.EXPIRED, "Lock", name=b"n", lease=lease)
+
+
 class MaintenanceTests(EtcdTestCase):
     """The Cluster and Maintenance services."""
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.errors import NoLeader, OutcomeUnknown, RaftKVError, RequestTimeout, ShuttingDown
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore import Store
+from raftkv.kvstore.account_commands import set_role
 from raftkv.kvstore.commands import (
     LEASE_NOT_FOUND,
     LOCK_HELD,
@@ -20,6 +23,7 @@ from raftkv.kvstore.commands import (
     SEQUENCE_TOO_OLD,
     SESSION_WINDOW,
     UNLOCK,
+    delete_range,
     expire,
     fenced,
     grant,
@@ -28,8 +32,10 @@ from raftkv.kvstore.commands import (
     pack_batch,
     put,
     revoke,
+    transaction,
     unlock,
 )
+from raftkv.kvstore.lock_reports import MAX_GRANT_AGE_SECONDS
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.requests.lock_waiters import LockWaiters
 from tests.unit.server.trio import NAMES, TrioTestCase
@@ -54,6 +60,7 @@ class TicketsTests(SynchronousTestCase):
             store=lambda: self.store,
             submit=self.submit,
             barrier=self.barrier,
+            last_entry_age=lambda: math.inf,
             seconds=lambda: self.now_seconds,
             patience_seconds=lambda: PATIENCE_SECONDS,
         )
@@ -430,7 +437,7 @@ class TicketsTests(SynchronousTestCase):
         self.assertEqual(answers, [(OK, 3, 3, 3)])
 
 
-class TrioTests(TrioTestCase):
+class LockTestCase(TrioTestCase):
     """Three nodes, in virtual time."""
 
     def setUp(self) -> None:
@@ -455,6 +462,118 @@ class TrioTests(TrioTestCase):
         self.until(lambda: answers)
         token: int = answers[0][1]
         return token
+
+
+class HandOverTests(LockTestCase):
+    """Whether a hand-over takes a read round."""
+
+    settings = replace(TrioTestCase.settings, step_keys=2, step_seconds=0.3)
+
+    def wait_at(self, name: str, *, ttl_ms: int = 60_000, lease: int = 0) -> list[Any]:
+        """Join the queue."""
+        answers, _ = self.acquire(name, lock(b"l", lease=lease, ttl_ms=0 if lease else ttl_ms, wait_ms=60_000))
+        self.run_for(0.1)
+        return answers
+
+    def rounds(self, name: str) -> float:
+        """Return how many read rounds a node has asked for."""
+        return self.replica(name).counters()["read_rounds"]
+
+    def release_and_freeze(self) -> Callable[[], None]:
+        """Freeze the leader while the acknowledgements of a release reach it; return what lets it continue."""
+        self.write(self.leader, unlock(b"l"))
+        return self.freeze_after_proposal(self.leader)
+
+    def take_over(self, name: str) -> int:
+        """Release the lock by force and acquire it; return the token."""
+        self.write(name, unlock(b"l", ticket=2))
+        answers, _ = self.acquire(name, lock(b"l", ttl_ms=50_000))
+        self.until(lambda: answers)
+        token: int = answers[0][1]
+        return token
+
+    def test_rounds(self) -> None:
+        """Ten waiters at the leader get the lock without a read round; one at a follower takes a round."""
+        token, names = self.hold(), [*[self.leader] * 10, self.others[0]]
+        waiters = [self.wait_at(name, ttl_ms=60_000 + number) for number, name in enumerate(names)]
+        before = [self.rounds(name) for name in names[-2:]]
+        for answers in waiters:
+            self.write(self.others[1], unlock(b"l", token=token))
+            self.until(answers.copy)
+            status, token, _, _ = answers[0]
+            self.assertEqual(status, OK)
+        self.assertEqual([self.rounds(name) for name in names[-2:]], [before[0], before[1] + 1])
+
+    def test_paused_leader(self) -> None:
+        """A leader that was paused, and knows of no successor, does not report a lock that another client has (B62)."""
+        self.hold()
+        answers, resume = self.wait_at(self.leader), self.release_and_freeze()
+        self.cluster.network.partition([self.leader], self.others)
+        self.until(lambda: self.cluster.leader() in self.others)
+        token = self.take_over(self.others[0])
+        resume()
+        self.run_for(0.3)
+        self.assertEqual((self.replica(self.leader).state().ticket_count, answers), (1, []))
+        self.cluster.network.heal()
+        self.until(lambda: answers)
+        self.assertEqual(answers, [(LOCK_HELD, token)])
+
+    def test_deposed_leader(self) -> None:
+        """A node that has lost its leadership before it applies its hand-over asks its successor."""
+        self.hold()
+        answers, state_machine = self.wait_at(self.leader), self.replica(self.leader).state_machine
+        state_machine.throttle = lambda: 0.01
+        self.write(self.leader, put(b"k", b"the last entry that is applied at once"))
+        self.run_for(0.05)
+        began = self.cluster.clock.seconds()
+        self.write(self.leader, unlock(b"l"))
+        self.run_for(0.05)
+        self.cluster.transfer_leadership(self.others[0])
+        self.until(lambda: self.cluster.leader() == self.others[0])
+        token = self.take_over(self.others[0])
+        state_machine.throttle = None
+        self.until(lambda: answers)
+        self.assertLess(self.cluster.clock.seconds() - began, MAX_GRANT_AGE_SECONDS)
+        self.assertEqual(answers, [(LOCK_HELD, token)])
+
+    def test_lease_ends_in_a_pause(self) -> None:
+        """A lease that ends during a short pause of the leader takes a round."""
+        self.hold()
+        granted = self.write(self.leader, grant(1000))
+        self.run_for(0.6)
+        answers, resume = self.wait_at(self.leader, lease=granted[0][0][1]), self.release_and_freeze()
+        before = self.rounds(self.leader)
+        self.run_for(0.3)
+        resume()
+        self.until(lambda: answers)
+        self.assertGreater(self.rounds(self.leader), before)
+
+    def test_long_command(self) -> None:
+        """After a hand-over has waited for a long command, the entries that follow it count, too."""
+        self.hold()
+        answers = self.wait_at(self.leader)
+        self.write(self.leader, transaction([], [put(b"%d" % number, b"") for number in range(12)]))
+        self.write(self.leader, delete_range(b"", b""))
+        self.run_for(0.1)
+        self.write(self.leader, unlock(b"l"))
+        self.run_for(0.1)
+        token = self.take_over(self.leader)
+        self.until(lambda: answers)
+        self.assertEqual(answers, [(LOCK_HELD, token)])
+
+    def test_changed_accounts(self) -> None:
+        """A hand-over after a change of the accounts takes a round, so that it cannot overtake a check of rights."""
+        self.cluster.starts_empty = False  # switches off the reference store, which has no accounts
+        self.hold()
+        answers, before = self.wait_at(self.leader), self.rounds(self.leader)
+        self.write(self.leader, set_role("app"))
+        self.write(self.leader, unlock(b"l"))
+        self.until(lambda: answers)
+        self.assertEqual((answers[0][0], self.rounds(self.leader)), (OK, before + 1))
+
+
+class TrioTests(LockTestCase):
+    """Waits under faults."""
 
     def test_waits_on_each_node(self) -> None:
         """Whichever node one waits on, the lock comes in the order in which it was asked for (B62)."""

@@ -158,6 +158,17 @@ class TrioTestCase(SynchronousTestCase):
         self.assertTrue(self.cluster.clock.run_while(lambda: not found, limit_seconds=10), "no answer to a read")
         return found[0]
 
+    def freeze_after_proposal(self, name: str) -> Callable[[], None]:
+        """Freeze a leader between its next entry and the acknowledgements; return what resumes it."""
+        life, raft = self.cluster.nodes[name].life, self.cluster.nodes[name].raft
+        assert life is not None
+        assert raft is not None
+        before = raft.last_index
+        self.assertTrue(self.cluster.clock.run_while(lambda: raft.last_index == before, limit_seconds=1), "no entry")
+        life.clock.pause()
+        self.run_for(0.1)
+        return life.clock.resume
+
     def run_for(self, seconds: float) -> None:
         """Let time pass."""
         self.cluster.clock.advance(seconds)
