@@ -47,6 +47,7 @@ SEGMENT_REVISIONS: Final = 1024  #: size of a segment, so that freeing one is no
 SEGMENT_BYTES: Final = 1024 * 1024  #: likewise in bytes, for the size of the history
 KEPT_PREVIOUS_BYTES: Final = 4 * 1024 * 1024  #: if the compact revision has replaced more, it loses these values
 _COMMAND_BYTES: Final = 50  # approximate size of a command without its value
+_CHANGES_PER_KEY: Final = 8  # are read in about the time of one step back to a previous version, or to find a block
 _STRIDE: Final = 3  # a segment is flat: three elements for each revision
 
 
@@ -198,8 +199,11 @@ class History:
         previous: Previous
         if type(stored) is bytes:
             previous = segment[place + 2]
-        elif type(stored) is tuple and key in (keys := stored[::_STRIDE]):
-            previous = stored[keys.index(key) * _STRIDE + 2]
+        elif type(stored) is tuple:
+            try:
+                previous = stored[stored[::_STRIDE].index(key) * _STRIDE + 2]
+            except ValueError:
+                raise LookupError(f"revision {revision} did not change {key!r}") from None
         elif type(stored) is LargeRevision and (slot := stored.find(key)):
             previous = slot[2]
         else:
@@ -497,6 +501,36 @@ def _draw(segments: list[tuple[int, list[Any]]]) -> Iterator[tuple[int, Any]]:
                 for block in reversed(blocks_of(stored)):
                     for at in range(len(block) - _STRIDE, -1, -_STRIDE):
                         yield revision, block[at : at + _STRIDE]
+
+
+class PastStates:
+    """The states that keys had at a revision, taken from the first change of each key after it.
+
+    Reading a change is much quicker than going back through the versions of a key, but the change may be of a key that
+    the reader does not want. So only a few changes are read for each key that had to go back, or that was spared it. A
+    range with a large share of the writes soon finds all its keys here, and any other range loses little.
+
+    The history must not change while this is in use.
+
+    :ivar states: by key; :meth:`read_on` adds more.
+    :ivar hits: how many of them were used; counted by the reader.
+    """
+
+    __slots__ = ("_blocks", "_credit", "hits", "states")
+
+    def __init__(self, history: History, revision: int) -> None:
+        self.states: dict[bytes, Previous] = {}
+        self.hits = 0
+        is_loaded = history.first_revision <= revision + 1  # loading postponed changes would be a pause
+        self._blocks = history.blocks_after(revision) if is_loaded else iter(())
+        self._credit = PORTION_KEYS  # in changes
+
+    def read_on(self) -> None:
+        """Read the changes that are due, since a key has to go back through several versions."""
+        self._credit += _CHANGES_PER_KEY
+        while self._credit + _CHANGES_PER_KEY * self.hits > 0 and (block := next(self._blocks, None)) is not None:
+            deque(map(self.states.setdefault, block[::_STRIDE], block[2::_STRIDE]), maxlen=0)
+            self._credit -= len(block) // _STRIDE + _CHANGES_PER_KEY
 
 
 class Tombstones:

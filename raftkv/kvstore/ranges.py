@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from raftkv.kvstore.commands import BY_KEY
 from raftkv.kvstore.digest import Record
+from raftkv.kvstore.history import PastStates
 from raftkv.kvstore.ordered_keys import prefix_end
 from raftkv.kvstore.read_results import RangePage
 from raftkv.kvstore.records import Records
@@ -25,12 +26,21 @@ Item = tuple[bytes, Record]
 
 _FEW_KEYS = 8  # are read quickly, whatever their values
 _CHANGES_AS_KEY = 8  # so many changes are counted in the time that a key is looked up,
-_CHANGES_AS_LARGE_KEY = 1024  # or a key whose large value is read from the disk
+_CHANGES_AS_LARGE_KEY = 1024  # or a key whose large value is read from the disk,
+_CHANGES_AS_PRESENT_KEY = 2  # or a key in memory that was not deleted
 _AFTER = b"\x00"  # appended to a key, it gives the next possible key
 
 
+def _keys_ever(records: Records, start: bytes, end: bytes | None, *, reverse: bool) -> Iterator[bytes]:
+    """Yield the current and the deleted keys of a range in order."""
+    keys = records.keys(start, end, reverse=reverse)
+    if records.tombstones.size:
+        return heapq.merge(keys, records.tombstones.keys(start, end, reverse=reverse), reverse=reverse)
+    return keys
+
+
 def _looks(
-    records: Records, start: bytes, end: bytes | None, revision: int, *, reverse: bool
+    records: Records, start: bytes, end: bytes | None, revision: int, past: PastStates, *, reverse: bool
 ) -> Iterator[tuple[bytes, Record | None]]:
     """Yield the keys and records of a range in order; keys that exist only at other revisions have ``None``.
 
@@ -38,15 +48,17 @@ def _looks(
 
     :param revision: one that was not compacted; 0 for the current state, with the changes of the current transaction.
     """
-    keys = records.keys(start, end, reverse=reverse)
     if not revision:
-        for key in keys:
+        for key in records.keys(start, end, reverse=reverse):
             yield key, records.get(key)
         return
-    if records.tombstones.size:
-        keys = heapq.merge(keys, records.tombstones.keys(start, end, reverse=reverse), reverse=reverse)
-    for key in keys:
-        yield key, records.find_at(key, revision)
+    states = past.states
+    for key in _keys_ever(records, start, end, reverse=reverse):
+        if key in states:
+            past.hits += 1
+            yield key, state if type(state := states[key]) is tuple else None
+        else:
+            yield key, records.find_at(key, revision, past)
 
 
 def page(
@@ -59,30 +71,28 @@ def page(
     reverse: bool = False,
     max_bytes: int | None = None,
     max_looks: int | None = None,
-    with_values: bool = True,
 ) -> RangePage:
     """Return the first ``limit`` records of a range, or fewer if keys and values reach ``max_bytes``.
 
     :param max_looks: the largest number of keys to check, whether they existed at the revision or not; ``None`` for no
         limit. Large records that are read from the disk count as several.
-    :param with_values: whether to read the values of the history that are on disk.
     """
     if not revision:
         return _current_page(records, start, end, min(limit, max_looks or limit), reverse, max_bytes)
     found: list[tuple[bytes, Record]] = []
     size_bytes = 0
-    last, is_over = b"", _meter(records, max_looks)
-    for looks, (key, record) in enumerate(_looks(records, start, end, revision, reverse=reverse)):
+    last, is_over, past = b"", _meter(records, max_looks), PastStates(records.history, revision)
+    for looks, (key, record) in enumerate(_looks(records, start, end, revision, past, reverse=reverse)):
         if looks == max_looks or (is_over and looks and is_over()):
             return RangePage(found, [], last if reverse else key)
         if record is not None:
             if len(found) >= limit or (max_bytes is not None and size_bytes >= max_bytes):
                 # Not the last checked key: which deleted keys remain in memory differs between nodes (B33).
                 return RangePage(found, [], found[-1][0] if reverse else key)
-            if type(record[0]) is not bytes and with_values:
+            if type(record[0]) is not bytes:
                 record = records.with_value(key, record)
             found.append((key, record))
-            size_bytes += len(key) + (len(record[0]) if with_values else 0)
+            size_bytes += len(key) + len(record[0])
         last = key
     return RangePage(found, [], None)
 
@@ -199,10 +209,10 @@ def folder_page(
     folders: list[bytes] = []
     low, high = start, end
     size_bytes = looks = 0
-    is_over = _meter(records, max_looks)
+    is_over, past = _meter(records, max_looks), PastStates(records.history, revision)
     while True:
         folder = None
-        for key, record in _looks(records, low, high, revision, reverse=reverse):
+        for key, record in _looks(records, low, high, revision, past, reverse=reverse):
             if looks == max_looks or (is_over and looks and is_over()):
                 return RangePage(found, folders, key + _AFTER if reverse else key)
             looks += 1
@@ -247,12 +257,15 @@ def count(records: Records, start: bytes, end: bytes | None, revision: int, budg
         return found
     keys = found + records.tombstones.count(start, end)
     changes_left = keys * (_CHANGES_AS_LARGE_KEY if records.reads_much and found > _FEW_KEYS else _CHANGES_AS_KEY)
+    if records.is_in_memory:
+        changes_left -= found * (_CHANGES_AS_KEY - _CHANGES_AS_PRESENT_KEY)
     if records.revision - revision <= changes_left:
         for block in records.blocks_after(revision):
             changes_left -= (changes := len(block) // 3)
             if changes_left < 0:
                 break
-            for key, new, old in slots_in(block):
+            only_overwrites = all(block[1::3]) and {*map(type, block[2::3])} == {tuple}
+            for key, new, old in () if only_overwrites else slots_in(block):
                 if (new is None or type(old) is not tuple) and start <= key and (end is None or key < end):
                     found += 1 if new is None else -1
             yield from budget.spend(1 + changes // _CHANGES_AS_KEY)
@@ -262,8 +275,22 @@ def count(records: Records, start: bytes, end: bytes | None, revision: int, budg
     place: bytes | None = start
     while place is not None:
         budget.note_reads(records.read_work)
-        portion, _, place = page(records, place, end, size, revision=revision, max_looks=size, with_values=False)
-        found += len(portion)
+        existing, place = _count_portion(records, place, end, size, revision)
+        found += existing
         budget.left -= min(size, keys)
         yield from budget.spend_reads(records.read_work)
     return found
+
+
+def _count_portion(
+    records: Records, start: bytes, end: bytes | None, size: int, revision: int
+) -> tuple[int, bytes | None]:
+    """Return how many of the first ``size`` keys of a range existed at a revision, and the next key."""
+    found, is_over = 0, _meter(records, size)
+    for looks, key in enumerate(_keys_ever(records, start, end, reverse=False)):
+        if looks == size or (is_over and looks and is_over()):
+            return found, key
+        record = records.get(key)
+        # A key has existed ever since its create revision, so its versions need not be visited.
+        found += (record is not None and record[1] <= revision) or records.find_at(key, revision) is not None
+    return found, None

@@ -33,7 +33,7 @@ from raftkv.kvstore.commands import (
     Result,
 )
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.history import History, Tombstones
+from raftkv.kvstore.history import History, PastStates, Tombstones
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.namespaces import NamespaceUsage, is_binary_key
 from raftkv.kvstore.ordered_keys import OrderedKeys
@@ -127,12 +127,20 @@ class Records:
         return 0
 
     @property
+    def is_in_memory(self) -> bool:
+        """Whether no record is read from the disk."""
+        return True
+
+    @property
     def reads_much(self) -> bool:
         """Whether reading one record may take much longer than usual."""
         return False
 
-    def find_at(self, key: bytes, revision: int) -> Record | None:
-        """Return the same as :meth:`get_at`, except that the value may be on disk."""
+    def find_at(self, key: bytes, revision: int, past: PastStates | None = None) -> Record | None:
+        """Return the same as :meth:`get_at`, except that the value may be on disk.
+
+        :param past: of this revision, if many keys are read.
+        """
         found: Previous = self._by_key.get(key) or self.tombstones.revisions.get(key)
         steps = 0
         while found is not None:
@@ -148,6 +156,8 @@ class Records:
                 steps += 1
                 if steps % INDEXED_VERSIONS == 2:  # most keys need only one step, and then no index
                     changed = self.history.nearer_change(key, revision, changed)
+                    if past is not None:
+                        past.read_on()
                 found = self.history.previous(changed, key)
         return None
 

@@ -15,6 +15,7 @@ REWINDING = "raftkv/kvstore/store_restorer.py"
 STORE = "raftkv/kvstore/store.py"
 
 HISTORY_TESTS = ("tests.unit.kvstore.test_history", "tests.unit.kvstore.test_twin")
+PAST_RANGE_TESTS = ("tests.unit.kvstore.test_past_ranges",)
 POSTPONED_TESTS = ("tests.unit.kvstore.test_postponed_history",)
 HOUSEKEEPING_TESTS = ("tests.unit.server.test_leader_tasks",)
 SNAPSHOT_TESTS = ("tests.unit.kvstore.test_snapshot_chunks",)
@@ -79,6 +80,26 @@ MUTANTS = (
             ),
         ),
         hints=HISTORY_TESTS,
+    ),
+    Mutant(
+        name="past-state-of-a-later-change",
+        rule="Only the first change of a key after a revision has its state at this revision.",
+        reference="our design",
+        edits=(Edit(HISTORY, "self.states.setdefault,", "self.states.__setitem__,"),),
+        hints=PAST_RANGE_TESTS,
+    ),
+    Mutant(
+        name="past-count-misses-keys-created-again",
+        rule="A key that was deleted and created again counts at the revisions of its earlier life.",
+        reference="our design",
+        edits=(
+            Edit(
+                RANGES,
+                ") or records.find_at(key, revision) is not None",
+                ") or bool(not record and records.find_at(key, revision))",
+            ),
+        ),
+        hints=PAST_RANGE_TESTS,
     ),
     Mutant(
         name="own-writes-in-the-past",
