@@ -54,12 +54,13 @@ class EncodedResponse(dict[str, Any]):
     """A response without fields, for a call whose context ``is_binary``.
 
     :ivar message: in protobuf's binary form, after room for the prefix of gRPC.
+    :ivar rest: the further pieces of a long one.
     """
 
-    __slots__ = ("message",)
+    __slots__ = ("message", "rest")
 
-    def __init__(self, message: bytearray) -> None:
-        self.message = message
+    def __init__(self, message: bytearray, *rest: bytearray) -> None:
+        self.message, self.rest = message, rest
 
 
 class _NoRoom(Exception):

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sys
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from itertools import accumulate, chain
 from typing import Final, TypeVar
 
@@ -14,7 +14,6 @@ from raftkv.etcd.etcd_calls import EtcdCall, Response, callback, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, EtcdError, server_error
 from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
-from raftkv.etcd.protobuf_schema import varint
 from raftkv.etcd.response_memory import LARGE_SHARE, EncodedResponse, Reservation
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.commands import (
@@ -29,7 +28,7 @@ from raftkv.kvstore.commands import (
     TXN,
     Operation,
 )
-from raftkv.kvstore.page_cache import Encoding
+from raftkv.kvstore.page_cache import PAGE_BYTES, Encoding
 from raftkv.kvstore.ranges import Item, RecordSorter, Selection
 from raftkv.kvstore.work_steps import Pauses
 from raftkv.reading.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
@@ -39,6 +38,7 @@ _T = TypeVar("_T")
 _CONVERTED_IN_STEP: Final = 1000
 _RECORD_BYTES: Final = 128  # of a record in a response, besides key and value; and as much for a collected one
 _REMEMBERED_COUNTS: Final = 256
+_PIECE_BYTES: Final = 128 * 1024  # after this, a response continues in a new piece: growing one would copy all of it
 _MAX_MESSAGE_BYTES: Final = 2**31 - 1024  # protobuf's limit, with room for the fields after the records
 _RESPONSE: Final = MESSAGES["RangeResponse"]
 
@@ -50,19 +50,14 @@ def response_bytes(items: Iterable[Item]) -> int:
 
 def encode_key_values(items: list[Item]) -> list[bytes]:
     """Return each record as a field ``kvs`` of a ``RangeResponse``. Protobuf allows to concatenate such fields."""
-    create, fields = MESSAGES["KeyValue"].create, []
-    for key, (value, created, modified, version, lease) in items:
-        record = create(
-            key=key, value=value, create_revision=created, mod_revision=modified, version=version, lease=lease
-        )
-        message = record.SerializeToString()
-        fields.append(_field_head(len(message)) + message)
+    response, fields = _RESPONSE.create(), []
+    # Changing one message takes a third of the time of creating one for each record.
+    found, serialize = response.kvs.add(), response.SerializeToString
+    for key, record in items:
+        found.key = key
+        found.value, found.create_revision, found.mod_revision, found.version, found.lease = record
+        fields.append(serialize())
     return fields
-
-
-@lru_cache(maxsize=1024)
-def _field_head(size_bytes: int) -> bytes:
-    return b"\x12" + varint(size_bytes)
 
 
 def is_in_key_order(operation: Operation) -> bool:
@@ -207,43 +202,53 @@ class RevisionReader:
     async def encoded_range(self, operation: Operation) -> EncodedResponse:
         """Answer a range that :func:`is_in_key_order`; like :meth:`range` with ``may_be_short``."""
         call, found, limit = self._call, SortedRange(operation), operation[4]
+        steps, encoding = await self._begin_encoded(found)
+        pieces = [bytearray(PREFIX_BYTES) + _RESPONSE.encode({"header": call.header(self.revision)})]
+        count = await self._in_steps(steps.counted()) if limit else None  # otherwise the records are all
+        max_bytes = min(self._max_bytes, _MAX_MESSAGE_BYTES)
+        short_bytes = int(LARGE_SHARE * max_bytes)
+        step_bytes = PAGE_BYTES if limit else _PIECE_BYTES  # another client's get waits for a step in each of its turns
+        length, last, total_bytes, place = 0, b"", len(pieces[0]), None
+        short = (length, last, total_bytes)  # the end of a page that would be refused for its size
+        while count != 0:
+            left, left_bytes = limit and limit - length, min(max_bytes + 1 - total_bytes, step_bytes)
+            page = steps.encoded_page(place, left, left_bytes, encoding, call.member.memory.pages)
+            if page.keys and (not length or total_bytes < short_bytes):
+                fitting, size_bytes = len(page.keys), total_bytes + page.size_bytes
+                if size_bytes > short_bytes:
+                    ends = list(accumulate(map(len, page.records), initial=total_bytes))
+                    fitting = max(bisect_right(ends, short_bytes) - 1, int(not length))
+                    size_bytes = ends[fitting]
+                short = (length + fitting, page.keys[fitting - 1] if fitting else last, size_bytes)
+            if len(pieces[-1]) < _PIECE_BYTES:
+                pieces[-1] += b"".join(page.records)
+            else:
+                pieces.append(bytearray().join(page.records))
+            length, last, place = length + len(page.keys), page.keys[-1] if page.keys else last, page.next
+            total_bytes += page.size_bytes
+            if total_bytes > max_bytes:
+                if not limit or short[2] > max_bytes:
+                    raise _too_large()
+                length, last, total_bytes = short
+                _truncate(pieces, total_bytes)
+                place = None
+            await self._reserve(total_bytes)
+            if place is None or (limit and length == limit):
+                break
+            await self._pause()
+        count = length if count is None else count
+        if length < count and not found.request.reverse:
+            self._remember_count((steps.revision, last + b"\0", found.request.end), count - length)
+        pieces[-1] += _RESPONSE.encode({"more": length < count, "count": count})
+        return EncodedResponse(*pieces)
+
+    async def _begin_encoded(self, found: SortedRange) -> tuple[RangeSteps, Encoding]:
+        call = self._call
         # One barrier can release thousands of reads.
         await callback(lambda resume: call.member.turns.soon(partial(resume, None)))
         await call.barrier("stale")
         self.revision = call.store.revision()
-        steps, encoding = self._steps(found), Encoding(encode_key_values, found.request.keys_only)
-        message = bytearray(PREFIX_BYTES) + _RESPONSE.encode({"header": call.header(self.revision)})
-        count = await self._in_steps(steps.counted())
-        max_bytes = min(self._max_bytes, _MAX_MESSAGE_BYTES)
-        short_bytes = int(LARGE_SHARE * max_bytes)
-        length, last, place = 0, b"", None
-        short = (length, last, len(message))  # the end of a page that would be refused for its size
-        while count:
-            left = limit and limit - length
-            page = steps.encoded_page(place, left, max_bytes + 1 - len(message), encoding, call.member.memory.pages)
-            if page.keys and (not length or len(message) < short_bytes):
-                fitting, size_bytes = len(page.keys), len(message) + page.size_bytes
-                if size_bytes > short_bytes:
-                    ends = list(accumulate(map(len, page.records), initial=len(message)))
-                    fitting = max(bisect_right(ends, short_bytes) - 1, int(not length))
-                    size_bytes = ends[fitting]
-                short = (length + fitting, page.keys[fitting - 1] if fitting else last, size_bytes)
-            message += b"".join(page.records)
-            length, last, place = length + len(page.keys), page.keys[-1] if page.keys else last, page.next
-            if len(message) > max_bytes:
-                if not limit or short[2] > max_bytes:
-                    raise _too_large()
-                length, last, size_bytes = short
-                del message[size_bytes:]
-                place = None
-            await self._reserve(len(message))
-            if place is None or length == (limit or count):
-                break
-            await self._pause()
-        if length < count and not found.request.reverse:
-            self._remember_count((steps.revision, last + b"\0", found.request.end), count - length)
-        message += _RESPONSE.encode({"more": length < count, "count": count})
-        return EncodedResponse(message)
+        return self._steps(found), Encoding(encode_key_values, found.request.keys_only)
 
     def _steps(self, found: SortedRange) -> RangeSteps:
         request, revision = found.request, found.revision or self.revision
@@ -299,6 +304,13 @@ class RevisionReader:
     async def _pause(self) -> None:
         self._records_in_turn = 0
         await self._call.pause()
+
+
+def _truncate(pieces: list[bytearray], size_bytes: int) -> None:
+    """Keep only the first bytes of a message."""
+    starts = list(accumulate(map(len, pieces), initial=0))
+    del pieces[bisect_left(starts, size_bytes) :]
+    del pieces[-1][size_bytes - starts[len(pieces) - 1] :]
 
 
 def _too_large() -> EtcdError:

@@ -416,7 +416,7 @@ class Http2Session:
                 return
             stream.queue = deque()
             self._sendable[stream.stream_id] = stream
-        if stream.queue and len(stream.queue[-1]) + size_bytes <= PIECE_BYTES:
+        if stream.queue and size_bytes <= FRAME_BYTES and len(stream.queue[-1]) + size_bytes <= PIECE_BYTES:
             stream.queue[-1] += data
         else:
             stream.queue.append(data if isinstance(data, bytearray) else bytearray(data))
@@ -478,7 +478,8 @@ class Http2Session:
             return
         piece = queue[0]
         size_bytes = min(len(piece), stream.window_bytes, self._window_bytes, FRAME_BYTES)
-        self._output += frame(DATA, 0, stream.stream_id, piece[:size_bytes])
+        self._output += _pack_head(size_bytes << 8, 0, stream.stream_id)
+        self._output += piece[:size_bytes]
         del piece[:size_bytes]
         if not piece:
             queue.popleft()

@@ -412,7 +412,7 @@ class GrpcCall(Http2Stream):
 
     def _answer(self, outcome: Response | EtcdError) -> None:
         if type(outcome) is EncodedResponse:
-            self._end_with(outcome.message)
+            self._end_with(outcome.message, outcome.rest)
         elif isinstance(outcome, EtcdError):
             self.end(outcome)
         elif _count_records(outcome) > self._connection.records_at_once:
@@ -449,13 +449,13 @@ class GrpcCall(Http2Stream):
     def _end_with(self, output: bytearray, rest: tuple[bytearray, ...] = ()) -> None:
         """End the call with an encoded response, which begins with room for its prefix.
 
-        :param rest: the pieces that earlier steps have cut from the end of a long one.
+        :param rest: the further pieces of a long one, including those that earlier steps have cut from its end.
         """
         connection = self._connection
         if self._is_over or connection.is_closed:
             return
-        if not rest:
-            size_bytes = self._sent_bytes = len(output) - PREFIX_BYTES
+        if not self._sent_bytes:
+            size_bytes = self._sent_bytes = len(output) - PREFIX_BYTES + (sum(map(len, rest)) if rest else 0)
             output[:PREFIX_BYTES] = size_bytes.to_bytes(PREFIX_BYTES)
         if len(output) > _UNCUT_BYTES:
             self._count_encoded(PREFIX_BYTES + self._sent_bytes)

@@ -30,7 +30,7 @@ from raftkv.web.http.grpc_call import STEP_BYTES, STOPPED, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
 
 OTHER_STREAMS: Final = 1000  #: that a connection may have, besides as many as ``limits.maxHTTPWatchers``
-WRITES_AT_ONCE: Final = 4  #: of ``OUTPUT_BYTES`` each, before the other connections have their turn
+WRITES_AT_ONCE: Final = 2  #: of ``OUTPUT_BYTES`` each, before the other connections have their turn
 
 _STALLED_SECONDS: Final = 1.0  # after this, a stream that is not read is the first to lose its memory
 _FULL_READ_BYTES: Final = 32 * 1024  # after such a read, more input is probably waiting

@@ -80,6 +80,29 @@ class LargeReadsTests(SynchronousTestCase):
         self.assertEqual(found, [(keys[:13], True, 30), (keys[:-14:-1], True, 30)])
         self.assertEqual(refused.status[0], 8)
 
+    def test_short_page_in_pieces(self) -> None:
+        """A page is cut after a whole record, wherever in its pieces that is."""
+        for size_bytes in (700, 5000, 131_000, 260_000, 700_000):
+            keys = [b"k%04d" % number for number in range(1_500_000 // size_bytes)]
+            puts = [commands.put(key, bytes(size_bytes)) for key in keys]
+            self.server.node.write([commands.delete_range(b"k", b"l"), *puts], lambda results: None)
+            (stream,) = self.begin(self.client, 1, **ALL, limit=9999)
+            self.run_for(0.2, self.client)
+            (page,) = stream.responses()
+            self.assertEqual(
+                [(kv.key, len(kv.value)) for kv in page.kvs], [(key, size_bytes) for key in keys][: len(page.kvs)]
+            )
+            self.assertEqual((page.more, page.count), (True, len(keys)))
+            self.assertApproximates(len(stream.data), 3 * 2**18, size_bytes + 100)
+
+    def test_long_response_is_not_copied(self) -> None:
+        """The pieces of a long response reach the queue of its stream as they are."""
+        self.client.opens_windows = False
+        (stream,) = self.begin(self.client, 1, **ALL)
+        self.run_for(0.1, self.client)
+        pieces = self.client.connection._http2.session.streams[stream.number].queue
+        self.assertLess(max(map(len, pieces)), 200_000)
+
     def test_cache_makes_room(self) -> None:
         """Cached pages count in the limit: unread responses displace them."""
         self.begin(self.client, 2, key=b"s", range_end=b"t")
