@@ -141,6 +141,6 @@ def refuse_conditions(headers: Mapping[bytes, bytes]) -> None:
 
     :raises BadRequest: there is one.
     """
-    for name, label in ((b"if-match", "If-Match"), (b"if-none-match", "If-None-Match")):
-        if name in headers:
-            raise BadRequest(f"{label}: conditional writes are made with PUT and DELETE of /v1/kv/{{key}}")
+    if b"if-match" in headers or b"if-none-match" in headers:
+        label = "If-Match" if b"if-match" in headers else "If-None-Match"
+        raise BadRequest(f"{label}: conditional writes are made with PUT and DELETE of /v1/kv/{{key}}")

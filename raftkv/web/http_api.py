@@ -26,6 +26,7 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.request_queue import RequestQueue
 from raftkv.web.account_routes import AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
@@ -108,7 +109,7 @@ class Api:
         self.common_headers = CommonHeaders(node, wall_seconds)
         self.open_bodies = OpenBodies()
         self.turns = turns = TurnBudget(clock)
-        store = StoreAccess(limits, turns)
+        store = StoreAccess(limits, turns, reactor_calls(clock).after_events)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
         description = OpenApiRoute(limits)
         collectors = (CounterMetric("raftkv_overload_refusals_total", lambda: authorizer.overload.refused), *collectors)

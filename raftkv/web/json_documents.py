@@ -22,6 +22,7 @@ from raftkv.web.request_parameters import LARGEST_INTEGER, TTL_SETTINGS, check_v
 
 MAX_STRUCTURE_BYTES: Final = 256 * 1024  #: of a document, outside of its strings
 
+_BACKSLASH: Final = ord("\\")  # found five times as fast as bytes of length 1
 _SHOWN_CHARACTERS: Final = 40  # of malformed JSON, in messages
 
 
@@ -96,7 +97,7 @@ def check_structure(body: bytes, max_bytes: int = MAX_STRUCTURE_BYTES, *, max_va
 
 def _refuse_repeated_names(body: bytes, document: dict[str, Any]) -> None:
     """Reject objects with a repeated name, at any depth, since parsers disagree on which of the two counts."""
-    if b"\\" not in body and body.count(b'"') == 4 * len(document) and all(type(v) is str for v in document.values()):
+    if _BACKSLASH not in body and body.count(b'"') == 4 * len(document) and {*map(type, document.values())} <= {str}:
         # The remaining fields account for all quotes, so the parser has dropped none. This covers nearly all requests,
         # in a seventh of the time of parsing them again.
         return
@@ -123,12 +124,10 @@ def text_field(document: dict[str, Any], name: str, where: str = "") -> str:
 
     :raises BadRequest: it is missing or not a string.
     """
-    if name not in document:
-        raise BadRequest(f"{where}{name}: missing")
-    value = document[name]
-    if type(value) is not str:
-        raise BadRequest(f"{where}{name}: expected a string, found {kind_of(value)}")
-    return value
+    if type(value := document.get(name)) is str:
+        return value
+    problem = f"expected a string, found {kind_of(value)}" if name in document else "missing"
+    raise BadRequest(f"{where}{name}: {problem}")
 
 
 def bytes_field(document: dict[str, Any], name: str, where: str = "") -> bytes:

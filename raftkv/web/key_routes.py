@@ -94,7 +94,7 @@ class KeyRoutes:
         value = value_field(document, self._limits.max_value_bytes)
         lease, ttl_ms = self._lease_of(document) if len(document) > 2 else (0, 0)
         command = commands.put(key, value, lease=lease, ttl_ms=ttl_ms)
-        self._store.write_checked(exchange, command, partial(_set_response, key))
+        self._store.put(exchange, command, partial(_set_response, key))
 
     @app.route("/delete", methods=["DELETE"])
     @Operation(

@@ -21,6 +21,7 @@ from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.commands import OK, in_session, plain_put
 from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.web.combined_puts import AfterEvents, CombinedPuts
 from raftkv.web.host_check import is_from_browser
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, JSON_TYPE, LINE, STATUS_LINES, Exchange, Headers, HttpResponse, header_lines
@@ -32,7 +33,6 @@ from raftkv.web.request_credentials import credentials_of
 from raftkv.web.request_parameters import CONSISTENCIES, percent_decoded, session_of, wants_raw_bytes
 from raftkv.web.store_access import raise_refusal, staleness_header
 
-_COMBINED_BYTES: Final = 4096  # of the largest put that waits for others; no limit of a port counts these
 _QUERIES: Final[Mapping[bytes, Consistency]] = {
     b"": "linearizable",
     **{b"?consistency=" + name.encode(): name for name in CONSISTENCIES},
@@ -57,39 +57,12 @@ _WRITTEN_HEAD: Final = _OK + header_lines(JSON) + _LENGTH
 _Request = tuple["PlainKeys", bytes, str, float, Access, int]
 
 
-class PlainPuts:
-    """Combines the small puts that one caller has sent in the same iteration of the reactor, on any connections.
+class PlainPuts(CombinedPuts[_Request]):
+    """Writes the plain puts of all connections, and responds to them."""
 
-    :param after_events: calls a function after the events of this iteration.
-    """
-
-    def __init__(self, api: Api, after_events: Callable[[Callable[[], None]], object]) -> None:
+    def __init__(self, api: Api, after_events: AfterEvents) -> None:
+        super().__init__(api.limits, after_events, self._written)
         self._api = api
-        self._after_events = after_events
-        self._waiting: dict[Access, list[tuple[_Request, Command]]] = {}
-
-    def add(self, access: Access, request: _Request, command: Command, size_bytes: int) -> None:
-        """Write a command, and respond to its request."""
-        if size_bytes > _COMBINED_BYTES:
-            self._write(access, [(request, command)])
-        elif access in self._waiting:
-            self._waiting[access].append((request, command))
-        else:
-            self._waiting[access] = [(request, command)]
-            self._after_events(partial(self._write_waiting, access))
-
-    def _write_waiting(self, access: Access) -> None:
-        puts, limits = self._waiting.pop(access), self._api.limits
-        fitting = min(limits.max_batch_bytes, limits.max_pending_bytes) // (_COMBINED_BYTES + limits.max_key_bytes)
-        size = min(limits.max_combined_commands, fitting) or 1
-        for start in range(0, len(puts), size):
-            self._write(access, puts[start : start + size])
-
-    def _write(self, access: Access, puts: list[tuple[_Request, Command]]) -> None:
-        try:
-            access.write_each(puts, [command for _, command in puts], self._written)
-        except Exception as error:
-            self._written(puts, error)
 
     def _written(self, puts: Sequence[tuple[_Request, Command]], outcome: Sequence[Result] | Exception) -> None:
         if isinstance(outcome, Exception):

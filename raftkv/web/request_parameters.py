@@ -249,7 +249,7 @@ def check_json_type(headers: Mapping[bytes, bytes]) -> None:
     :raises UnsupportedMediaType: it has another ``Content-Type``, or is compressed.
     """
     content_type = headers.get(b"content-type", b"")
-    if content_type.partition(b";")[0].strip().lower() not in _JSON_TYPES:
+    if content_type not in _JSON_TYPES and content_type.partition(b";")[0].strip().lower() not in _JSON_TYPES:
         raise UnsupportedMediaType(f"Content-Type: expected application/json, found {shown(content_type)}")
     check_encoding(headers)
 

@@ -22,6 +22,7 @@ from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import OK, error_of_result
 from raftkv.reading.range_reads import when_history_is_loaded
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.web.combined_puts import AfterEvents, CombinedPuts
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import Exchange, Headers, HttpResponse
@@ -37,11 +38,15 @@ class StoreAccess:
     """The store as the routes use it.
 
     :param turns: for the steps of reads; ``None`` in a worker, which reads nothing itself.
+    :param after_events: for combining puts; by default they are written at once.
     :ivar check: raises the error in a command, if there is one.
     """
 
-    def __init__(self, limits: Limits, turns: TurnBudget | None = None) -> None:
+    def __init__(
+        self, limits: Limits, turns: TurnBudget | None = None, after_events: AfterEvents = lambda call: call()
+    ) -> None:
         self._turns = turns
+        self._puts = CombinedPuts(limits, after_events, _puts_written)
         self.limits = limits
         self.check = CommandChecker(limits).check
 
@@ -104,6 +109,10 @@ class StoreAccess:
 
         exchange.access.write((whole,), written)
 
+    def put(self, exchange: Exchange, command: Command, render: Render) -> None:
+        """Do the same for a put. A small one shares a write with the others of this iteration of the reactor."""
+        self._puts.add(exchange.access, (exchange, render), self._wrapped(exchange, command), exchange.size_bytes)
+
     def acquire(
         self, exchange: Exchange, command: Command, render: Render, label: bytes = b"", is_default: bool = False
     ) -> None:
@@ -135,12 +144,25 @@ class StoreAccess:
             if command[0] == commands.FENCED:
                 raise BadRequest("X-Lock: not allowed, since this request already depends on the lock of its token")
             command = commands.fenced(*lock_of(headers, self.limits.max_key_bytes), command)
-        session = session_of(headers) if b"x-client-id" in headers or b"x-request-seq" in headers else None
-        if session is not None:
-            command = commands.in_session(session[0], session[1], command)
+        if (b"x-client-id" in headers or b"x-request-seq" in headers) and (session := session_of(headers)):
+            command = commands.in_session(*session, command)
         exchange.subject = command
         exchange.body = b""  # free the memory: the command has its own copy
         return command
+
+
+def _puts_written(
+    puts: Sequence[tuple[tuple[Exchange, Render], Command]], outcome: Sequence[Result] | Exception
+) -> None:
+    if isinstance(outcome, Exception):
+        for (exchange, _), _ in puts:
+            fail(exchange, outcome)
+        return
+    for ((exchange, render), command), result in zip(puts, outcome, strict=True):
+        try:
+            exchange.answer(render(result) if result[0] == OK else raise_refusal(command, result))
+        except Exception as problem:
+            fail(exchange, problem)
 
 
 def raise_refusal(command: Command, result: Result) -> NoReturn:

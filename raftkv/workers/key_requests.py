@@ -60,6 +60,8 @@ class _RecordingStore(StoreAccess):
         request = cast(KeyRequest, exchange)
         request.operation, request.render = self._wrapped(exchange, command), render
 
+    put = write_checked
+
 
 def _serve(route: HttpRoute, request: KeyRequest) -> None:
     method = route.methods[request.method]

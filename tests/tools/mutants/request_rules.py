@@ -53,9 +53,9 @@ MUTANTS = (
         "plain-puts-refused-for-all",
         "Each of the puts that HTTP connections combine has its own outcome.",
         Edit(
-            PLAIN_KEYS,
-            "write_each(puts, [command for _, command in puts], self._written)",
-            "write([command for _, command in puts], partial(self._written, puts))",
+            "raftkv/web/combined_puts.py",
+            "write_each(puts, [command for _, command in puts], self._done)",
+            "write([command for _, command in puts], partial(self._done, puts))",
         ),
         RULES,
     ),

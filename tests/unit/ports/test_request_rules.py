@@ -199,7 +199,7 @@ class BatchTests(PathsTestCase):
             self.assertEqual(path.outcomes(HARMLESS, put("app/b")), [OK, OK])
             combines = path.module in ("plain_keys", "key_batches", "rpc_connection", "call_batches")
             self.assertEqual([count for count, _ in writes], [2] if combines else [1, 1], path.module)
-            self.assertIn(path.module, writes[0][1])
+            self.assertIn(path.module.replace("plain_keys", "combined_puts"), writes[0][1])
 
     def test_general_overload(self):
         """Writes that are refused together by an overloaded leader are not repeated, by a port or by a follower."""

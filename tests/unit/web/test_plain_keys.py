@@ -10,10 +10,11 @@ from unittest import mock
 from twisted.internet.protocol import connectionDone
 
 from raftkv.config import Limits
-from raftkv.errors import NoLeader, OutcomeUnknown, SequenceReused
-from raftkv.kvstore.commands import QUOTA_EXCEEDED, grant, put
-from raftkv.web.plain_keys import PlainPuts
-from tests.unit.web.api_test_case import ApiTestCase, Transport, parse_responses, request
+from raftkv.errors import LeaseNotFound, NoLeader, OutcomeUnknown, SequenceReused
+from raftkv.kvstore.commands import QUOTA_EXCEEDED, grant, in_session, put
+from raftkv.web import http_api
+from raftkv.web.http import http_server
+from tests.unit.web.api_test_case import ApiServer, ApiTestCase, Transport, parse_responses, request
 
 GET, PUT = request("GET", "/v1/kv/a"), request("PUT", "/v1/kv/a", body=b"1")
 KEYS = (b"a", b"b/c", b"b%2Fc", b"leased", b"%", b"%ff", b"\xff", "é".encode(), b'"\\', b"k" * 8, b"k" * 9, b"a#+", b"")
@@ -106,7 +107,12 @@ class CombinedPutTests(ApiTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.calls: list[Callable[[], None]] = []
-        self.direct.site.puts = PlainPuts(self.direct.api, self.calls.append)
+        for module in (http_api, http_server):
+            self.patch(module, "reactor_calls", lambda _: mock.Mock(after_events=self.calls.append))
+        self.serve(Limits())
+
+    def serve(self, limits: Limits) -> None:
+        self.direct = ApiServer(uses_direct_path=True, limits=limits)
         self.connections = [self.direct.site.buildProtocol(None) for _ in range(3)]
         for each in self.connections:
             each.makeConnection(Transport())
@@ -117,7 +123,10 @@ class CombinedPutTests(ApiTestCase):
 
     def put(self, *values: bytes) -> None:
         for each, key, value in zip(self.connections, "abc", values, strict=True):
-            each.dataReceived(request("PUT", f"/v1/kv/{key}", body=value))
+            each.dataReceived(self.request(key, value))
+
+    def request(self, key: str, value: bytes) -> bytes:
+        return request("PUT", f"/v1/kv/{key}", body=value)
 
     def responses(self) -> list[Any]:
         return [found for each in self.connections for found in parse_responses(each.transport.value())]
@@ -136,13 +145,12 @@ class CombinedPutTests(ApiTestCase):
     def test_bounds(self) -> None:
         """A large value is written at once, and a write stays within the limits of an entry and of pending writes."""
         for name in ("max_batch_commands", "max_batch_bytes", "max_pending_writes", "max_pending_bytes"):
-            self.write.reset_mock()
-            self.patch(self.direct.api, "limits", Limits(**{name: 1}))
+            self.serve(Limits(**{name: 1}))
             self.put(b"1", b"2" * 5000, b"3")
             self.assertEqual(self.sizes(), [1])
             self.calls.pop()()
             self.assertEqual(self.sizes(), [1, 1, 1], name)
-        self.assertEqual([each.status for each in self.responses()], [200] * 12)
+            self.assertEqual([each.status for each in self.responses()], [200] * 3)
 
     def test_internal_error(self) -> None:
         """After an error of the program, each put is answered with 500."""
@@ -151,3 +159,22 @@ class CombinedPutTests(ApiTestCase):
         self.calls.pop()()
         self.assertEqual([each.status for each in self.responses()], [500] * 3)
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 3)
+
+
+class CombinedSetTests(CombinedPutTests):
+    """The same for ``POST /set``, which Klein dispatches to its handler."""
+
+    def request(self, key: str, value: bytes) -> bytes:
+        return request("POST", "/set", body=b'{"key": "%b", "value": "%b"}' % (key.encode(), value))
+
+    def test_own_outcomes(self) -> None:
+        """A lease, a session and a refusal concern only their own request."""
+        self.direct.key_value.apply(in_session(b"c", 1, put(b"x", b"")))
+        with_ttl, with_lease = (b'{"key": "a", "value": "", %b}' % each for each in (b'"ttl": 5', b'"lease": 9'))
+        self.connections[0].dataReceived(request("POST", "/set", body=with_lease))
+        self.connections[1].dataReceived(request("POST", "/set", *SESSIONS[1], body=with_ttl))
+        self.connections[2].dataReceived(request("POST", "/set", body=with_ttl))
+        self.calls.pop()()
+        missing, reused, written = self.responses()
+        self.assertEqual((missing.error["code"], reused.error["code"]), (LeaseNotFound.code, SequenceReused.code))
+        self.assertEqual((self.sizes(), written.json()), ([3], {"key": "a", "revision": 2, "lease": 1}))

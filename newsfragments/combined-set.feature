@@ -1,0 +1,1 @@
+Simultaneous requests to ``POST /set`` share their writes, which saves CPU time.
