@@ -17,9 +17,12 @@ from raftkv.alarms import (
     THRESHOLD_ADVICE,
 )
 from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
+from raftkv.fault_tolerance import STUCK_ADVICE, TOLERANT_VOTERS, FaultTolerance
 from raftkv.persistence.key_file import NO_KEY, needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]
+
+TOLERANCE_CHECK: Final = "can lose a node"
 
 _SPACE_ADVICE = "free disk space, or use a larger disk"
 _GIB: Final = 1024**3
@@ -69,6 +72,21 @@ def waiting_node(name: str, reason: str) -> Finding:
         f"for a running one, put the RPC address of a member into raft.join; {LOST_MAJORITY_ADVICE}"
     )
     return problem("cluster", f"{name} has not found its cluster: {reason}", advice)
+
+
+def check_tolerance(tolerance: FaultTolerance) -> Iterator[Finding]:
+    """Yield whether the cluster can lose a node, and each voter that lags. Other checks report the other causes."""
+    if tolerance.can_lose_node:
+        yield ok(TOLERANCE_CHECK, str(tolerance))
+    elif 0 < len(tolerance.voters) < TOLERANT_VOTERS:
+        yield warning(TOLERANCE_CHECK, str(tolerance), f"to survive a failure, run {TOLERANT_VOTERS} voters")
+    else:
+        yield warning(TOLERANCE_CHECK, str(tolerance), "do not stop a working voter until the answer is yes")
+    for name, voter in tolerance.voters.items():
+        if voter.state == "stuck":
+            yield problem("progress", f"{name} {voter.reason}", STUCK_ADVICE)
+        elif voter.state == "behind":
+            yield warning("progress", f"{name} {voter.reason}", "wait; if this lasts, read its log and the leader's")
 
 
 def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str, Any] | None]) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -12,12 +13,13 @@ import click
 
 from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.cluster_checks import Finding, check_cluster, problem, waiting_node
+from raftkv.cli.cluster_checks import TOLERANCE_CHECK, Finding, check_cluster, check_tolerance, problem, waiting_node
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.given_nodes import compare_given_nodes
 from raftkv.errors import RaftKVError
+from raftkv.fault_tolerance import PAUSE_SECONDS, ToleranceCheck
 
 if TYPE_CHECKING:
     from raftkv.config import NodeConfig
@@ -31,11 +33,13 @@ _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 def doctor(calls: ClusterCalls, config: str | None) -> None:
     """Look for problems of the cluster, and print what to do about each.
 
-    Checks the members, the leader, versions, ports between the nodes, alarms, clocks, the speed and space of the disks,
-    and open files. With several addresses, it also checks that they lead to one cluster. The exit status is 1 if there
-    is a problem; warnings, such as the latest slow requests, do not count.
+    Says first whether the cluster can lose a node now. Checks the progress of the voters, the members, the leader,
+    versions, ports between the nodes, alarms, clocks, the speed and space of the disks, and open files. With several
+    addresses, it also checks that they lead to one cluster. The exit status is 1 if there is a problem; warnings, such
+    as a voter that is catching up, do not count.
     """
     findings = [*(_machine(calls, config) if config is not None else ()), *_cluster(calls, is_alone=config is None)]
+    findings.sort(key=lambda finding: finding.check != TOLERANCE_CHECK)
     is_healthy = all(finding.result != "problem" for finding in findings)
     if calls.as_json:
         checks = [dataclasses.asdict(finding) for finding in findings]
@@ -83,8 +87,10 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
     given = compare_given_nodes(calls)
     yield from given
     try:
-        cluster = _get(calls, "/v1/cluster")
-        statuses = _statuses(calls)
+        check, cluster, statuses = ToleranceCheck(), _get(calls, "/v1/cluster"), _statuses(calls)
+        while (tolerance := check.answer(cluster, statuses, time.monotonic())) is None:
+            time.sleep(PAUSE_SECONDS)
+            cluster, statuses = _get(calls, "/v1/cluster"), _statuses(calls)
     except (Failure, RaftKVError) as error:
         if is_alone and not given:
             raise
@@ -93,6 +99,7 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         yield problem("cluster", failure.reason, advice)
         return
     if statuses:
+        yield from check_tolerance(tolerance)
         reported = {finding.check for finding in given}
         yield from (finding for finding in check_cluster(cluster, statuses) if finding.check not in reported)
     elif not given:

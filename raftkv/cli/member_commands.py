@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict
@@ -13,15 +14,16 @@ import click
 
 from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
+from raftkv.cli.cluster_checks import TOLERANCE_CHECK
 from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.given_nodes import compare_given_nodes
 from raftkv.cli.member_statuses import NodeStatus, member_statuses
 from raftkv.cli.printing import counted, print_table
 from raftkv.client import Cluster, Member
 from raftkv.errors import BadRequest, Forbidden, RaftKVError
+from raftkv.fault_tolerance import PAUSE_SECONDS, TOLERANT_VOTERS, Statuses, ToleranceCheck, Voter
 
 _SNAPSHOT_SECONDS = 600.0
-_TOLERANT_VOTERS = 3  # the fewest of which one can fail
 
 _yes = click.option("--yes", is_flag=True, help="Do not ask at a terminal if fewer than three voters are left.")
 
@@ -29,27 +31,32 @@ _yes = click.option("--yes", is_flag=True, help="Do not ask at a terminal if few
 @click.command()
 @cluster_command
 def status(calls: ClusterCalls) -> None:
-    """Show the members, the leader, and the progress of each member.
+    """Show whether the cluster can lose a node now, the leader, and the progress of each member.
 
     The exit status is 1 if there is no leader, or if the addresses lead to different clusters.
     """
     problems = compare_given_nodes(calls)
     for each in problems:
         calls.note(f"{each.message}\n-> {each.advice}")
-    cluster, nodes = member_statuses(calls)
+    check, (cluster, nodes) = ToleranceCheck(), member_statuses(calls)
+    while (tolerance := check.answer(cluster.raw, nodes, time.monotonic())) is None:
+        time.sleep(PAUSE_SECONDS)
+        cluster, nodes = member_statuses(calls)
     if calls.as_json:
-        value = {**cluster.raw, "nodes": nodes, **({"problems": [*map(asdict, problems)]} if problems else {})}
+        value = {**cluster.raw, "nodes": nodes, "fault_tolerance": asdict(tolerance)}
+        value |= {"problems": [*map(asdict, problems)]} if problems else {}
         click.echo(json.dumps(value, indent=2, sort_keys=True))
     else:
         leader = f"{cluster.leader} leads in term {cluster.term}" if cluster.leader else "no leader is known"
+        click.echo(f"{TOLERANCE_CHECK}: {tolerance}")
         click.echo(f"cluster {cluster.cluster_id}: {leader}")
         if nodes:  # empty while the node waits for others to found a cluster
-            _print_nodes(cluster, nodes)
+            _print_nodes(cluster, nodes, tolerance.voters)
     if cluster.leader is None or any(each.check == "histories" for each in problems):
         raise SystemExit(1)
 
 
-def _print_nodes(cluster: Cluster, nodes: Mapping[str, NodeStatus | None]) -> None:
+def _print_nodes(cluster: Cluster, nodes: Statuses, voters: Mapping[str, Voter]) -> None:
     rows = []
     for member in cluster.members:
         node = nodes[member.id]
@@ -62,20 +69,22 @@ def _print_nodes(cluster: Cluster, nodes: Mapping[str, NodeStatus | None]) -> No
                 *own,
                 member.leader_priority,
                 f"{member.round_trip * 1000:.1f} ms" if member.healthy and member.round_trip is not None else None,
-                _node_health(member, node),
+                _node_health(member, node, voters.get(member.id)),
             ]
         )
     numbers = ["term", "applied", "revision", "keys", "priority", "round trip"]
     print_table(["node", "role", "http", *numbers, "health"], rows, right=numbers)
 
 
-def _node_health(member: Member, node: NodeStatus | None) -> str:
+def _node_health(member: Member, node: NodeStatus | None, voter: Voter | None) -> str:
     if node is None:
         return "no answer"
     if node.get("alarms"):
         return f"alarm: {', '.join(map(str, node['alarms']))}"
     if member.healthy is False:
         return f"silent for {member.last_contact:.1f} s"
+    if voter is not None and voter.state != "current":
+        return voter.state
     return "ok" if member.healthy else "answers"
 
 
@@ -154,7 +163,7 @@ def _confirm_voters(calls: ClusterCalls, leaving: tuple[str, ...], yes: bool) ->
     with calls.client() as client, suppress(Forbidden):  # changing the members does not need the right to list them
         voters = [each.id for each in client.cluster().members if each.role == "voter"]
     left = [name for name in voters if name not in leaving]
-    if 0 < len(left) < min(len(voters), _TOLERANT_VOTERS):
+    if 0 < len(left) < min(len(voters), TOLERANT_VOTERS):
         which = "it" if len(left) == 1 else "either"
         calls.note(
             f"This leaves {counted(len(left), 'voter')} ({', '.join(left)}). If {which} fails, the cluster stops."

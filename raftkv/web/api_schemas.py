@@ -5,10 +5,11 @@ The functions that read the documents are in the modules ``*_routes``; tests che
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 from raftkv.config import Limits
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
+from raftkv.fault_tolerance import VoterState
 from raftkv.kvstore.account_commands import USER_OR_ROLE_NAME
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
@@ -269,6 +270,7 @@ def _node_responses() -> dict[str, Schema]:
     """Return the schemas of the responses about nodes and snapshots, and of errors."""
     count, name = _integer(), _either(_TEXT)
     error = _response({"code": _TEXT, "message": _TEXT, "outcome": {"enum": ["not_applied", "unknown"]}})
+    voter = _response({"state": {"enum": list(get_args(VoterState))}, "reason": _TEXT})
     snapshot = {"cluster_id": _TEXT, **dict.fromkeys(("index", "term", "revision", "bytes"), count), "checksum": _TEXT}
     return {
         "Error": _response({"error": error}, {"needs": _response({"right": _TEXT})}),
@@ -280,6 +282,9 @@ def _node_responses() -> dict[str, Schema]:
         ),
         "MemberStatuses": {"type": "object", "additionalProperties": _either(reference("Status"))},
         "Cluster": _response({"cluster_id": name, "leader": name, "term": count, "members": _list({"type": "object"})}),
+        "FaultTolerance": _response(
+            {"can_lose_node": _FLAG, "reason": _TEXT, "voters": {"type": "object", "additionalProperties": voter}}
+        ),
         "Leadership": _response({"leader": _TEXT, "term": count}),
         "Reloaded": _response({"applied": _list(_TEXT), "restart": _list(_TEXT)}),
         "FeatureLevel": _response({"feature_level": count}),

@@ -6,15 +6,19 @@ The node checks the documents that describe a change of the members, since the R
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from raftkv.errors import BadRequest, ConfigurationError, NoLeader, RaftKVError
 from raftkv.etcd.cluster_service import as_reached
+from raftkv.fault_tolerance import PAUSE_SECONDS, FaultTolerance, ToleranceCheck
 from raftkv.interfaces import INode
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.conditional_requests import refuse_conditions
@@ -52,9 +56,10 @@ class NodeRoutes:
         registry: CollectorRegistry,
         reload: Callable[[], dict[str, list[str]]],
         guessed_http_addr: str,
-        turns: TurnBudget,
+        clock: IReactorTime,
     ) -> None:
-        self._turns = turns
+        self._clock = clock
+        self._turns = TurnBudget(clock)
         self._guessed_http_addr = guessed_http_addr
         self._reload = reload
         self._node = node
@@ -75,6 +80,11 @@ class NodeRoutes:
     @Operation("State of all members", right="monitor", response="MemberStatuses")
     def member_statuses(self, exchange: Exchange, parameters: Parameters) -> None:
         _answer_when_done(exchange, self._node.member_statuses())
+
+    @app.route("/v1/cluster/fault-tolerance", methods=["GET"])
+    @Operation("Whether the cluster can lose a node now", right="monitor", response="FaultTolerance")
+    def fault_tolerance(self, exchange: Exchange, parameters: Parameters) -> None:
+        _answer_when_done(exchange, ensureDeferred(fault_tolerance_of(self._node, self._clock)).addCallback(asdict))
 
     @app.route("/v1/reload", methods=["POST"])
     @Operation("Read this node's configuration file again", right="operate", is_local=True, response="Reloaded")
@@ -183,6 +193,14 @@ class MemberRoutes:
         if type(level) is not int or level < 0:
             raise BadRequest(f"level: expected a number from 0, found {str(level)[:80]!r}")
         _answer_when_done(exchange, self._node.lower_feature_level(level))
+
+
+async def fault_tolerance_of(node: INode, clock: IReactorTime) -> FaultTolerance:
+    """Return whether the cluster of a node can lose a voter; takes some seconds if a voter lags."""
+    check = ToleranceCheck()
+    while (answer := check.answer(await node.cluster(), await node.member_statuses(), clock.seconds())) is None:
+        await deferLater(clock, PAUSE_SECONDS)
+    return answer
 
 
 def _healthy(exchange: Exchange, status: str) -> HttpResponse:

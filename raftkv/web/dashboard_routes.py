@@ -17,6 +17,7 @@ import orjson
 
 from raftkv.alarms import ALARMS, DISK_ADVICE, SILENT_ADVICE, SLOW_ADVICE
 from raftkv.errors import NotFound
+from raftkv.fault_tolerance import STUCK_ADVICE
 from raftkv.interfaces import INode
 from raftkv.web.conditional_requests import tag_is_listed
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers, HttpResponse
@@ -71,7 +72,7 @@ def _read_files() -> dict[str, _File]:
     names += [f"vendor/{entry.name}" for entry in (folder / "vendor").iterdir()]
     found = {name: _file(name, (folder / name).read_bytes()) for name in names if _extension(name) in _TYPES}
     alarms = {alarm.name: {"meaning": alarm.meaning, "advice": alarm.advice} for alarm in ALARMS}
-    advice = {"disk": DISK_ADVICE, "silent": SILENT_ADVICE, "slow": SLOW_ADVICE}
+    advice = {"disk": DISK_ADVICE, "silent": SILENT_ADVICE, "slow": SLOW_ADVICE, "stuck": STUCK_ADVICE}
     for name, table in (("alarms.js", alarms), ("advice.js", advice)):
         found[name] = _file(name, b"export default %b;\n" % orjson.dumps(table))
     return found

@@ -114,7 +114,7 @@ class Api:
         description = OpenApiRoute(limits)
         collectors = (CounterMetric("raftkv_overload_refusals_total", lambda: authorizer.overload.refused), *collectors)
         registry = make_registry(node, self.metrics, *collectors, has_etcd_api=etcd is not None)
-        node_routes = NodeRoutes(node, registry, reload, guessed_http_addr, TurnBudget(clock))
+        node_routes = NodeRoutes(node, registry, reload, guessed_http_addr, clock)
         self._transactions = TransactionRoutes(store, tokens)
         keys, ranges = KeyRoutes(store), RangeRoutes(store, tokens, turns)
         routes = app.routes_of(

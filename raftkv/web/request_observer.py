@@ -24,6 +24,7 @@ from raftkv.web.prometheus_metrics import KNOWN_METHODS, RequestMetrics
 LONG_ROUTES: Final = frozenset(
     (
         *("/v1/watch", "/v1/elections/{name}/observe", "/v1/snapshots/latest", "/v1/cluster/status"),
+        "/v1/cluster/fault-tolerance",
         *("/v1/cluster/members", "/v1/cluster/members/{id}", "/v1/cluster/members/{id}/promote"),
         *(
             route

@@ -106,6 +106,10 @@ to be admitted), `repairing` (fetches entries for its damaged log) or `removed`.
 that the node cannot open. `machine` has its wall clock, the recent time of a log write, its open files and its disk.
 """,
     "GET /v1/cluster/status": "The status of each member by its id; null if it does not answer within a second.",
+    "GET /v1/cluster/fault-tolerance": """\
+`can_lose_node` says whether writes go on after any one voter has stopped. Only voters in the state `current` count.
+If one lags, the response takes some seconds, in which the node finds out whether it is `behind` or `stuck`.
+""",
     "POST /v1/cluster/members": """\
 A request that changes nothing succeeds, so it can be repeated. The response is 409 for the name or address of another
 member, during another change, or if the responding voters would be no majority afterwards. `force` overrides the last

@@ -36,9 +36,23 @@ class DashboardTests(DashboardTestCase):
         """The page says what to check on a paused member, and that the cluster cannot lose another one."""
         node, _, last = self.make_cluster()
         self.open(node)
+        self.see("The cluster can lose a node now")
         last.signal(signal.SIGSTOP)
         self.addCleanup(last.signal, signal.SIGCONT)
-        self.see("No answer from n3", "paused, swapping", "If one more voter fails")
+        self.see("No answer from n3", "paused, swapping", "The cluster cannot lose a node now", "n3 does not answer")
+
+    def test_long_names(self) -> None:
+        """The table of members fits a window of 1,280 pixels, and a single node says what it is."""
+        node = self.make_node("raftkv_production_eu_central_1_0123456789abcdef")
+        node.start()
+        self.wait_ready(node)
+        self.open(node).show(1280, 800)
+        self.see("The cluster cannot lose a node now", "only one voter", f"127.0.0.1:{node.http_port}")
+        self.assertTrue(
+            self.browser.run(
+                "(({scrollWidth, clientWidth}) => scrollWidth <= clientWidth)(document.querySelector('.members'))"
+            )
+        )
 
     def test_dashboard(self) -> None:
         """Keys are shown as text, edits never overwrite others' changes, and the page survives its node."""

@@ -32,6 +32,7 @@ STARTED = re.compile(r"Ctrl-C to stop|has caught up|waiting for an answer")
 VARIABLE = (
     (r"\bpid \d+", "pid N"),
     (r"node\d leads in term \d+", "node leads"),
+    (r"(can lose a node:) .*", r"\1"),  # just after the start, a node may not be connected yet
     (r"(leader  |follower)(  127.*?:\d+).*", r"role\2"),
 )
 

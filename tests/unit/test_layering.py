@@ -72,6 +72,7 @@ class LayeringTests(SynchronousTestCase):
         "errors": set(),
         "alarms": set(),
         "checksums": set(),
+        "fault_tolerance": set(),
         "file_kinds": set(),
         "key_text": set(),
         "node_urls": set(),
@@ -130,7 +131,7 @@ class LayeringTests(SynchronousTestCase):
             "http2",
             "etcd",
             *("errors", "interfaces", "kvstore", "reading", "watches"),
-            *("alarms", "config", "transport", "access", "__version__"),
+            *("alarms", "fault_tolerance", "config", "transport", "access", "__version__"),
         },
         "client": {
             "dialing",
@@ -149,6 +150,7 @@ class LayeringTests(SynchronousTestCase):
         "mirror": {"dialing", "discovery", "tls", "etcd"},
         "cli": {
             "dialing",
+            "fault_tolerance",
             "file_kinds",
             "key_text",
             "kvstore",

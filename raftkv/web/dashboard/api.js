@@ -69,6 +69,9 @@ async function readCluster() {
   return { status, cluster, statuses, metrics };
 }
 
+/** Return whether the cluster can lose a node now. The node takes some seconds if a voter lags. */
+export const readFaultTolerance = () => get("v1/cluster/fault-tolerance");
+
 /** Return the user, its namespaces, and the state of the cluster if the user may see it. */
 export async function readSession() {
   const self = await get("v1/auth/self");

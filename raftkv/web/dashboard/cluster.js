@@ -2,7 +2,9 @@
 
 import ADVICE from "./advice.js";
 import ALARMS from "./alarms.js";
+import { readFaultTolerance } from "./api.js";
 import { bytes, duration, measure, number, plural } from "./format.js";
+import { useRepeated } from "./live.js";
 import { Empty, Message, Table } from "./widgets.js";
 import { html } from "./vendor/preact.js";
 
@@ -53,8 +55,8 @@ function Figure({ label, value, unit, note, readings }) {
   `;
 }
 
-/** Return the state of a member in a word, and how serious it is. */
-function healthOf(member, status) {
+/** Return the state of a member in a word, and how serious it is. `voter` is the node's judgement of its progress. */
+function healthOf(member, status, voter) {
   if (member.former) return ["", "Former"];
   if (!status) {
     const silent = member.healthy === false ? ` for ${duration(member.last_contact)}` : "";
@@ -66,7 +68,9 @@ function healthOf(member, status) {
   const writeSeconds = status.machine?.log_write_seconds;
   if (writeSeconds >= SLOW_LOG_WRITE_SECONDS) return ["warning", `Slow disk: ${measure(writeSeconds * 1000)} ms a write`];
   if (!status.leader) return ["warning", "No leader"];
-  if (member.promoting) return ["warning", "Catching up"];
+  if (voter?.state === "stuck") return ["warning", "No progress"];
+  if (voter?.state === "disconnected") return ["warning", "Lacks a connection"];
+  if (member.promoting || voter?.state === "behind") return ["warning", "Catching up"];
   return ["good", "Healthy"];
 }
 
@@ -76,12 +80,15 @@ function memoryOf({ memory_used_bytes: used, memory_limit_bytes: limit }) {
   return limit ? html`<span title="${bytes(used)} of ${bytes(limit)}">${Math.round((100 * used) / limit)} %</span>` : bytes(used);
 }
 
-function Members({ status: own, cluster, statuses }) {
+function Members({ status: own, cluster, statuses, voters }) {
   const commitIndex = Math.max(own.commit_index, ...Object.values(statuses).map((one) => one?.commit_index ?? 0));
-  const rows = cluster.members.map((member) => ({ ...member, status: statuses[member.id], health: healthOf(member, statuses[member.id]) }));
+  const rows = cluster.members.map((member) => ({ ...member, status: statuses[member.id], health: healthOf(member, statuses[member.id], voters[member.id]) }));
   const name = (member) => html`
-    ${member.id === own.node_id ? html`${member.id} <span class="badge">this node</span>` : html`<a href=${dashboardOf(member)}>${member.id}</a>`}
-    ${member.leader && html` <span class="badge leader">leader</span>`}
+    <div class="member">
+      ${member.id === own.node_id ? html`${member.id} <span class="badge">this node</span>` : html`<a href=${dashboardOf(member)}>${member.id}</a>`}
+      ${member.leader && html` <span class="badge leader">leader</span>`}
+      <div class="note address">${member.http_addr}</div>
+    </div>
   `;
   const columns = [
     ["Node", name],
@@ -94,7 +101,6 @@ function Members({ status: own, cluster, statuses }) {
     ["Free disk space", ({ status }) => (status?.machine?.disk_bytes ? bytes(status.machine.free_bytes) : "–"), "numeric"],
     ["Running for", ({ status }) => duration(status?.uptime), "numeric"],
     ["Version", ({ status }) => status?.version ?? "–"],
-    ["Address", (member) => member.http_addr || "–", "address"],
   ];
   return html`<${Table} columns=${columns} rows=${rows} keyOf=${({ id }) => id} />`;
 }
@@ -117,7 +123,7 @@ function Alarms({ statuses }) {
 }
 
 /** Why there is no leader, the connections that this node lacks, and what to do about silent members and slow disks. */
-function Outage({ status, cluster, statuses }) {
+function Outage({ status, cluster, statuses, voters: progress }) {
   const voters = cluster.members.filter(({ role }) => role === "voter");
   const present = voters.filter(({ id }) => statuses[id]).length;
   const needed = Math.floor(voters.length / 2) + 1;
@@ -128,11 +134,12 @@ function Outage({ status, cluster, statuses }) {
   const namesOf = (test) => cluster.members.filter(({ id, former }) => !former && test(statuses[id])).map(({ id }) => id).join(", ");
   const silent = namesOf((one) => !one);
   const slow = namesOf((one) => one?.machine?.log_write_seconds >= SLOW_LOG_WRITE_SECONDS);
+  const stuck = Object.keys(progress).filter((id) => progress[id].state === "stuck");
   const lines = [
     !cluster.leader && `No leader is known. ${reason}`,
     ...(status.unreachable ?? []),
     silent && `No answer from ${silent}. What to do: start a node that has stopped. If it runs, ${ADVICE.silent}, and check its network.`,
-    cluster.leader && present === needed && present < voters.length && "A majority still answers. If one more voter fails, the cluster stops.",
+    ...stuck.map((id) => `${id} ${progress[id].reason}. What to do: ${ADVICE.stuck}.`),
     slow && `The disk is slow on ${slow}. What to do: ${ADVICE.disk}.`,
   ].filter(Boolean);
   return lines.length > 0 && html`<${Message} kind=${cluster.leader ? "warning" : "error"}>${lines.map((line) => html`<p>${line}</p>`)}</${Message}>`;
@@ -166,15 +173,26 @@ function SlowRequests({ statuses }) {
   );
 }
 
-/** The most important things in one line. */
-function Summary({ cluster, statuses }) {
-  const levels = cluster.members.filter((member) => !member.former).map((member) => healthOf(member, statuses[member.id])[0]);
+/** The first question of an operator. An earlier answer is not shown after a failure, since it may be a yes. */
+function Tolerance({ data, error }) {
+  if (error || !data) return html`<p class="summary"><strong class="state">Can the cluster lose a node now? ${error ? "Unknown" : "Checking…"}</strong></p>`;
+  return html`
+    <p class="summary">
+      <strong class="state ${data.can_lose_node ? "good" : "warning"}">The cluster ${data.can_lose_node ? "can" : "cannot"} lose a node now</strong>
+      <span class="text">${data.reason}</span>
+    </p>
+  `;
+}
+
+/** The members and the leader in one line. */
+function Summary({ cluster, statuses, voters }) {
+  const levels = cluster.members.filter((member) => !member.former).map((member) => healthOf(member, statuses[member.id], voters[member.id])[0]);
   const running = levels.filter((level) => level !== "bad").length;
   const level = cluster.leader ? (["bad", "warning"].find((one) => levels.includes(one)) ?? "good") : "bad";
   const all = levels.length === 1 ? "The only member is" : `All ${levels.length} members are`;
   return html`
     <p class="summary">
-      <strong class="state ${level}">${level === "good" ? `${all} healthy` : `${running} of ${plural(levels.length, "member")} running`}</strong>
+      <span class="state ${level}">${level === "good" ? `${all} healthy` : `${running} of ${plural(levels.length, "member")} running`}</span>
       <span>${cluster.leader ? `${cluster.leader} leads in term ${number(cluster.term)}` : "no leader"}</span>
       <span>cluster ${cluster.cluster_id.slice(0, 8)}</span>
     </p>
@@ -183,15 +201,20 @@ function Summary({ cluster, statuses }) {
 
 export function Cluster({ state, samples }) {
   const { status, cluster, statuses } = state;
+  const tolerance = useRepeated(readFaultTolerance, 2, []);
+  const voters = tolerance.data?.voters ?? {};
   if (!cluster.members.length)
     return html`<${Empty} title="This node is ${status.role}">It has no cluster yet. /health/ready says what it waits for.</${Empty}>`;
   const last = samples.at(-1) ?? {};
   const readings = (name) => samples.map((sample) => sample[name]);
   return html`
     <h1 class="visually-hidden">Cluster</h1>
-    <${Summary} cluster=${cluster} statuses=${statuses} />
+    <div>
+      <${Tolerance} ...${tolerance} />
+      <${Summary} ...${state} voters=${voters} />
+    </div>
     <${Alarms} statuses=${statuses} />
-    <${Outage} ...${state} />
+    <${Outage} ...${state} voters=${voters} />
     <dl class="figures">
       <${Figure} label="Changes" value=${measure(last.changes)} unit="per second" note="revision ${number(status.revision)}" readings=${readings("changes")} />
       <${Figure} label="Requests" value=${measure(last.requestRate)} unit="per second" note="at ${status.node_id}" readings=${readings("requestRate")} />
@@ -200,7 +223,7 @@ export function Cluster({ state, samples }) {
     </dl>
     <section class="members" aria-labelledby="members">
       <h2 id="members">Members</h2>
-      <${Members} ...${state} />
+      <${Members} ...${state} voters=${voters} />
     </section>
     <${SlowRequests} statuses=${statuses} />
   `;

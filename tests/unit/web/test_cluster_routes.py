@@ -38,6 +38,13 @@ class StatusTests(ApiTestCase):
         found = self.ask_json("GET", "/v1/cluster/status")
         self.assertEqual(found, {"node1": self.direct.node.status(), "node2": None})
 
+    def test_fault_tolerance(self) -> None:
+        """The response has the answer and its reason."""
+        self.assertEqual(
+            self.ask_json("GET", "/v1/cluster/fault-tolerance"),
+            {"can_lose_node": False, "reason": "node2 does not confirm that it leads", "voters": {}},
+        )
+
     def test_cluster_takes_its_time(self) -> None:
         """The answer waits for the leader's, and so does the next request of the connection."""
         waiting: list[Deferred[dict[str, Any]]] = []

@@ -1,0 +1,57 @@
+"""A voter that starts from an old copy of its data directory, beside nodes of the last release."""
+
+from __future__ import annotations
+
+import re
+import shutil
+
+from tests.functional.commands import run_here
+from tests.functional.processes import STEADY, Node
+from tests.support.released.programs import MixedClusterTestCase, released_program
+
+
+class OldCopyTests(MixedClusterTestCase):
+    def revert(self, node: Node, leader: Node, *, first_path: str | None = None) -> None:
+        """Copy the directory of a follower, let it acknowledge more writes, and start it from the copy."""
+        self.make_leader(leader)
+        self.assert_same_state(self.nodes)
+        copy = shutil.copytree(node.data_dir, self.folder / "copy", ignore=shutil.ignore_patterns("*.sock"))
+        for number in range(5):
+            self.assertEqual(leader.set(f"key{number}", "value").status, 200)
+        self.assert_same_state(self.nodes)
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        shutil.move(copy, node.data_dir)
+        node.start(first_path=first_path)
+
+    def alarms(self, node: Node) -> list[str]:
+        return list((node.status() or {}).get("alarms", ()))
+
+    def wait_for_output(self, command: str, node: Node, pattern: str, exit_status: int) -> None:
+        def matches() -> bool:
+            done = run_here(self.folder, command, "-a", node.url)
+            return done.returncode == exit_status and bool(re.match(pattern, done.stdout))
+
+        self.wait_until(matches, f"{command} to print {pattern}")
+
+    def test_released_leader(self) -> None:
+        """The voter notices its loss and is filled again; its directory then opens in the release."""
+        leader, other, node = nodes = self.make_mixed_cluster(released=2, **STEADY)
+        self.revert(node, leader)
+        self.wait_until(lambda: self.alarms(node) == ["log_reverted"], "the voter to catch up")
+        self.assertIn("its data directory is an old copy", node.log())
+        self.wait_for_output("status", other, "can lose a node: yes", 0)
+        self.restart_with(node, self.release)
+        self.assert_same_state(nodes)
+
+    def test_released_follower(self) -> None:
+        """A voter of the release stays behind, and ``doctor`` reports that. Its upgrade repairs it."""
+        node, leader, _ = nodes = self.make_mixed_cluster(**STEADY)
+        self.revert(node, leader, first_path=released_program(self.release))
+        self.wait_for_output(
+            "doctor", leader, r"warning +can lose a node: no, .*\n.*\nproblem +progress: n1 makes no ", 1
+        )
+        self.wait_for_output("status", leader, r"can lose a node: no, (?s:.*)\nn1 .* stuck\n", 0)
+        self.restart_with(node, None)
+        self.assert_same_state(nodes)
+        self.wait_until(lambda: leader.request("GET", "/v1/cluster/fault-tolerance").json["can_lose_node"], "a yes")
