@@ -16,5 +16,7 @@ def open_directory(client, service):
 
 def choose(directory):
     """Return the address of any server, or ``None``."""
-    addresses = ["{address}:{port}".format_map(json.loads(value)) for value in directory.values()]
-    return random.choice(addresses or [None])
+    if not (servers := list(directory.values())):
+        return None
+    server = json.loads(random.choice(servers))
+    return ("[{address}]:{port}" if ":" in server["address"] else "{address}:{port}").format_map(server)

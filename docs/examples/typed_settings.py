@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 
 
@@ -16,9 +16,10 @@ def parse(texts) -> Settings:
     """Return the settings in a mapping, with defaults for missing keys."""
     values = {}
     for name, default in asdict(Settings()).items():
-        values[name] = json.loads(texts[name]) if name in texts else default
-        if type(values[name]) is not type(default):
-            raise ValueError(f"{name}: found {texts[name]}, expected {type(default).__name__}")
+        with suppress(json.JSONDecodeError):  # reported below, with its key
+            values[name] = json.loads(texts[name]) if name in texts else default
+        if type(values.get(name)) is not type(default):
+            raise ValueError(f"{name}: found {texts[name]}, expected JSON such as {json.dumps(default)}")
     return Settings(**values)
 
 

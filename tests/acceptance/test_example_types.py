@@ -38,9 +38,10 @@ class ExampleTypeTests(SynchronousTestCase):
         pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", packages]
         subprocess.run([*pip, *_FRAMEWORKS], check=True)
         subprocess.run(["npm", "install", "--silent", "--prefix", folder, "pyright@1.1"], check=True)
+        (folder / "mypy.ini").write_text("[mypy]\n[mypy-apscheduler.*]\nignore_missing_imports = true\n")  # untyped
         findings = ""
         for command in (
-            [sys.executable, "-m", "mypy", "--config-file=", "--check-untyped-defs", "."],
+            [sys.executable, "-m", "mypy", f"--config-file={folder / 'mypy.ini'}", "--check-untyped-defs", "."],
             [folder / "node_modules/.bin/pyright", "--pythonpath", sys.executable, "."],
         ):
             variables = environment(first_path=packages)

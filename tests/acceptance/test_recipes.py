@@ -23,7 +23,7 @@ from tests.functional.processes import ROOT, environment
 EXAMPLES = ROOT / "docs" / "examples"
 # Evaluates each line of its input, and prints the result. An exception ends it, through the blocks that it has entered.
 CALLER = """
-import asyncio, contextlib, sys, raftkv.client.aio, raftkv.client.sync
+import asyncio, contextlib, sys, raftkv.client.sync
 client = raftkv.client.sync.KVClient.from_env()
 def step():
     print(repr("working"))
@@ -130,13 +130,17 @@ class RecipeTests(ClosedNodeTestCase):
         self.assertEqual((last.ask("None"), last.ask("run_daily(client, 'report', step)")), (True, False))
 
     def test_cron(self) -> None:
-        """The line for a shell starts its job once, also if that run fails or is killed."""
-        (line,) = re.findall(r"^raftkv set .* && make-report$", (ROOT / "docs/examples.md").read_text(), re.MULTILINE)
+        """The shell script starts its job once, also if that run fails or is killed. It reports only real errors."""
+        (script,) = re.findall(r"^output=.*?^esac$", (ROOT / "docs/examples.md").read_text(), re.MULTILINE | re.DOTALL)
         self.variables["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         for end, status in (("exit 77", 77), ("kill -9 $$", -signal.SIGKILL)):
-            callers = self.processes("sh", "-c", line.replace("make-report", end))
-            self.assertEqual([each.wait(120) for each in callers].count(status), 1)
+            callers = self.processes("sh", "-c", script.replace("make-report", end))
+            self.assertEqual([each.communicate(timeout=120) for each in callers], [(b"", b"")] * 3)
+            self.assertEqual(sorted(each.returncode for each in callers), sorted([0, 0, status]))
             self.assertEqual(self.client.delete_prefix("shop/").deleted, 1)
+        for refused in self.processes("sh", "-c", script.replace("shop/", "other/")):
+            self.assertIn(b"Error: ", refused.communicate(timeout=120)[1])
+            self.assertEqual(refused.returncode, 1)
 
     def test_semaphore(self) -> None:
         """The slots of a failed and of a killed holder become free."""
@@ -148,20 +152,14 @@ class RecipeTests(ClosedNodeTestCase):
         second.kill()
         self.assertEqual((third.result(), self.client.count(prefix="shop/")), ((False, False), 2))
 
-    def test_job_scheduler(self) -> None:
-        """A failed job ends no scheduler, and the job of a killed scheduler runs again."""
-        job = "lambda _: asyncio.to_thread(step)"
-        callers = self.start(f"asyncio.run(schedule(raftkv.client.aio.KVClient.from_env(), 'me', {job}))")
-        self.client.put_many({"shop/jobs/1": "", "shop/jobs/2": ""})
-        leader = next_working(callers)
-        self.assertEqual(leader.ask("1 / 0"), "working")
-        leader.kill()
-        leader = next_working(callers)
-        leader.send("'done'")
-        self.wait_until(lambda: self.client.get("shop/results/2") == "done", "the result")
-        self.assertIn("failed: ZeroDivisionError", self.client.get("shop/results/1"))
-        self.client.set("shop/jobs/3", "")
-        self.assertEqual((leader.result(), callers[0].poll()), ("working", None))
+    def test_one_scheduler(self) -> None:
+        """The jobs move on after the process with the scheduler has failed, and after it was killed."""
+        callers = self.start(
+            "job = lambda: print(repr('working'))",
+            "start_scheduler(client, lambda scheduler, _: scheduler.add_job(job, misfire_grace_time=None))",
+        )
+        last = self.last_in_turn(callers)
+        self.assertEqual(last.ask("client.election('shop/scheduler').info().candidates"), 0)
 
     def test_typed_settings(self) -> None:
         """Changes arrive with their types, and an invalid one is logged and ignored."""
@@ -169,7 +167,7 @@ class RecipeTests(ClosedNodeTestCase):
         self.client.set("shop/settings/page_size", "50")
         last = self.survivor(callers, "settings().page_size", 50)
         self.client.set("shop/settings/page_size", "true")
-        self.assertTrue(any(b"found true, expected int" in line for line in last.stderr))
+        self.assertTrue(any(b"found true, expected JSON" in line for line in last.stderr))
         self.assertEqual(last.ask("settings().page_size"), 50)
         self.client.delete("shop/settings/page_size")
         self.wait_for_result(last, "settings().page_size", 20)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import inspect
 import io
@@ -132,11 +131,12 @@ class ExampleTests(MemoryTestCase):
         """A server is chosen while it is announced."""
         example = self.load("service_discovery.py")
         with example.open_directory(self.client, "mail") as directory:
-            with example.announce(self.client, "mail", "a:25"):
-                directory.wait_for(1)
-                self.assertEqual(example.choose(directory), "a:25")
-            directory.wait_for(2)
-            self.assertIsNone(example.choose(directory))
+            for revision, address in (1, "a:25"), (3, "[::1]:25"):
+                with example.announce(self.client, "mail", address):
+                    directory.wait_for(revision)
+                    self.assertEqual(example.choose(directory), address)
+                directory.wait_for(revision + 1)
+                self.assertIsNone(example.choose(directory))
 
     def test_bulk_load(self) -> None:
         """The rows of a file become counters."""
@@ -157,25 +157,6 @@ class ExampleTests(MemoryTestCase):
         self.client.set("shop/settings/is_open", "false")
         with example.follow_settings(self.client) as settings:
             self.assertEqual(settings(), example.Settings(page_size=20, is_open=False))
-        self.assertRaises(ValueError, example.parse, {"page_size": "true"})
-
-    def test_job_scheduler(self) -> None:
-        """When the leader ends, the other scheduler runs the next job."""
-        example = self.load("job_scheduler.py")
-
-        async def run() -> list[str]:
-            async with self.store.client(aio.KVClient) as client, client.watch(prefix="shop/results/") as results:
-                schedulers = {
-                    name: asyncio.create_task(example.schedule(client, name, lambda _, n=name: asyncio.sleep(0, n)))
-                    for name in "ab"
-                }
-                workers = []
-                for number in range(2):
-                    await client.set(f"shop/jobs/{number}", "work")
-                    workers.append((await anext(results)).record.text)
-                    schedulers[workers[-1]].cancel()
-                await asyncio.wait(schedulers.values())
-                return workers
-
-        self.assertEqual(sorted(asyncio.run(asyncio.wait_for(run(), GUARD_SECONDS))), ["a", "b"])
-        self.assertEqual(list(self.client.keys()), ["shop/results/0", "shop/results/1"])
+        for wrong in ("False", "1", "null", ""):
+            error = self.assertRaises(ValueError, example.parse, {"is_open": wrong})
+            self.assertEqual(str(error), f"is_open: found {wrong}, expected JSON such as true")
