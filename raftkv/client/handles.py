@@ -33,6 +33,7 @@ from raftkv.client.reporting import ClientCounters, WriteLine, write_to_logging
 from raftkv.client.results import Record
 from raftkv.client.retry import RetryPolicy, time_limit
 from raftkv.client.runtime import Runtime
+from raftkv.client.unstarted import warn_unless_started
 from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
@@ -53,6 +54,7 @@ def returns(
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Made:
         made = kind(self._engine, method(self._program, *args, **kwargs))
         made._operation_prefix = f"{method.__name__}."
+        made._cancel_warning = warn_unless_started(made, method.__name__)
         return made
 
     return documented(call, method, getattr(kind, "__name__", "{}"))
@@ -77,10 +79,18 @@ class Handle(Generic[Program]):
     """
 
     _operation_prefix = ""  # before the names of its methods, for the hook
+    _cancel_warning: Callable[[], object] | None = None  # the one for an object that is never started
 
     def __init__(self, engine: Any, program: Program) -> None:
         self._engine = engine
         self._program = program
+
+    def _use(self) -> Program:
+        """Return the program, for a method that starts or closes it."""
+        if (cancel := self._cancel_warning) is not None:
+            cancel()
+            self._cancel_warning = None
+        return self._program
 
 
 class ClosingHandle(Handle[Closable]):
@@ -97,7 +107,7 @@ class ClosingHandle(Handle[Closable]):
 
     def close(self) -> None:
         """Close the connection; iteration ends."""
-        self._program.close()
+        self._use().close()
 
     def __del__(self) -> None:
         if hasattr(self, "_program"):

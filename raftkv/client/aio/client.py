@@ -41,7 +41,7 @@ def coroutine(
     """Make a method that runs a coroutine of the object's program."""
 
     async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await hooked(self, method.__name__, method)(self._program, *args, **kwargs)
+        return await hooked(self, method.__name__, method)(self._use(), *args, **kwargs)
 
     return documented(call, method, "{}")
 
@@ -52,20 +52,20 @@ def coroutine_self(
     """Likewise, but the method returns its object."""
 
     async def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
-        await hooked(self, method.__name__, method)(self._program, *args, **kwargs)
+        await hooked(self, method.__name__, method)(self._use(), *args, **kwargs)
         return self
 
     return documented(call, method, "Self")
 
 
 class _Iterator(Generic[T]):
-    _program: Any
+    _use: Callable[[], Any]
 
     def __aiter__(self) -> AsyncIterator[T]:
         return self
 
     async def __anext__(self) -> T:
-        program: Iteration[T] = self._program
+        program: Iteration[T] = self._use()
         return await hooked(self, "next", program.take)()
 
 

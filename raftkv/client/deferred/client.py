@@ -54,7 +54,7 @@ def deferred(
 
     async def run(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         # The reference to `self` keeps the object open until the end: it is closed when it is garbage collected.
-        return await hooked(self, method.__name__, method)(self._program, *args, **kwargs)
+        return await hooked(self, method.__name__, method)(self._use(), *args, **kwargs)
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         return Deferred.fromCoroutine(run(self, *args, **kwargs))
@@ -68,15 +68,15 @@ def deferred_self(
     """Likewise, but the Deferred fires with the method's object."""
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[S]:
-        return Deferred.fromCoroutine(
-            hooked(self, method.__name__, method)(self._program, *args, **kwargs)
-        ).addCallback(lambda _: self)
+        return Deferred.fromCoroutine(hooked(self, method.__name__, method)(self._use(), *args, **kwargs)).addCallback(
+            lambda _: self
+        )
 
     return documented(call, method, "Deferred[Self]")
 
 
 class _Iterator(Generic[T]):
-    _program: Any
+    _use: Callable[[], Any]
 
     def __aiter__(self) -> AsyncIterator[T]:
         return self
@@ -85,7 +85,7 @@ class _Iterator(Generic[T]):
         return Deferred.fromCoroutine(self._next())
 
     async def _next(self) -> T:
-        program: Iteration[T] = self._program
+        program: Iteration[T] = self._use()
         return await hooked(self, "next", program.take)()
 
 

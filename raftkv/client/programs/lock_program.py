@@ -71,6 +71,9 @@ class LockProgram:
     :ivar is_in_use: whether it is requested, or was acquired and not released.
     """
 
+    _not_taken = "the lock has not been acquired yet; use 'with', or acquire() first"
+    _in_use = "the lock is held or requested already; release it first, or make another one"
+
     def __init__(
         self,
         engine: Engine,
@@ -121,7 +124,7 @@ class LockProgram:
         :raises Conflict: the lock was never acquired.
         """
         if self.held is None:
-            raise Conflict("the lock has not been acquired yet; use 'with', or acquire() first")
+            raise Conflict(self._not_taken)
         return self.held
 
     @property
@@ -132,7 +135,7 @@ class LockProgram:
         """
         keeper = self._keeper or self._owners_keeper
         if keeper is None:
-            raise Conflict("the lock has not been acquired yet, or its lease is not kept alive by this client")
+            raise Conflict(f"the lease {self.taken.lease} of the lock is not kept alive by this client")
         return keeper
 
     async def acquire(self) -> None:
@@ -224,7 +227,7 @@ class LockProgram:
 
     async def _take(self, *, persists: bool) -> None:
         if self.is_in_use and self._process is this_process():
-            raise Conflict("the lock is held or requested already; release it first, or make another one")
+            raise Conflict(self._in_use)
         self.is_in_use = True
         self._process = this_process()
         self._keeper = self._owners_keeper = self.held = None
@@ -321,6 +324,13 @@ class LockProgram:
         return True
 
 
+class _CampaignProgram(LockProgram):
+    """A leadership, whose methods have other names than those of a lock."""
+
+    _not_taken = "this candidate has not been elected yet; use 'with', or campaign() first"
+    _in_use = "this candidate leads or campaigns already; resign first, or make another one"
+
+
 class _NotConfirmed(Exception):
     """A lock was granted, but may end at any time. It is given back, and requested again."""
 
@@ -348,6 +358,8 @@ class ElectionProgram:
     ) -> LockProgram:
         """Campaign at the start of a ``with`` block. Its body runs once elected, and its end resigns.
 
+        This call sends nothing. Without a block, call ``campaign()`` of its result, and later ``resign()``.
+
         :param value: the value to publish, such as an address.
         :param ttl: seconds after which another candidate can be elected if this program stops.
         :param wait: seconds to wait for the election; ``None``: no limit.
@@ -356,7 +368,7 @@ class ElectionProgram:
         :param timeout: seconds for the calls that campaign and resign, in addition to ``wait``; ``None``: the client's.
         """
         label = self._label if label is None else label
-        return LockProgram(
+        return _CampaignProgram(
             self._engine,
             ask=lambda seconds: operations.campaign(
                 self._name, value, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
@@ -531,5 +543,7 @@ async def _pause(engine: Engine, message: str, lock_name: str, error: Exception)
 
 def _leader_of(record: Record | None) -> Leader | None:
     """Return the leader that an election's key shows."""
+    if record is None or not record.lease:  # without a lease, it is a copy that an import has made
+        return None
     # The key is created at the revision that is the token, and keeps its create_revision when the leader proclaims.
-    return None if record is None else Leader(value=record.value, token=record.create_revision, lease=record.lease)
+    return Leader(value=record.value, token=record.create_revision, lease=record.lease)

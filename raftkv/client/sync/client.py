@@ -49,9 +49,10 @@ def blocking(
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         context = copy_context()  # shows update() whether it is nested
+        program = self._use()
 
         def make() -> Awaitable[T]:
-            return context.run(method, self._program, *args, **kwargs)
+            return context.run(method, program, *args, **kwargs)
 
         engine = self._engine
         return run(engine, make if engine.reporter.on_call is None else _hooked(self, method.__name__, make))
@@ -65,7 +66,8 @@ def blocking_self(
     """Likewise, but the method returns its object."""
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
-        run(self._engine, _hooked(self, method.__name__, lambda: method(self._program, *args, **kwargs)))
+        program = self._use()
+        run(self._engine, _hooked(self, method.__name__, lambda: method(program, *args, **kwargs)))
         return self
 
     return documented(call, method, "Self")
@@ -88,13 +90,13 @@ def blocking_end(
 
 class _Iterator(Generic[T]):
     _engine: Any
-    _program: Any
+    _use: Callable[[], Any]
 
     def __iter__(self) -> Iterator[T]:
         return self
 
     def __next__(self) -> T:
-        program: Iteration[T] = self._program
+        program: Iteration[T] = self._use()
         return take(self._engine, program.at_hand, _hooked(self, "next", program.fill))
 
 

@@ -17,7 +17,7 @@ def at_moment(moment: int, act: Callable[[], object], work: Callable[[], Any], *
     """Do some work, and let something happen at one moment of it, in the same thread.
 
     :param moment: how many moments pass before.
-    :param after: the name of a function; only the moments after it count.
+    :param after: the name of a function that is not a method of a dict; only the moments after it count.
     """
     left = moment
     is_test = getattr(work, "__name__", "") == "<lambda>"  # whose own moments do not count
@@ -29,7 +29,8 @@ def at_moment(moment: int, act: Callable[[], object], work: Callable[[], Any], *
             "c_return",
         ):
             return
-        if not after or getattr(function, "__name__", "") == after:
+        is_of_dict = isinstance(getattr(function, "__self__", None), dict)
+        if not after or (getattr(function, "__name__", "") == after and not is_of_dict):
             left -= 1
             if left == -1:
                 sys.setprofile(None)

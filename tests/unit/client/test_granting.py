@@ -231,6 +231,7 @@ class InterruptedTests(SynchronousTestCase):
                 lock.release()
                 break
         self.assertGreater(moment, 0)
+        self.flushWarnings()  # of the locks that were interrupted before their start
 
     def test_interrupted_while_held(self) -> None:
         """An interrupted request does not release the lock that the program holds with the same lease."""

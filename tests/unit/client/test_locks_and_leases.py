@@ -448,6 +448,15 @@ class ElectionTests(FlavouredTestCase):
         self.run_call(leaders.close)
         self.fails(StopAsyncIteration, self.step(leaders))
 
+    def test_observe_imported_leader(self) -> None:
+        """The imported key of a former leader is not reported as a leader."""
+        election = self.client.election("e")
+        leader = self.enter(election.campaign("a"))
+        lines = self.all_of(self.client.export_lines())
+        self.leave(leader)
+        self.run_call(lambda: self.client.import_lines(lines))
+        self.assertIsNone(self.next_of(election.observe()))
+
     def test_observe_past_a_compaction(self) -> None:
         """An observer who comes too late for some leaders hears of the present one."""
         election = self.client.election("e")
