@@ -11,13 +11,19 @@ import click
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure, failure_of
-from raftkv.cli.import_dumps import INCOMPLETE_MARK, opened_dump
+from raftkv.cli.import_dumps import INCOMPLETE_MARK, has_lease, opened_dump
 from raftkv.cli.printing import counted, progress_bar, replacing_file
 from raftkv.client import Fence
 from raftkv.errors import BadRequest, RaftKVError
 
 _MIN_ATTEMPT_SECONDS = 4.0  # the default of the clients
 _ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults
+
+_skip_leased = click.option(
+    "--skip-leased",
+    is_flag=True,
+    help="Leave out keys that have a lease or a time to live, such as registrations. An imported key never expires.",
+)
 
 
 @click.command()
@@ -30,12 +36,13 @@ _ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults
     help="Write this file; it is replaced only by a complete export.",
 )
 @click.option("--revision", type=click.IntRange(1), metavar="N", help="Export the keys as of revision N.")
+@_skip_leased
 @cluster_command
-def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) -> None:
+def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None, skip_leased: bool) -> None:
     """Print all keys that begin with PREFIX as of one revision, each as a line of JSON."""
     if output in ("/dev/stdout", "/dev/fd/1"):
         output = "-"  # a file that the shell has opened with >> must not be replaced
-    count = 0
+    count = skipped = 0
     with (
         calls.client() as client,
         nullcontext(sys.stdout.buffer) if output == "-" else replacing_file(output) as file,
@@ -43,8 +50,12 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) 
     ):
         try:
             for line in client.export_lines(prefix=prefix, revision=revision, progress=progress):
-                file.write(line.encode())
-                count += 1
+                data = line.encode()
+                if skip_leased and has_lease(data):
+                    skipped += 1
+                else:
+                    file.write(data)
+                    count += 1
         except (RaftKVError, KeyboardInterrupt):
             if count:  # a pipe or a redirection cannot take the lines back
                 with suppress(BrokenPipeError):  # Ctrl-C also ends the reader
@@ -53,7 +64,9 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) 
             raise
         file.flush()
     if output != "-":
-        calls.show({"exported": count}, f"{counted(count, 'key')} exported")
+        _show_count(calls, "exported", count, skipped)
+    elif skipped:
+        calls.note(f"{counted(skipped, 'key')} with a lease left out.")
     elif prefix and not count:
         calls.note(f"No key begins with {prefix!r}. To write a file, use -o FILE.")
 
@@ -61,9 +74,10 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None) 
 @click.command("import")
 @click.argument("file", type=click.File("rb"), default="-")
 @click.option("--allow-empty", is_flag=True, help="Accept a dump of etcdctl in which all values are empty.")
+@_skip_leased
 @lock_option
 @cluster_command
-def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, lock: Fence | None) -> None:
+def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, skip_leased: bool, lock: Fence | None) -> None:
     """Set the keys in FILE or standard input: the output of export, etcdctl get -w json, or consul kv export.
 
     The whole input is checked first. Existing keys are overwritten. The keys get new revisions and no leases. An import
@@ -77,6 +91,9 @@ def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, lock: Fence
                 dump.check(progress, allow_empty=allow_empty)
         except BadRequest as error:
             raise Failure(f"{error}. No key was changed", error.code) from None
+        if dump.leased and not skip_leased:
+            problem = f"{counted(dump.leased, 'key')} had a lease, and will not expire after the import"
+            dump.warnings.append(f"{problem}; --skip-leased leaves such keys out")
         for warning in dump.warnings:
             calls.note(f"Warning: {warning}.")
         # Each repeated part is another large log entry, which makes a slow cluster slower, until no part is in time.
@@ -85,11 +102,20 @@ def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, lock: Fence
             calls.client(attempt_timeout=attempt_seconds) as client,
             progress_bar("importing", in_bytes=True) as progress,
         ):
+            lines = (line for line in dump.lines(progress) if not (skip_leased and has_lease(line)))
             try:
-                count = client.import_lines(dump.lines(progress), lock=lock)
+                count = client.import_lines(lines, lock=lock)
             except RaftKVError as error:
                 failure = failure_of(error)
                 message = f"{failure.message}. Some keys may have been imported"
                 raise Failure(message, error.code, outcome="unknown", exit_code=failure.exit_code) from None
     warnings = {"warnings": dump.warnings} if dump.warnings else {}
-    calls.show({"imported": count, **warnings}, f"{counted(count, 'key')} imported")
+    _show_count(calls, "imported", count, dump.leased if skip_leased else 0, **warnings)
+
+
+def _show_count(calls: ClusterCalls, verb: str, count: int, skipped: int, **fields: object) -> None:
+    text = f"{counted(count, 'key')} {verb}"
+    if skipped:
+        fields["skipped"] = skipped
+        text += f", {skipped:,} with a lease left out"
+    calls.show({verb: count, **fields}, text)

@@ -46,13 +46,14 @@ class Dump:
     """The keys to import, as lines of JSON.
 
     :ivar warnings: what the user may not expect of this input.
+    :ivar leased: the number of keys that had a lease.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
         self.warnings: list[str] = []
         self._file = file
         self._start = file.tell()
-        self._leased = 0
+        self.leased = 0
 
     def check(self, progress: Progress, *, allow_empty: bool) -> None:
         """Read the whole input, and translate a format of another program.
@@ -76,8 +77,6 @@ class Dump:
             self._check_lines(progress, may_be_encoded=False)
         else:
             self._check_lines(progress, may_be_encoded=True, first_line=beginning.lstrip().partition(b"\n")[0])
-        if self._leased:
-            self.warnings.append(f"{counted(self._leased, 'key')} had a lease, and will not expire after the import")
 
     def lines(self, progress: Progress) -> Iterator[bytes]:
         """Yield the lines from the beginning."""
@@ -120,7 +119,7 @@ class Dump:
             if line.rstrip().endswith(INCOMPLETE_MARK.rstrip()):
                 raise BadRequest("the input is incomplete: the export that wrote it has failed")
             yield line
-            self._leased += bool(re.search(rb'[{,]\s*"lease"\s*:\s*"?-?[1-9]', line))
+            self.leased += has_lease(line)
 
     def _translated(self, allow_empty: bool) -> list[dict[str, Any]]:
         """Return the records of the one document of etcdctl or Consul."""
@@ -176,6 +175,11 @@ def opened_dump(file: IO[bytes]) -> Iterator[Dump]:
             copy.seek(0)
             file = copy
         yield Dump(file)
+
+
+def has_lease(line: bytes) -> bool:
+    """Return whether the key in a line of a dump had a lease. Quotation marks within a key or value are escaped."""
+    return re.search(rb'[{,]\s*"lease"\s*:\s*"?-?[1-9]', line) is not None
 
 
 def _is_base64_of_text(data: bytes) -> bool:

@@ -6,9 +6,10 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
-from typing import Any
+from functools import cache
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -17,11 +18,15 @@ from raftkv.cli.child_program import POLL_SECONDS, caught_signals, check_program
 from raftkv.cli.client_calls import LOCK_VARIABLE, ClusterCalls, cluster_command
 from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import counted, one_line, value_fields
-from raftkv.client import Leader, LeaseInfo
+from raftkv.client import Leader, LeaseInfo, LockInfo, SemaphoreInfo
 from raftkv.client.handles import LockHandle
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL
-from raftkv.errors import RaftKVError, RequestTimeout
+from raftkv.client.programs.semaphore_program import semaphore_of
+from raftkv.errors import Forbidden, RaftKVError, RequestTimeout
 from raftkv.key_text import encode_key, key_list_fields
+
+if TYPE_CHECKING:
+    from raftkv.client.sync import KVClient
 
 _GRACE_SHARE = 0.25  # of a lock's time to live: a program gets so long to end before the lock can have another holder
 
@@ -120,7 +125,7 @@ _wait = click.option(
 @_ttl
 @_wait
 @_label
-@click.option("--list", "lists", is_flag=True, help="Only list the locks that are held.")
+@click.option("--list", "lists", is_flag=True, help="Only list the locks and semaphores that are held.")
 @click.option("--release", is_flag=True, help="Only take the lock from its holder.")
 @cluster_command
 def lock(
@@ -143,7 +148,8 @@ def lock(
     check_program(program)
     with calls.client(all_members=not lists and not release) as client:
         if name is None:
-            calls.show_rows(map(asdict, client.locks()), ("name", "token", "lease", "remaining", "waiting", "label"))
+            rows = _lock_documents(client) if calls.as_json else _lock_rows(client)
+            calls.show_rows(rows, ("name", "token", "lease", "remaining", "waiting", "label"))
         elif release:
             result = client.unlock(name)
             calls.show({"name": name, **asdict(result)}, "released" if result.released else "not held")
@@ -152,6 +158,45 @@ def lock(
                 calls.note(f"Waiting for the lock {name!r}{f', which {info.label!r} holds' if info.label else ''} …")
             held = client.lock(name, ttl=ttl, wait=wait, label=label).acquire()
             _hold(calls, held, held.release, program, ttl)
+
+
+def _locks_with_semaphores(client: KVClient) -> Iterator[tuple[LockInfo, SemaphoreInfo | None]]:
+    """Yield each lock, with the semaphore in whose queue it is a place."""
+
+    @cache
+    def read(name: str) -> SemaphoreInfo | None:
+        try:
+            found = client.semaphore_info(name)
+        except Forbidden:  # the user may list locks, but not read keys
+            return None
+        return found if found.holders else None
+
+    for each in client.locks():
+        name = semaphore_of(each.name)
+        yield each, None if name is None else read(name)
+
+
+def _lock_documents(client: KVClient) -> Iterator[dict[str, Any]]:
+    """Yield each lock, also the places of a semaphore, so that a script can release any of them by its name."""
+    for each, semaphore in _locks_with_semaphores(client):
+        document = asdict(each)
+        if semaphore is not None:
+            is_holder = any(holder.name == each.name for holder in semaphore.holders)
+            document["semaphore"] = {"name": semaphore.name, "limit": semaphore.limit, "is_holder": is_holder}
+        yield document
+
+
+def _lock_rows(client: KVClient) -> Iterator[dict[str, Any]]:
+    """Yield a row for each lock, and one for each semaphore."""
+    shown = set()
+    for each, semaphore in _locks_with_semaphores(client):
+        if semaphore is None:
+            yield asdict(each)
+        elif semaphore.name not in shown:
+            shown.add(semaphore.name)
+            holders = ", ".join(f"{one.label or 'no label'} (lease {one.lease})" for one in semaphore.holders)
+            label = f"semaphore, {len(semaphore.holders)} of {semaphore.limit} held: {holders}"
+            yield {"name": semaphore.name, "waiting": semaphore.waiting, "label": label}
 
 
 @click.command(cls=ProgramArguments)

@@ -17,6 +17,7 @@ from raftkv.client.model import (
     FenceLike,
     LeaseLike,
     LockInfo,
+    SemaphoreInfo,
     Unlocked,
 )
 from raftkv.client.programs.bulk_program import (
@@ -30,7 +31,7 @@ from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.iteration import ItemIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
-from raftkv.client.programs.semaphore_program import SemaphoreProgram
+from raftkv.client.programs.semaphore_program import SemaphoreProgram, read_semaphore
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.results import (
@@ -247,8 +248,10 @@ class Calls(KeyCalls):
         """Make a lock that several callers can hold at a time. The keywords are those of :meth:`lock`.
 
         Slots are granted in the order of the requests. The keys and locks below ``NAME.semaphore/`` are its queue.
+        The result stands for one slot, so each task or thread makes its own.
 
         :param limit: the maximum number of holders.
+        :raises raftkv.client.SemaphoreFull: (when it is acquired) no slot became free within ``wait``.
         :raises raftkv.errors.Conflict: (when it is acquired) a holder or waiter has given another limit.
         """
         label = self._label if label is None else label
@@ -257,8 +260,18 @@ class Calls(KeyCalls):
         )
 
     async def lock_info(self, name: str | bytes, *, timeout: float | None = None) -> LockInfo:
-        """Read the holder of a lock, and the number of clients that wait for it."""
+        """Read the holder of a lock, and the number of clients that wait for it.
+
+        A semaphore is independent of the lock with the same name; read it with :meth:`semaphore_info`.
+        """
         return await self._engine.call(operations.lock_info(name), timeout_seconds=timeout)
+
+    async def semaphore_info(self, name: str | bytes, *, timeout: float | None = None) -> SemaphoreInfo:
+        """Read the limit and the holders of a semaphore, and the number of clients that wait for a slot.
+
+        :param timeout: seconds for each request; ``None``: the client's.
+        """
+        return await read_semaphore(self._engine, name_bytes(name).decode(), timeout)
 
     def locks(self, *, page_size: int = 500, timeout: float | None = None) -> ItemIteration[LockInfo]:
         """Iterate over all locks that are held.

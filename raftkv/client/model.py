@@ -241,6 +241,21 @@ class LockInfo:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SemaphoreInfo:
+    """The state of a semaphore.
+
+    :ivar limit: the maximum number of holders; ``None`` if it has no holder.
+    :ivar holders: the lock of each holder, oldest first. Releasing one frees its slot.
+    :ivar waiting: the number of clients that wait for a slot.
+    """
+
+    name: str
+    limit: int | None
+    holders: tuple[LockInfo, ...]
+    waiting: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LockPage:
     """One page of locks, ordered by name.
 

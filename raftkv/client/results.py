@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from raftkv.errors import BadRequest, Outcome, OutcomeUnknown, RaftKVError
+from raftkv.errors import BadRequest, LockHeld, Outcome, OutcomeUnknown, RaftKVError
 from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, encode_key
 
 Consistency = Literal["linearizable", "lease", "stale"]
@@ -36,6 +36,13 @@ class CertificateRefused(NotReached):
     """The client does not accept the certificate of any node, or no node accepts the client's."""
 
     code = "certificate_refused"
+
+
+class SemaphoreFull(LockHeld):
+    """No slot of a semaphore became free within the time that the caller would wait. Its ``token`` is 0."""
+
+    def __str__(self) -> str:
+        return f"all slots of the semaphore {self.name.decode()!r} are held"
 
 
 class StaleCache(RaftKVError):

@@ -1,5 +1,7 @@
 """Simulates one seed of Python clients that compete for a semaphore, give up, are cancelled and are cut off.
 
+Meanwhile, an import sets earlier keys of the queue again, without their leases.
+
 A holder is a client whose ``acquire`` has returned, for as long as the log has not ended its lock.
 """
 
@@ -57,14 +59,15 @@ class SemaphoreSimulation(ClientScenario):
         cluster.start_all()
         for _ in range(min(_CLIENTS, self._reduction.clients or _CLIENTS)):
             self._start(self._compete(self.machine(timeout=2, attempt_timeout=1), Random(self._rng.getrandbits(64))))
+        self._start(self._undo(Random(self._rng.getrandbits(64))))
         self.faults.start()
         cluster.clock.run_until(min(_FAULT_SECONDS, self._reduction.seconds or _FAULT_SECONDS))
         self.faults.end_all()
         self._is_over = True
         self._require(lambda: not self._running, "all waiters are served")
-        self._require(
-            lambda: not self._queue() and not any(cluster.replay.reference.queues.values()), "all slots are free"
-        )
+        self._require(lambda: not any(cluster.replay.reference.queues.values()), "all slots are free")
+        self._start(self._take_all())
+        self._require(lambda: not self._running and not self._queue(), "a later caller gets all slots")
 
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
         self._check()
@@ -120,6 +123,20 @@ class SemaphoreSimulation(ClientScenario):
         self.counts["slots_lost"] += slot.lost
         self._working.remove(key)
         await self._attempt(slot.release())
+
+    async def _undo(self, rng: Random) -> None:
+        while not self._is_over:
+            keys = self._queue()
+            await deferLater(self.cluster.clock, rng.expovariate(1))
+            await self._attempt(self._bystander.put_many(dict.fromkeys(keys, str(self._limit))))
+            self.counts["keys_imported"] += len(keys)
+            await deferLater(self.cluster.clock, rng.uniform(1, 3) * _TTL_SECONDS)
+
+    async def _take_all(self) -> None:
+        client = self.machine().client
+        slots = [await client.semaphore(_NAME, self._limit, ttl=_TTL_SECONDS).acquire() for _ in range(self._limit)]
+        for slot in slots:
+            await self._attempt(slot.release())
 
     async def _attempt(self, call: Deferred[Any]) -> None:
         try:

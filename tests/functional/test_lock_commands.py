@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import signal
 
+from raftkv.client.sync import KVClient
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import RAFTKV
 
@@ -41,6 +43,22 @@ class LockCommandTests(CommandTestCase):
         self.call(f"import {self.folder / 'late'}", RAFTKV_LOCK="elections/e=1", status=3)
         self.call("elect e --leader", status=1)
         self.assertIn("command not found", self.call("lock l -- no-such-program", status=127))
+
+    def test_semaphore(self) -> None:
+        """A semaphore is one row, and in JSON its locks name it. An export can leave its queue out."""
+        node = self.nodes[0]
+        with KVClient(node.url) as client, client.semaphore("s", 1, ttl=600, label="web-1") as slot:
+            place = "s.semaphore/" + "0" * 16
+            lease = node.request("POST", f"/v1/locks/{place}", {"ttl": 600}).json["lease"]
+            client.set(place, "1", lease=lease)
+            client.set("stock", "5")
+            (row,) = self.call("lock --list").splitlines()[1:]
+            self.assertRegex(row, rf"^s +- +- +- +1 +semaphore, 1 of 1 held: web-1 \(lease {slot.lease}\)$")
+            found = [(each["name"], each["semaphore"]["is_holder"]) for each in self.documents("lock --list")]
+            self.assertEqual(found, [(place, False), (slot.fence.name, True)])
+            exported = self.raftkv("export", "--skip-leased")
+            self.assertEqual([json.loads(line)["key"] for line in exported.stdout.splitlines()], ["stock"])
+            self.assertIn("2 keys with a lease left out", exported.stderr)
 
     def test_script_without_interpreter(self) -> None:
         """An executable text without ``#!`` is run by the shell."""

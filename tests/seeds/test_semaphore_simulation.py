@@ -22,7 +22,7 @@ class SeedTests(SynchronousTestCase):
         self.assertEqual([each.details for each in outcomes], [""] * 4)
         self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
-        self.assertLessEqual({"last_slots_held", "waits_cancelled", "waits_given_up"}, set(+counts))
+        self.assertLessEqual({"keys_imported", "last_slots_held", "waits_cancelled", "waits_given_up"}, set(+counts))
 
     def test_one_too_many(self) -> None:
         """A client that does not count its own key is caught."""
@@ -33,6 +33,15 @@ class SeedTests(SynchronousTestCase):
 
         self.patch(SemaphoreProgram, "_join", miscount)
         assert_caught(self, run_semaphore_seed, "^Violation: semaphore limit:")
+
+    def test_imported_keys_stay(self) -> None:
+        """A client that takes every key for a holder is caught."""
+
+        async def keep_all(*_):
+            return set()
+
+        self.patch(SemaphoreProgram, "_delete_abandoned", keep_all)
+        assert_caught(self, run_semaphore_seed, "all waiters are served|a later caller gets all slots")
 
     def test_loss_is_not_reported(self) -> None:
         """A holder that relies on its slot for too long is caught."""

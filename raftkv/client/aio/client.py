@@ -226,6 +226,7 @@ class KVClient(ClientHandle):
     lock = returns(Lock, Calls.lock)
     semaphore = returns(Lock, Calls.semaphore)
     lock_info = coroutine(Calls.lock_info)
+    semaphore_info = coroutine(Calls.semaphore_info)
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = coroutine(Calls.unlock)
     election = returns(Election, Calls.election)

@@ -323,6 +323,7 @@ class KVClient(CallsHandle):
     lock = returns(Lock, Calls.lock)
     semaphore = returns(Lock, Calls.semaphore)
     lock_info = deferred(Calls.lock_info)
+    semaphore_info = deferred(Calls.semaphore_info)
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = deferred(Calls.unlock)
     election = returns(Election, Calls.election)

@@ -107,8 +107,12 @@ def leases(limit: int, continue_from: str | None) -> Operation[LeasePage]:
     return _list("/v1/leases", limit, continue_from, _read_page)
 
 
-def _list(path: str, limit: int, continue_from: str | None, read: Callable[[Answer], T]) -> Operation[T]:
+def _list(
+    path: str, limit: int, continue_from: str | None, read: Callable[[Answer], T], prefix: str = ""
+) -> Operation[T]:
     query: Query = [("limit", str(limit))]
+    if prefix:
+        query.append(("prefix", prefix.encode()))
     if continue_from is not None:
         query.append(("continue", continue_from))
     return Operation(method="GET", target=path + query_string(query), read=read, prefer_leader=True)
@@ -191,9 +195,9 @@ def lock_info(name: str | bytes) -> Operation[LockInfo]:
     )
 
 
-def locks(limit: int, continue_from: str | None) -> Operation[LockPage]:
-    """Read a page of the locks that are held."""
-    return _list("/v1/locks", limit, continue_from, _read_locks)
+def locks(limit: int, continue_from: str | None, prefix: str = "") -> Operation[LockPage]:
+    """Read a page of the locks that are held, and whose names have a prefix."""
+    return _list("/v1/locks", limit, continue_from, _read_locks, prefix)
 
 
 def campaign(

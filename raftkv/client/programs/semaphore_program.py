@@ -3,39 +3,72 @@
 Each caller acquires a lock that no other caller wants, and attaches a key of the same name to its lease. The lock
 provides the keepalives, the token and the release. No key can be created before an existing one, so a caller that has
 fewer than ``limit`` keys before its own stays a holder.
+
+An import copies keys without their leases. Such a key counts only while its lock is held. After that it is *abandoned*,
+and the first caller that it obstructs deletes it. No caller uses the name of a lock twice, so it stays abandoned.
 """
 
 from __future__ import annotations
 
 import math
+import re
+from collections.abc import Iterable
 from contextlib import closing, suppress
 from typing import Final
 
 from raftkv.client import operations
-from raftkv.client.model import Page, TransactionResult
+from raftkv.client.model import LockInfo, Page, SemaphoreInfo, TransactionResult
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.grants import see_through
+from raftkv.client.programs.iteration import ItemIteration
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL, LeaseKeeper
 from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.requests import Compare, Put, Range, Transaction
-from raftkv.client.results import ClientClosed, name_bytes
+from raftkv.client.results import ClientClosed, Record, SemaphoreFull, name_bytes
 from raftkv.client.runtime import Flag
 from raftkv.client.validation import Reading, positive
 from raftkv.errors import Compacted, Conflict, FutureRevision, LeaseNotFound, LockHeld, RaftKVError, RequestTimeout
 
 QUEUE_SUFFIX: Final = ".semaphore/"  #: after the name, so that the rights for a prefix cover its semaphores
+_PLACE: Final = re.compile(rf"(.+){re.escape(QUEUE_SUFFIX)}[0-9a-f]{{16}}", re.DOTALL)
+_LOCKS_PER_PAGE: Final = 500
 
 
-class SemaphoreFull(LockHeld):
-    """No slot became free within the time that the caller would wait. Its ``token`` is 0."""
+def semaphore_of(lock_name: str) -> str | None:
+    """Return the name of the semaphore in whose queue a lock is a place; ``None`` for any other lock."""
+    found = _PLACE.fullmatch(lock_name)
+    return found[1] if found else None
 
-    def __str__(self) -> str:
-        return f"all slots of the semaphore {self.name.decode()!r} are held"
+
+async def read_semaphore(engine: Engine, name: str, timeout: float | None) -> SemaphoreInfo:
+    """Read the state of a semaphore. A caller that joins or leaves during the call may be missing."""
+    prefix = name + QUEUE_SUFFIX
+    page = await engine.call(operations.page({"prefix": prefix.encode()}), timeout_seconds=timeout)
+    listed: ItemIteration[LockInfo] = ItemIteration(
+        lambda token: engine.call(operations.locks(_LOCKS_PER_PAGE, token, prefix), timeout_seconds=timeout),
+        lambda each: each.locks,
+    )
+    locks = {}
+    with suppress(StopAsyncIteration):
+        while True:
+            lock = await listed.take()
+            locks[lock.name] = lock
+    queue = [each for each in page.records if each.key in locks and _is_limit(each.value)]
+    queue.sort(key=lambda each: each.create_revision)
+    limit = int(queue[0].value) if queue else None
+    holders = tuple(locks[each.key] for each in queue[:limit])
+    return SemaphoreInfo(name=name, limit=limit, holders=holders, waiting=len(queue) - len(holders))
+
+
+def _is_limit(value: bytes) -> bool:
+    return re.fullmatch(rb"[1-9]\d{0,19}", value) is not None
 
 
 class SemaphoreProgram(LockProgram):
     """One slot of a semaphore. Once it is acquired, it is the lock of its place in the queue."""
+
+    _in_use = "this slot is held or requested already; call semaphore() again for each task or thread"
 
     def __init__(
         self,
@@ -120,18 +153,41 @@ class SemaphoreProgram(LockProgram):
         prefix, limit = self._prefix, str(self._limit)
         join = (Put(key, limit, lease), Range(prefix=prefix, count_only=True))
         if_empty = Transaction(
-            compare=[Compare(None, "version", "=", 0, prefix)], success=join, failure=[Range(prefix=prefix, limit=1)]
+            compare=[Compare(None, "version", "=", 0, prefix)], success=join, failure=[Range(prefix=prefix)]
         )
         whole = Transaction(compare=[Compare(None, "value", "=", limit, prefix)], success=join, failure=[if_empty])
-        result = await self._engine.call(operations.transaction(whole, None), timeout_seconds=self._timeout)
-        if isinstance(nested := result.results[0], TransactionResult):
-            result = nested
-        page = result.results[-1]
-        assert isinstance(page, Page)  # for mypy
-        if not result.succeeded:
-            theirs = page.records[0].value[:20].decode(errors="replace")
-            raise Conflict(f"limit: found {limit}, but the semaphore {self._name!r} is in use with the limit {theirs}")
-        return page.count
+        while True:
+            result = await self._engine.call(operations.transaction(whole, None), timeout_seconds=self._timeout)
+            if isinstance(nested := result.results[0], TransactionResult):
+                result = nested
+            page = result.results[-1]
+            assert isinstance(page, Page)  # for mypy
+            if result.succeeded:
+                return page.count
+            others = [record for record in page.records if record.value != limit.encode()]
+            if not await self._delete_abandoned(others):
+                theirs = others[0].value[:20].decode(errors="replace")
+                problem = f"the semaphore {self._name!r} is in use with the limit {theirs}"
+                raise Conflict(f"limit: found {limit}, but {problem}")
+
+    async def _read_queue(self) -> tuple[list[Record], int]:
+        """Return the keys of the queue except the abandoned ones, and the revision at which they were read."""
+        read = operations.page({"prefix": self._prefix.encode()})
+        page = await self._engine.call(read, timeout_seconds=self._timeout)
+        deleted = await self._delete_abandoned(page.records)
+        return [record for record in page.records if record.key not in deleted], page.revision
+
+    async def _delete_abandoned(self, records: Iterable[Record]) -> set[str]:
+        """Delete those keys of the queue that have neither a lease nor a lock, and return them."""
+        call, timeout = self._engine.call, self._timeout
+        deleted = set()
+        for record in records:
+            if record.lease or not _is_limit(record.value):  # any other value is the data of an application
+                continue
+            if not (await call(operations.lock_info(record.key_bytes), timeout_seconds=timeout)).is_held:
+                await call(operations.delete(record.key_bytes, None, None), timeout_seconds=timeout)
+                deleted.add(record.key)
+        return deleted
 
     async def _wait_for_turn(self, key: str, lease: int, deadline: float) -> None:
         while True:
@@ -149,20 +205,21 @@ class SemaphoreProgram(LockProgram):
         :return: ``False`` if the watch has reconnected first. A restored cluster may use the same revisions again.
         """
         engine, prefix = self._engine, self._prefix
-        page = await engine.call(operations.page({"prefix": prefix.encode()}), timeout_seconds=self._timeout)
+        queue, revision = await self._read_queue()
         # A recovery of the cluster moves the key to another lease.
-        own = next((record for record in page.records if record.key == key and record.lease == lease), None)
+        own = next((record for record in queue if record.key == key and record.lease == lease), None)
         if own is None:
             raise LeaseNotFound(lease)
-        older = {record.key for record in page.records if record.create_revision < own.create_revision}
+        older = {record.key for record in queue if record.create_revision < own.create_revision}
         watch = WatchProgram(
             engine,
             lambda seconds: operations.watch(prefix=prefix, only="delete", previous=False, progress_seconds=seconds),
-            from_revision=page.revision + 1,
+            from_revision=revision + 1,
             silence_seconds=SILENCE_SECONDS,
             patience_seconds=math.inf,
             is_resumed=True,
         )
+        moved_at = engine.runtime.now()
         with closing(watch):
             while len(older) >= self._limit:
                 if engine.closing.is_set:
@@ -171,9 +228,16 @@ class SemaphoreProgram(LockProgram):
                     raise SemaphoreFull(self._name.encode(), 0)
                 if watch.streams > 1:
                     return False
-                with suppress(RequestTimeout):  # the deadline, which is checked above
-                    await watch.step(deadline)
+                # No event reports that a key was abandoned. Later waiters look for one less often than the first.
+                check_at = moved_at + self._ttl * (len(older) - self._limit + 1)
+                if engine.runtime.now() >= check_at:
+                    await self._read_queue()  # the watch reports what this deletes
+                    moved_at = engine.runtime.now()
+                    continue
+                with suppress(RequestTimeout):  # one of the times that are checked above
+                    await watch.step(min(deadline, check_at))
                 while watch.at_hand:
+                    moved_at = engine.runtime.now()
                     if (deleted := watch.at_hand.popleft().key) == key:
                         raise LeaseNotFound(lease)
                     older.discard(deleted)

@@ -265,6 +265,7 @@ class KVClient(ClientHandle):
     lock = returns(Lock, Calls.lock)
     semaphore = returns(Lock, Calls.semaphore)
     lock_info = blocking(Calls.lock_info)
+    semaphore_info = blocking(Calls.semaphore_info)
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = blocking(Calls.unlock)
     election = returns(Election, Calls.election)

@@ -43,4 +43,11 @@ MUTANTS = (
         edits=(Edit("raftkv/client/programs/semaphore_program.py", "len(older) >= ", "len(older) > "),),
         hints=("tests.seeds.test_semaphore_simulation",),
     ),
+    Mutant(
+        name="semaphore-deletes-living-holder",
+        rule="A key of a semaphore without a lease keeps its slot while its lock is held.",
+        reference="our design",
+        edits=(Edit("raftkv/client/programs/semaphore_program.py", ")).is_held:", ")).waiting:"),),
+        hints=("tests.unit.client.test_semaphores",),
+    ),
 )

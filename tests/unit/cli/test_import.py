@@ -111,6 +111,17 @@ class ImportTests(SynchronousTestCase):
                 done = self.run_import(text.replace("\n", "\r\n").encode(encoding))
                 self.assertEqual((done.stderr, self.content()), ("", {"app/db": "new"}), text)
 
+    def test_skip_leased(self):
+        """On request, keys that had a lease are left out and counted, in each format."""
+        for text in (
+            of_etcd(OF_ETCD, {"key": encoded("leased"), "lease": 7587871}),
+            lines({"key": "app/db", "value": "new"}, {"key": "leased", "value": "1", "lease": 5}),
+        ):
+            self.client.delete("app/db")
+            done = self.run_import(text, "--skip-leased")
+            self.assertEqual(done.output, "1 key imported, 1 with a lease left out\n")
+            self.assertEqual(self.content(), {"app/db": "new"})
+
     def test_values_that_look_like_fields(self):
         """Text inside a value is not taken for a lease or for the mark of a failed export."""
         done = self.run_import(lines({"key": "true", "value": '{"lease": 5}{"incomplete_export":true}'}))

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from raftkv import errors
-from raftkv.client import ClientClosed
+from raftkv.client import ClientClosed, SemaphoreFull
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
@@ -20,10 +20,10 @@ class SemaphoreTests(FlavouredTestCase):
     def requests(self) -> Counter[str]:
         return Counter("/".join(seen.line.split("/")[:3]) for seen in [*self.cluster.seen] if "/v1/" in seen.line)
 
-    def wait(self, limit: int = 1, client: Any = None) -> Any:
+    def wait(self, limit: int = 1, client: Any = None, ttl: float = 600) -> Any:
         """Begin a wait, and return its future once it is in the queue."""
         watches = self.requests()["GET /v1/watch"]
-        waiting = self.driver.start((client or self.client).semaphore("s", limit, ttl=600).acquire)
+        waiting = self.driver.start((client or self.client).semaphore("s", limit, ttl=ttl).acquire)
         self.cluster.wait_for(lambda: self.requests()["GET /v1/watch"] > watches)
         return waiting
 
@@ -52,7 +52,7 @@ class SemaphoreTests(FlavouredTestCase):
         holder = self.hold()
         for wait in (0, 0.1):
             slot = self.client.semaphore("s", 1, wait=wait)
-            self.assertEqual(str(self.fails(errors.LockHeld, slot.acquire)), "all slots of the semaphore 's' are held")
+            self.assertEqual(str(self.fails(SemaphoreFull, slot.acquire)), "all slots of the semaphore 's' are held")
             self.assert_queue(holder)
         self.leave(holder)
         self.assert_queue(self.run_call(slot.acquire))
@@ -95,6 +95,54 @@ class SemaphoreTests(FlavouredTestCase):
         self.assertTrue(self.run_call(holder.when_lost))
         self.assertFalse(self.run_call(holder.release))
         self.assert_queue(waiting.result(GUARD_SECONDS))
+
+    def export(self) -> list[str]:
+        return self.all_of(self.client.export_lines(prefix="s."))
+
+    def test_imported_slots_are_free(self) -> None:
+        """The imported keys of former holders take no slot, and do not fix the limit."""
+        holders = [self.hold(2), self.hold(2)]
+        lines = self.export()
+        for holder in holders:
+            self.leave(holder)
+        for limit in (2, 1):
+            self.run_call(lambda: self.client.import_lines(lines))
+            self.assertEqual(self.run_call(lambda: self.client.semaphore_info("s")).holders, ())
+            slot = self.run_call(self.client.semaphore("s", limit, wait=0).acquire)
+            self.assert_queue(slot)
+            self.run_call(slot.release)
+
+    def test_imported_over_holder(self) -> None:
+        """A holder whose key has lost its lease keeps its slot. The waiter gets it after the release."""
+        holder, waiting = self.hold(), self.wait(ttl=1)
+        lines = [line for line in self.export() if holder.fence.name in line]
+        self.run_call(lambda: self.client.import_lines(lines))
+        self.fails(errors.Conflict, self.client.semaphore("s", 2).acquire)
+        self.fails(SemaphoreFull, self.client.semaphore("s", 1, wait=0).acquire)
+        self.assertIn(holder.fence.name, self.all_of(self.client.keys()))
+        self.assertFalse(waiting.done())
+        self.leave(holder)
+        waiting.result(GUARD_SECONDS)
+
+    def test_other_data_stays(self) -> None:
+        """A key among the queue whose value is not a limit is not deleted."""
+        self.run_call(lambda: self.client.set("s.semaphore/note", "mine"))
+        self.fails(errors.Conflict, self.client.semaphore("s", 1).acquire)
+        self.assertEqual(self.run_call(lambda: self.client.get("s.semaphore/note")), "mine")
+
+    def test_info(self) -> None:
+        """The state has the limit, the holders in order, and the number of waiters."""
+        holders, waiting = [self.hold(2), self.hold(2)], self.wait(2)
+        info = self.run_call(lambda: self.client.semaphore_info("s"))
+        self.assertEqual((info.limit, info.waiting), (2, 1))
+        self.assertEqual([lock.token for lock in info.holders], [slot.token for slot in holders])
+        self.run_call(lambda: self.client.unlock(info.holders[0].name))
+        waiting.result(GUARD_SECONDS)
+
+    def test_shared_object(self) -> None:
+        """An object that is entered twice explains that it is one slot."""
+        error = self.fails(errors.Conflict, self.entering(self.hold(2)))
+        self.assertIn("call semaphore() again for each task or thread", str(error))
 
     def test_restored(self) -> None:
         """A wait continues in a cluster that has lost the queue."""
