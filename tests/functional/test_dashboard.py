@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 
 from tests.functional.canaries import PASSWORD
@@ -53,6 +54,60 @@ class DashboardTests(DashboardTestCase):
                 "(({scrollWidth, clientWidth}) => scrollWidth <= clientWidth)(document.querySelector('.members'))"
             )
         )
+
+    def test_editor(self) -> None:
+        """Keys are found by a part of their name, versions are compared, JSON is coloured, and a semaphore is a row."""
+        node = self.make_node(limits={"maxTransactionOperations": 5000})
+        node.start()
+        self.wait_ready(node)
+        puts = [{"op": "put", "key": f"n/{number:04}/a+b", "value": ""} for number in range(2100)]
+        node.request("POST", "/v1/txn", {"success": puts})
+        for colour in ("red", "<b>green</b>", "blue"):
+            node.set("theme", json.dumps({"colour": colour, **dict.fromkeys("abcdef", 0), "last": colour == "blue"}))
+        browser = self.open(node)
+
+        def texts(selector: str) -> list[str]:
+            return browser.run(f"[...document.querySelectorAll({selector!r})].map((one) => one.textContent)")
+
+        # The second page needs names beyond the first request, whose revision is gone by then.
+        self.click("Keys")
+        self.fill("Show keys", "0/A+")
+        self.see("200 matches in the first 2,000 of 2,101 keys", "n/0490/a+b")
+        self.assertEqual(texts(".matches mark"), ["0/a+"] * 50)
+        browser.run("location.hash = 'keys/theme'")
+        self.see("Revision 2")
+        node.request("POST", "/v1/compact", {"revision": node.set("z", "").json["revision"]})
+        for page in range(2, 6):
+            self.click("Next")
+            self.see(f"Page {page}")
+        self.see("210 matches in 2,102 keys", "n/2090/a+b")
+
+        self.assertEqual((texts(".json-name")[0], texts(".json-string")), ('"colour"', ['"blue"']))
+        browser.run("document.querySelectorAll('.history summary')[1].click()")
+        self.see("1 line removed, 1 added", "5 unchanged lines")
+        self.assertEqual((texts("del mark"), texts("ins mark")), (["red"], ["<b>green</b>"]))
+        self.fill("Show of revision", "4")
+        self.see("2 lines removed, 2 added")
+        self.assertEqual(texts("ins"), ['  "colour": "blue",', '  "last": true'])
+        self.fill("Show of revision", "")
+        self.see('"colour": "red"')
+
+        # The queue is longer than a page, and its oldest places have the last names.
+        for number in range(52):
+            place = f"jobs.semaphore/{99 - number:016}"
+            lease = node.request("POST", f"/v1/locks/{place}", {"ttl": 600, "label": f"web-{number}"}).json["lease"]
+            node.request("POST", "/set", {"key": place, "value": "2", "lease": lease})
+        node.request("POST", "/v1/locks/migration", {"ttl": 600})
+        self.click("Locks")
+        self.see("semaphore, 2 of 2 held", "web-0,", "web-1,")
+        self.assertEqual((texts("tbody th"), texts("[data-label=Waiting]")), (["jobs"], ["50"]))
+        browser.run("document.querySelector('.slot button').click()")
+        self.see("Release this slot?")
+        self.click("Release")
+        self.see("web-2,")
+        self.click("Next")
+        self.see("migration")
+        self.assertEqual(texts("tbody th"), ["migration"])
 
     def test_dashboard(self) -> None:
         """Keys are shown as text, edits never overwrite others' changes, and the page survives its node."""

@@ -2,17 +2,24 @@
 
 import { linkTo } from "./address.js";
 import { deleteKey, putKey, readKey, readLease, watch } from "./api.js";
+import { Difference } from "./difference.js";
 import { bytes, duration, number } from "./format.js";
 import { useRepeated } from "./live.js";
-import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake } from "./values.js";
+import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
 import { ask, Failure, Message, say, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 const SHOWN_CHARACTERS = 20_000;
+const COLOURED_CHARACTERS = 100_000; // an element for each word of a megabyte would block the page for seconds
 const SHOWN_BYTES = 2048;
 const VERSIONS_AT_ONCE = 10;
 
-/** A value for reading: indented if it is JSON, in hexadecimal if it is not text, and shortened if it is long. */
+const coloured = (json) => [
+  jsonParts(json.slice(0, COLOURED_CHARACTERS)).map(([text, kind]) => (kind ? html`<span class="json-${kind}">${text}</span>` : text)),
+  json.slice(COLOURED_CHARACTERS),
+];
+
+/** A value for reading: indented and coloured if it is JSON, in hexadecimal if it is not text, and shortened if it is long. */
 function Value({ record }) {
   const [isWhole, setWhole] = useState(false);
   const [isRaw, setRaw] = useState(false);
@@ -21,7 +28,10 @@ function Value({ record }) {
   const text = isRaw ? record.value : (indented ?? record.value);
   const limit = text === undefined ? SHOWN_BYTES : SHOWN_CHARACTERS;
   const isLong = (text ?? data).length > limit;
-  const shown = (text ?? data).slice(0, isWhole ? undefined : limit);
+  const shown = useMemo(() => {
+    const part = (text ?? data).slice(0, isWhole ? undefined : limit);
+    return text === undefined ? hexLines(part) : indented ? coloured(part) : part;
+  }, [text, data, isWhole]);
   const kind = text === undefined ? "binary" : indented ? "JSON" : "text";
   const file = () => {
     const link = document.createElement("a");
@@ -38,7 +48,7 @@ function Value({ record }) {
         <button type="button" class="quiet" onClick=${file}>Download</button>
       </div>
       ${data.length
-        ? html`<pre tabindex="0" aria-label="Value" dir=${text === undefined ? "ltr" : "auto"}>${text === undefined ? hexLines(shown) : shown}</pre>`
+        ? html`<pre tabindex="0" aria-label="Value" dir=${kind === "text" ? "auto" : "ltr"}>${shown}</pre>`
         : html`<p class="note">The value is empty.</p>`}
       ${isLong &&
       !isWhole &&
@@ -148,6 +158,34 @@ export function NewKey({ onChanged }) {
   `;
 }
 
+/**
+ * An earlier value, or its difference from a later one. Neither is computed until the user opens it.
+ *
+ * @param later the records after it, the current one first.
+ */
+function Version({ version, later, onRestore }) {
+  const [isOpen, setOpen] = useState(false);
+  const [chosen, choose] = useState(String(later.at(-1).mod_revision));
+  const other = later.find(({ mod_revision }) => String(mod_revision) === chosen);
+  const title = ({ mod_revision }, place) => `Changes up to revision ${number(mod_revision)}${place ? "" : " (current)"}`;
+  return html`
+    <details onToggle=${({ target }) => setOpen(target.open)}>
+      <summary>Revision ${number(version.mod_revision)} <span class="preview"><${Text} value=${(version.value ?? "binary").slice(0, 80)} /></span></summary>
+      ${isOpen &&
+      html`
+        <div class="toolbar">
+          <select aria-label="Show of revision ${version.mod_revision}" value=${chosen} onChange=${({ target }) => choose(target.value)}>
+            <option value="">The value</option>
+            ${later.map((record, place) => html`<option value=${record.mod_revision}>${title(record, place)}</option>`)}
+          </select>
+          ${onRestore && html`<button type="button" onClick=${() => onRestore(version)}>Edit from this value</button>`}
+        </div>
+        ${other ? html`<${Difference} key=${chosen} before=${version} after=${other} />` : html`<${Value} record=${version} />`}
+      `}
+    </details>
+  `;
+}
+
 /** Earlier values of a key, read one after the other from the newest. */
 function History({ record, onRestore }) {
   const [versions, setVersions] = useState([]);
@@ -175,13 +213,9 @@ function History({ record, onRestore }) {
     ${versions.length > 0 &&
     html`<ol class="history">
       ${versions.map(
-        (version) => html`
+        (version, place) => html`
           <li key=${version.mod_revision}>
-            <details>
-              <summary>Revision ${number(version.mod_revision)} <span class="preview"><${Text} value=${(version.value ?? "binary").slice(0, 80)} /></span></summary>
-              <${Value} record=${version} />
-              ${onRestore && html`<button type="button" onClick=${() => onRestore(version)}>Edit from this value</button>`}
-            </details>
+            <${Version} version=${version} later=${[record, ...versions.slice(0, place)]} onRestore=${onRestore} />
           </li>
         `,
       )}

@@ -4,6 +4,7 @@ import { linkTo } from "./address.js";
 import { readKeys } from "./api.js";
 import { plural } from "./format.js";
 import { KeyView, NewKey } from "./key.js";
+import { Matches } from "./key_search.js";
 import { usePages } from "./live.js";
 import { narrowed, queryOf } from "./rights.js";
 import { Empty, Failure, Pager, Text } from "./widgets.js";
@@ -73,13 +74,15 @@ function moveInTree(event) {
 
 /** @param item the key in the address, "" for a new one, undefined for none. */
 export function Keys({ item: selected, rights }) {
-  const [prefix, setPrefix] = useState("");
+  const [isByPrefix, setByPrefix] = useState(false);
+  const [wanted, setWanted] = useState("");
   const [typed, setTyped] = useState("");
   const [refreshes, setRefreshes] = useState(0);
   const tree = { open: useRef(new Set()).current, selected };
+  const [prefix, part] = isByPrefix ? [wanted, ""] : ["", wanted];
   const roots = rights.ranges("read").flatMap((range) => narrowed(range, prefix) ?? []);
   useEffect(() => {
-    const timer = setTimeout(() => setPrefix(typed), 250);
+    const timer = setTimeout(() => setWanted(typed), 250);
     return () => clearTimeout(timer);
   }, [typed]);
   const changed = () => setRefreshes((count) => count + 1);
@@ -87,12 +90,16 @@ export function Keys({ item: selected, rights }) {
     <h1 class="visually-hidden">Keys</h1>
     <div class="split ${selected === undefined ? "" : "has-selection"}">
       <section class="tree" aria-label="All keys">
-        <div class="toolbar">
+        <div class="toolbar search">
+          <select aria-label="Kind of search" onChange=${({ target }) => setByPrefix(target.value === "prefix")}>
+            <option value="part">Contains</option>
+            <option value="prefix">Starts with</option>
+          </select>
           <input
             id="search"
             type="search"
-            placeholder="Keys that start with…"
-            aria-label="Show keys that start with"
+            placeholder="Search keys"
+            aria-label="Show keys that ${isByPrefix ? "start with" : "contain"}"
             autocomplete="off"
             spellcheck=${false}
             value=${typed}
@@ -102,7 +109,9 @@ export function Keys({ item: selected, rights }) {
           ${rights.has("write") && html`<a class="button primary" id="new" href=${linkTo("keys", "")}>New key</a>`}
         </div>
         <div class="tree-levels" onKeyDown=${moveInTree}>
-          ${roots.map((range) => html`<${Level} key=${JSON.stringify([refreshes, range])} range=${range} parent="" tree=${tree} />`)}
+          ${part
+            ? html`<${Matches} key=${JSON.stringify([refreshes, roots, part])} ranges=${roots} part=${part} selected=${selected} />`
+            : roots.map((range) => html`<${Level} key=${JSON.stringify([refreshes, range])} range=${range} parent="" tree=${tree} />`)}
           ${!roots.length && html`<p class="note">You may not read keys that start with <${Text} value=${prefix} /></p>`}
         </div>
       </section>

@@ -1,14 +1,52 @@
-// Locks and elections: who holds them, since when, and until when.
+// Locks, semaphores and elections: who holds them, since when, and until when.
 
 import { linkTo } from "./address.js";
 import { readKeys, readLocks, releaseLock } from "./api.js";
 import { duration, number } from "./format.js";
 import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
-import { queryOf, useRange } from "./rights.js";
+import { queryOf, restOf, useRange } from "./rights.js";
 import { ask, Empty, Failure, Pager, say, Table, Text } from "./widgets.js";
 import { html } from "./vendor/preact.js";
 
 const ELECTIONS = "elections/"; // an election is the lock of this name, with a key that has the leader's value
+const PLACE = /^(.+)\.semaphore\/[0-9a-f]{16}$/s; // each holder and waiter of a semaphore has a lock and a key of such a name
+const LOCKS_AT_ONCE = 1000;
+
+/** Return the row of a semaphore; null if the user may not read its queue, or if that has no keys. */
+async function readSemaphore(name, rights) {
+  const prefix = `${name}.semaphore/`;
+  if (!["read", "lock"].every((right) => rights.allows(right, { prefix }))) return null;
+  const { kvs } = await readKeys({ prefix });
+  const locks = new Map();
+  for (let token; token !== null; ) {
+    const page = await readLocks({ prefix, limit: LOCKS_AT_ONCE, continue: token });
+    for (const lock of page.locks) locks.set(lock.name, lock);
+    token = page.continue;
+  }
+  const queue = kvs.filter(({ key, value }) => locks.get(key)?.token && /^[1-9]\d*$/.test(value));
+  if (!queue.length) return null;
+  queue.sort((one, other) => one.create_revision - other.create_revision);
+  const limit = Number(queue[0].value);
+  const holders = queue.slice(0, limit).map(({ key }) => locks.get(key));
+  return { name: prefix, title: name, limit, holders, waiting: queue.length - holders.length };
+}
+
+/** Return a page of rows, in which the locks of each semaphore are one. */
+async function readRows({ continue: start, ...query }, rights) {
+  const page = await readLocks({ ...(start ? restOf(query, start) : query), limit: query.limit });
+  const rows = new Map();
+  const semaphores = new Map();
+  let next = null;
+  for (const lock of page.locks) {
+    const name = lock.name.match(PLACE)?.[1];
+    if (name && !semaphores.has(name)) semaphores.set(name, await readSemaphore(name, rights));
+    const row = semaphores.get(name) ?? lock;
+    if (row.holders || row.token) rows.set(row.name, row);
+    next = row.holders ? `${row.name}g` : `${lock.name}\0`; // after all places of the semaphore
+  }
+  const hasMore = page.continue && (await readLocks({ ...restOf(query, next), limit: 1 })).locks.length > 0;
+  return { rows: [...rows.values()], continue: hasMore ? next : null };
+}
 
 /** Return the values of the leaders on one page of locks, by the names of the locks. */
 async function readLeaders(locks, rights) {
@@ -24,19 +62,20 @@ const isElection = (lock) => lock.name.startsWith(ELECTIONS);
 export function Locks({ rights }) {
   const [range, choice] = useRange(rights.ranges("lock"));
   return html`
-    <div class="detail-head"><h1>Locks and elections</h1>${choice}</div>
+    <div class="detail-head"><h1>Locks, semaphores and elections</h1>${choice}</div>
     <${LockList} key=${JSON.stringify(range)} range=${range} rights=${rights} />
   `;
 }
 
 function LockList({ range, rights }) {
-  const pages = usePages(readLocks, queryOf(range), 2);
-  const locks = pages.data?.locks.filter((lock) => lock.token) ?? [];
+  const pages = usePages((query) => readRows(query, rights), queryOf(range), 2);
+  const locks = pages.data?.rows ?? [];
   const leaders = useRepeated(() => readLeaders(locks, rights), 0, [locks.map(({ name, token }) => `${name} ${token}`).join("\n")]).data;
   const { run, error } = useAction();
-  const release = async (lock) => {
-    const text = html`The holder of <${Text} value=${lock.name} /> is not notified, and may go on as if it still held it. ${lock.waiting > 0 && "The next client in the queue gets it."}`;
-    if (!(await ask(isElection(lock) ? "End this leadership?" : "Release this lock?", text, "Release"))) return;
+  const release = async (lock, row) => {
+    const what = row.holders ? "this slot" : "this lock";
+    const text = html`The holder of <${Text} value=${row.title ?? row.name} /> is not notified, and may go on as if it still held it. ${row.waiting > 0 && "The next client in the queue gets it."}`;
+    if (!(await ask(isElection(lock) ? "End this leadership?" : `Release ${what}?`, text, "Release"))) return;
     await releaseLock(lock.name, lock.token);
     say("Released.");
     pages.reload();
@@ -46,14 +85,24 @@ function LockList({ range, rights }) {
     const texts = [label, value && value.slice(0, 100)].filter(Boolean);
     return html`<div class="holder">${texts.map((text) => html`<${Text} value=${text} />, `)}<a href=${linkTo("leases")}>lease ${lease}</a></div>`;
   };
+  const slots = (row) =>
+    row.holders.map(
+      (lock) => html`
+        <div key=${lock.name} class="slot">
+          ${holder(lock)}
+          <button type="button" class="quiet danger" aria-label="Release the slot of lease ${lock.lease}" onClick=${() => run(() => release(lock, row))}>Release</button>
+        </div>
+      `,
+    );
+  const kind = (row) => (row.holders ? `semaphore, ${number(row.holders.length)} of ${number(row.limit)} held` : isElection(row) ? "election" : "lock");
   const columns = [
-    ["Name", (lock) => html`<${Text} value=${lock.name.slice(isElection(lock) ? ELECTIONS.length : 0)} />`],
-    ["Kind", (lock) => (isElection(lock) ? "election" : "lock")],
-    ["Holder", holder],
+    ["Name", (row) => html`<${Text} value=${row.title ?? row.name.slice(isElection(row) ? ELECTIONS.length : 0)} />`],
+    ["Kind", kind],
+    ["Holder", (row) => (row.holders ? slots(row) : holder(row))],
     ["Held for", ({ held }) => duration(held), "numeric"],
     ["Expires in", ({ remaining }) => duration(remaining), "numeric"],
     ["Waiting", ({ waiting }) => number(waiting), "numeric"],
-    ["Action", (lock) => html`<button type="button" class="danger" onClick=${() => run(() => release(lock))}>Release</button>`, "action"],
+    ["Action", (row) => !row.holders && html`<button type="button" class="danger" onClick=${() => run(() => release(row, row))}>Release</button>`, "action"],
   ];
   return html`
     <${Failure} error=${error ?? pages.error} />

@@ -26,6 +26,9 @@ export function narrowed(range, prefix) {
   return range.end?.startsWith(prefix) && range.end !== prefix ? { start: prefix, end: range.end } : null;
 }
 
+/** Return the part of a range that begins with one of its keys. */
+export const restOf = (range, key) => ({ start: key, end: range.prefix ? range.prefix + HIGHEST_BYTES : queryOf(range).end || null });
+
 /** Return the query that lists a range. */
 export const queryOf = (range) => (range.key === undefined ? range : { start: range.key, end: `${range.key}\0` });
 

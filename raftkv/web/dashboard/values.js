@@ -1,6 +1,8 @@
 // Values as people read and edit them. Nothing here changes a value: what is shown is derived, and edits are exact.
 
 const encoder = new TextEncoder();
+// In valid JSON or its beginning: a name with its colon, a string, or a number or constant.
+const JSON_PART = /("[^"\\]*(?:\\.[^"\\]*)*"?)(\s*:)?|[^\s"{}[\],:]+/g;
 
 /** Return the bytes of a record's value. */
 export const bytesOf = (record) =>
@@ -61,6 +63,17 @@ export function indentedJson(text) {
     else result += token === ":" ? ": " : token;
   });
   return result;
+}
+
+/** Split JSON, or its beginning, into pairs of a text and its kind: `name`, `string`, `literal`, or none between them. */
+export function jsonParts(text) {
+  const parts = [];
+  let end = 0;
+  for (const { 0: whole, 1: quoted, 2: colon, index } of text.matchAll(JSON_PART)) {
+    parts.push([text.slice(end, index)], [quoted ?? whole, colon ? "name" : quoted ? "string" : "literal"]);
+    end = index + (quoted ?? whole).length;
+  }
+  return [...parts, [text.slice(end)]];
 }
 
 /** Return lines with the offset, the bytes in hexadecimal, and the visible ASCII characters. */

@@ -10,12 +10,19 @@ const NAMES = { "\n": "↵", "\t": "⇥", " ": "␣" };
 const codePoint = (character) =>
   byteOf(character) ? `\\x${byteOf(character).toString(16)}` : `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
 
-/** A user's text on one line. It cannot change what stands beside it, and invisible characters are shown. */
-export const Text = ({ value }) => html`
+const visible = (text) =>
+  text.split(HIDDEN).map((part, place) =>
+    place % 2 ? html`<span class="hidden-character" title=${codePoint(part)}>${NAMES[part] ?? codePoint(part)}</span>` : part,
+  );
+
+/**
+ * A user's text on one line. It cannot change what stands beside it, and invisible characters are shown.
+ *
+ * @param marked the start and the end of a part to highlight.
+ */
+export const Text = ({ value, marked: [start, end] = [] }) => html`
   <bdi class="text">
-    ${value.split(HIDDEN).map((part, place) =>
-      place % 2 ? html`<span class="hidden-character" title=${codePoint(part)}>${NAMES[part] ?? codePoint(part)}</span>` : part,
-    )}
+    ${end ? [visible(value.slice(0, start)), html`<mark>${visible(value.slice(start, end))}</mark>`, visible(value.slice(end))] : visible(value)}
   </bdi>
 `;
 
