@@ -30,7 +30,7 @@ SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls mutants bench docs lint format upgrade clean distclean
+.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls mutants bench docs screenshot lint format upgrade clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -141,6 +141,9 @@ docs: $(VENV)/.docs ## Build the manual into docs/_build
 	@$(BIN)/python docs/tables.py
 	@$(BIN)/python -m sphinx -q -W --keep-going -b html docs docs/_build
 	@echo "the manual is in docs/_build/index.html"
+
+screenshot: $(VENV)/.installed ## Make the README's picture of the dashboard again; needs Chromium
+	@PATH="$(CURDIR)/$(BIN):$$PATH" python -m tests.tools.screenshot docs/_static/dashboard.png
 
 lint: $(VENV)/.installed ## Run ruff and mypy
 	@$(BIN)/ruff check .

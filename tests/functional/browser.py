@@ -83,11 +83,11 @@ class Browser:
             raise AssertionError(f"{script}: {answer['exceptionDetails']}")
         return answer["result"].get("value")
 
-    def show(self, width: int, height: int, *, scheme: str = "light") -> None:
-        """Set the size of the window, and whether the user prefers a ``light`` or ``dark`` page."""
+    def show(self, width: int, height: int, *, scheme: str = "light", scale: float = 1) -> None:
+        """Set the size and the pixel density of the window, and whether the user prefers ``light`` or ``dark``."""
         is_phone = width < 600
         self._call(
-            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=is_phone
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=scale, mobile=is_phone
         )
         self._call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
 
