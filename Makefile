@@ -134,8 +134,8 @@ bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 35 idl
 	@$(PIP) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
-	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart docs/performance.svg \
-		--page docs/performance.md --readme README.md $(BENCH)
+	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart benchmarks/comparison.svg \
+		--details benchmarks/README.md --page docs/performance.md --readme README.md $(BENCH)
 
 docs: $(VENV)/.docs ## Build the manual into docs/_build
 	@$(BIN)/python docs/tables.py

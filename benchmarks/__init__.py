@@ -5,5 +5,5 @@ is measured, ``peers`` starts the systems, ``load`` generates requests, ``runs``
 and ``results``, ``report`` and ``chart`` evaluate and show the results.
 
 All other modules are benchmarks of single parts with their own command, such as ``python -m benchmarks.recovery``.
-The manual cites their results.
+``README.md`` in this folder has the method and the results.
 """

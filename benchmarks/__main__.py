@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
 import resource
 import shutil
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 
@@ -21,7 +22,7 @@ from benchmarks.peers import PEERS, Peer
 from benchmarks.peers.etcd import PROGRAM, Etcd
 from benchmarks.peers.raftkv import Baseline
 from benchmarks.processes import settle
-from benchmarks.results import Session, machine, shuffled
+from benchmarks.results import Session, machine, shuffled, updated
 from benchmarks.runs import Contestant, Lengths, Runs, Sample, contestants_of
 from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quick, shortened
 
@@ -50,7 +51,7 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
 @click.option("--seconds", type=float, help="Duration of each run, also of the long ones.  [default: 5; brief: 3]")
 @click.option("--warmup", type=float, help="Seconds before each measurement.  [default: 1; brief: 0.5]")
 @click.option("--rounds", default=3, show_default=True, help="Runs of each contestant in most workloads.")
-@click.option("--brief", "is_brief", is_flag=True, help="Only the manual's table, beside etcd.")
+@click.option("--brief", "is_brief", is_flag=True, help="Only the published comparison with etcd.")
 @click.option("--quick", "is_quick", is_flag=True, help="One short round with few keys, to test the benchmark.")
 @click.option(
     "--data",
@@ -63,8 +64,9 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Workload, brief, chosen, quic
 @click.option("--json", "json_path", type=click.Path(), help="Write all results to this file as JSON.")
 @click.option("--update", is_flag=True, help="Keep the results of the other workloads that the JSON file has.")
 @click.option("--chart", "chart_path", type=click.Path(), help="Write a chart to this SVG file.")
-@click.option("--page", type=click.Path(), help="Write the table to this Markdown file for the manual.")
-@click.option("--readme", type=click.Path(), help="Write the main rows to this Markdown file.")
+@click.option("--details", type=click.Path(), help="Write all rows to this Markdown file.")
+@click.option("--page", type=click.Path(), help="Write the rows of the manual to this Markdown file.")
+@click.option("--readme", type=click.Path(), help="Write the rows of the README to this Markdown file.")
 def main(
     only_list: bool,
     names: tuple[str, ...],
@@ -82,6 +84,7 @@ def main(
     json_path: str | None,
     update: bool,
     chart_path: str | None,
+    details: str | None,
     page: str | None,
     readme: str | None,
 ) -> None:
@@ -97,7 +100,10 @@ def main(
         raise click.UsageError(f"unknown workload {error.args[0]!r}; see --list") from None
     if update and not (json_path and Path(json_path).exists()):
         raise click.UsageError("--update needs --json with the file of an earlier run")
-    works = tuple(work if seconds is None else shortened(work) for work in works if work not in skipped)
+    files = Files(json=json_path, chart=chart_path, details=details, page=page, readme=readme)
+    earlier = read_sessions(Path(json_path)) if update and json_path else None
+    is_shortened = seconds is not None or is_quick
+    works = tuple(shortened(work) if is_shortened else work for work in works if work not in skipped)
     if seconds is None:
         seconds = 0.4 if is_quick else 3.0 if is_brief else 5.0
     if warmup is None:
@@ -111,38 +117,53 @@ def main(
         contestants.append(Baseline(baseline))
         if lack := contestants[-1].missing():
             raise click.BadParameter(lack, param_hint="--baseline")
-    session = Session(works=works, seconds=seconds, rounds=rounds, is_quick=is_quick, is_brief=is_brief)
-    session.machine = machine()
+    session = Session(
+        works=works, seconds=seconds, rounds=rounds, is_quick=is_quick, is_brief=is_brief, is_shortened=is_shortened
+    )
+    session.machine, session.foreign_load = machine(), os.getloadavg()[0]
     session.versions = {peer.name: peer.version() for peer in contestants if not peer.missing()}
-    if update and json_path:
-        session.continue_from(json.loads(Path(json_path).read_text()), WORKLOADS)
     most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))  # servers inherit it, for 1,000 watchers
     folder = Path(tempfile.mkdtemp(prefix="raftkv-bench-", dir=data))
     try:
         lengths = Lengths(seconds=seconds, warmup_seconds=warmup)
         for _ in measure(session, works, contestants, lengths, folder, Path(states or folder).resolve()):
-            save(session, json_path, chart_path, page, readme)  # in case this process is killed
+            files.save(session, earlier)  # in case this process is killed
     except KeyboardInterrupt:
         session.failed.append("interrupted; the rest was not measured")
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     report.show(session, console)
-    save(session, json_path, chart_path, page, readme)
+    files.save(session, earlier)
     if session.failed:
         raise SystemExit(1)
 
 
-def save(session: Session, json_path: str | None, chart_path: str | None, page: str | None, readme: str | None) -> None:
-    """Write the results so far to the files that are given."""
-    if json_path:
-        Path(json_path).write_text(json.dumps(session.to_dict(), indent=1) + "\n")
-    if chart_path:
-        Path(chart_path).write_text(chart.draw(session))
-    if page:
-        report.write_figures(Path(page), report.page(session, Path(chart_path or "performance.svg").name))
-    if readme:
-        report.write_figures(Path(readme), report.summary(session))
+@dataclass(frozen=True, kw_only=True)
+class Files:
+    """The paths that get the results; ``None`` for a file that is not wanted."""
+
+    json: str | None
+    chart: str | None
+    details: str | None
+    page: str | None
+    readme: str | None
+
+    def save(self, session: Session, earlier: Sequence[Session] | None) -> None:
+        """Write the results so far, together with the earlier ones that they do not replace."""
+        sessions = [session] if earlier is None else updated(earlier, session)
+        if self.json:
+            Path(self.json).write_text(json.dumps([each.to_dict() for each in sessions], indent=1) + "\n")
+        if self.chart:
+            Path(self.chart).write_text(chart.draw(sessions))
+        for path, figures in ((self.details, report.details), (self.page, report.page), (self.readme, report.summary)):
+            if path:
+                report.write_figures(Path(path), figures(sessions))
+
+
+def read_sessions(path: Path) -> list[Session]:
+    """Return the sessions of a file that ``--json`` has written."""
+    return [*map(Session.from_dict, json.loads(path.read_text()))]
 
 
 def list_all(console: Console, peers: Sequence[Peer]) -> None:
@@ -163,7 +184,6 @@ def missing_tool(work: Workload) -> str:
 def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[tuple[Peer, Contestant]]:
     """Return the contestants of a workload; for the others, record why they are missing."""
     taking_part: list[tuple[Peer, Contestant]] = []
-    interfaces = 1 if session.is_brief else None
     for peer in contestants:
         lack, refusal = peer.missing(), peer.refusal(work) or missing_tool(work)
         if lack:
@@ -171,7 +191,8 @@ def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[
         elif refusal:
             note = f"{peer.name} in {work.name}: {refusal}"
         else:
-            taking_part += [(peer, contestant) for contestant in contestants_of(peer, work)[:interfaces]]
+            has_all = not session.is_brief or (peer.name != "etcd" and work.operation == "put")
+            taking_part += [(peer, contestant) for contestant in contestants_of(peer, work)[: None if has_all else 1]]
             continue
         if note not in session.missing:
             session.missing.append(note)

@@ -6,8 +6,8 @@ import math
 from collections.abc import Mapping, Sequence
 from html import escape
 
-from benchmarks.report import BUSY, advantage, ahead, title
-from benchmarks.results import HOME, Line, Session
+from benchmarks.report import BUSY, advantage, ahead, compared_lines, number, title
+from benchmarks.results import Line, Session
 
 _COLOURS = {"raftkv": "#1a6fb5", "etcd": "#d9822b", "level": "#7a7a7a"}
 _WIDTH, _LEFT, _CHART_HEIGHT, _BAR = 860, 400, 260, 22
@@ -22,7 +22,7 @@ def bars(lines: Sequence[Line], top: float) -> tuple[list[str], float]:
 
     :return: the drawing, and the position of its lower end.
     """
-    shown = [(line, advantage(line, "etcd")) for line in lines]
+    shown = [(line, advantage(line)) for line in lines]
     shown = [(line, value) for line, value in shown if value == value and value > 0]
     if not shown:
         return [], top
@@ -37,10 +37,9 @@ def bars(lines: Sequence[Line], top: float) -> tuple[list[str], float]:
     for line, value in shown:
         begin, end = sorted((x(1.0), x(value)))
         colour = _COLOURS[ahead(line)]
-        name = f"{title(line)} ({line.contestant.interface})" if line.contestant.interface else title(line)
-        parts.append(_text(_LEFT - 8, y + 14, name.replace("`", "")[:70], "end", 11))
+        parts.append(_text(_LEFT - 8, y + 14, title(line).replace("`", "")[:70], "end", 11))
         parts.append(f'<rect x="{begin:.1f}" y="{y}" width="{max(end - begin, 1):.1f}" height="14" fill="{colour}"/>')
-        parts.append(_text(end + 4, y + 12, f"{value:.2g}", size=11))
+        parts.append(_text(end + 4, y + 12, number(value), size=11))
         y += _BAR
     parts.append(f'<line x1="{x(1):.1f}" x2="{x(1):.1f}" y1="{top + 26}" y2="{y}" stroke="black"/>')
     return parts, y + 20
@@ -77,10 +76,10 @@ def curve(axis: str, series: Mapping[str, Sequence[tuple[int, float]]], top: flo
     return parts
 
 
-def draw(session: Session) -> str:
+def draw(sessions: Sequence[Session]) -> str:
     """Return the chart."""
-    lines = session.lines()
-    parts, y = bars([line for line in lines if line.work.chart is None and line.contestant.peer == HOME], 10)
+    lines = [line for session in sessions for line in session.lines()]
+    parts, y = bars([line for line in compared_lines(sessions) if line.work.chart is None], 10)
     grown: dict[str, dict[str, list[tuple[int, float]]]] = {}
     for line in lines:
         if line.work.chart is not None:
@@ -91,9 +90,8 @@ def draw(session: Session) -> str:
         drawn = curve(axis, known, y)
         parts += drawn
         y += _CHART_HEIGHT if drawn else 0
-    if session.is_quick or session.foreign_load > BUSY:
-        warning = f"a quick run, or a busy machine (load average {session.foreign_load:.1f})"
-        parts.append(_text(10, y + 16, warning))
+    if any(session.is_quick or session.foreign_load > BUSY for session in sessions):
+        parts.append(_text(10, y + 16, "includes a quick run, or one on a busy machine"))
         y += 26
     inner = "\n".join(parts)
     return (

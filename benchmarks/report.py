@@ -1,10 +1,13 @@
-"""Shows the results of a session: as a table in a terminal, and as the page of figures in the manual."""
+"""Shows results: as a table in a terminal, and as the figures of the README, the manual and ``benchmarks/README.md``.
+
+Each ratio is the quotient of the two figures beside it, as they are printed. Above 1, it favours raftkv.
+"""
 
 from __future__ import annotations
 
-import datetime
+import math
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -12,59 +15,89 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.results import HOME, Line, Session
-from benchmarks.workloads import BRIEF
+from benchmarks.workloads import BRIEF, WORKLOADS
 
 BUSY: Final = 0.7  # a load average before the first run that affects the results
 UNOPTIMISED: Final = "This Python is built without optimisations, so raftkv is slower than it can be."
 
-#: By the last word of a figure's name.
-_UNITS = {"second": "/s", "seconds": "s", "ms": "ms", "us": "µs", "mib": "MiB", "kib": "KiB", "percent": "%"}
+_Row = tuple[str, str, str]  # workload, figure, and raftkv's interface
 
-_DETAILS = ("p50 ms", "p99 ms", "p99.9 ms", "CPU s", "CPU µs", "MiB")
-_COLUMNS = ("workload", "contestant", "median", "spread", *_DETAILS, "errors", "raftkv is")
-_HEADLINES = {
-    "http-put-64": "`POST /set`, beside etcd's JSON gateway",
-    "threads-50": "reads and writes from 50 Python threads",
-    "grpc-cas-64": "compare-and-swaps through etcd's own gRPC API",
+#: The table of the manual.
+PAGE_ROWS: Final[Mapping[_Row, str]] = {
+    ("put-1", "p50_ms", ""): "one put at a time",
+    ("mix-50", "swap_p50_ms", ""): "a swap in the mix at 50 requests a second",
+    ("mix-2000", "swap_p50_ms", ""): "a swap in the mix at 2,000",
+    ("mix-500", "keepalive_p50_ms", ""): "a keepalive in the mix at 500",
+    ("mix-500", "cpu_us", ""): "CPU time of a request in the mix at 500",
+    ("lock", "cycle_p50_ms", ""): "take and release a free lock of etcd's API",
+    ("python-lock", "cycle_p50_ms", ""): "take and release a free lock from Python",
+    ("python-hand-over", "cycle_p50_ms", ""): "hand a lock over among ten Python clients",
+    ("past", "cpu_us", ""): "CPU time to read 1,000 keys, 50 versions ago",
+    ("http-put-64", "per_second", "PUT /v1/kv/"): "`PUT /v1/kv/` on 64 connections",
+    ("http-put-64", "per_second", "POST /set"): "`POST /set` on 64 connections",
+    ("grpc-cas-64", "per_second", ""): "swaps over gRPC, 64 at a time",
+    ("threads-50", "per_second", ""): "reads and writes from 50 Python threads",
+    ("failover", "failover_seconds", ""): "failover after the leader is killed",
+    ("footprint", "restart_seconds", ""): "restart with 300 MB",
+    ("footprint", "anonymous_mib", ""): "memory for 300 MB, without mapped files",
 }
+_HEADLINES: Final[Mapping[_Row, str]] = {
+    ("http-put-64", "per_second", "POST /set"): "`POST /set`, beside etcd's JSON gateway",
+    ("threads-50", "per_second", ""): "reads and writes from 50 Python threads",
+    ("grpc-cas-64", "per_second", ""): "compare-and-swaps through etcd's own gRPC API",
+}
+
+#: By the last word of a figure's name.
+_UNITS = {"second": "/s", "seconds": " s", "ms": " ms", "us": " µs", "mib": " MiB", "kib": " KiB", "percent": " %"}
+_DETAILS = ("p50 ms", "p99 ms", "CPU µs", "MiB")
+_COLUMNS = ("workload", "contestant", "median", "spread", *_DETAILS, "errors", "raftkv's figure is (in single rounds)")
 _LEVEL: Final = 1.15  # smaller differences change from run to run
+_PUBLISHED_DIGITS: Final = 2  # the third one changes from run to run
+_TERMINAL_DIGITS: Final = 3
 
 
-def number(value: float | None) -> str:
-    """Format a figure with three significant digits; a dash if there is none."""
-    if value is None or value != value:
+def rounded(value: float, digits: int = _PUBLISHED_DIGITS) -> float:
+    """Round to a number of significant digits."""
+    return float(f"{value:.{digits}g}")
+
+
+def number(value: float | None, digits: int = _PUBLISHED_DIGITS) -> str:
+    """Format a figure with a number of significant digits; a dash if there is none."""
+    if value is None or not math.isfinite(value):
         return "-"
-    if abs(value) >= 100:
-        return f"{value:,.0f}"
-    return f"{value:.2f}" if abs(value) < 10 else f"{value:.1f}"
+    value = rounded(value, digits)
+    decimals = digits - 1 - math.floor(math.log10(abs(value))) if value else 0
+    return f"{value:,.{max(decimals, 0)}f}"
 
 
-def median_text(line: Line) -> str:
-    """Return the median with its unit."""
-    return f"{number(line.value)} {_UNITS.get(line.measure.figure.rpartition('_')[2], '')}".strip()
+def quotient(one: float, other: float, digits: int = _PUBLISHED_DIGITS) -> float:
+    """Divide two figures as they are printed, and round the result likewise; ``nan`` for a division by 0."""
+    return rounded(rounded(one, digits) / rounded(other, digits), digits) if other else math.nan
+
+
+def advantage(line: Line) -> float:
+    """Return how many times better than etcd raftkv is, also for times and memory; ``nan`` without both figures."""
+    ours, theirs = line.value, line.rivals.get("etcd", math.nan)
+    return quotient(ours, theirs) if line.measure.better == "higher" else quotient(theirs, ours)
+
+
+def ahead(line: Line) -> str:
+    """Return which of raftkv and etcd is better, or ``level`` within 15 %; a dash without a ratio."""
+    times = advantage(line)
+    if math.isnan(times):
+        return "-"
+    return HOME if times > _LEVEL else "etcd" if times < 1 / _LEVEL else "level"
 
 
 def title(line: Line) -> str:
     """Return what was measured."""
-    return f"{line.work.title}: {line.measure.label}" if line.measure.label else line.work.title
+    interface = line.contestant.interface if line.contestant.peer == HOME else ""
+    return ": ".join(filter(None, (line.work.title, interface and f"`{interface}`", line.measure.label)))
 
 
-def ratio_text(line: Line, rival: str) -> str:
-    """Return the ratio to a rival, with its quartiles if there were several rounds."""
-    text = number(line.ratios.get(rival))
-    return f"{text} ({'-'.join(map(number, line.quartiles[rival]))})" if text != "-" and line.rounds > 1 else text
-
-
-def ratios_text(line: Line) -> str:
-    """Return the ratios to the peers."""
-    return ", ".join(f"{ratio_text(line, peer)} x {peer}" for peer, value in line.ratios.items() if value == value)
-
-
-def details(line: Line) -> tuple[str, ...]:
-    """Return the spread, the latencies, and the use of processor and memory."""
-    names = ("p50_ms", "p99_ms", "p999_ms", "server_cpu_seconds", "cpu_us", "memory_mib")
-    spread = f"{100 * line.spread:.0f} %" if line.spread == line.spread else "-"
-    return (spread, *(number(line.medians.get(name)) for name in names))
+def python_text(session: Session) -> str:
+    """Return the version of Python, and how it was built."""
+    return f"Python {session.machine['python']} ({session.machine['optimisation'] or 'not optimised'})"
 
 
 def remarks(session: Session) -> Iterator[str]:
@@ -73,9 +106,6 @@ def remarks(session: Session) -> Iterator[str]:
     yield f"Most workloads have {session.rounds} rounds of {session.seconds:g} s, with a new cluster for each {unit}."
     if session.machine.get("optimisation") == "":
         yield UNOPTIMISED
-    for revision in dict.fromkeys(session.repeated.values()):
-        names = ", ".join(f"`{name}`" for name, each in session.repeated.items() if each == revision)
-        yield f"Measured separately, with `{revision}`: {names}."
     if session.is_quick:
         yield "This was a quick run, which only shows that everything works; do not use its results."
     if session.foreign_load > BUSY:
@@ -83,76 +113,103 @@ def remarks(session: Session) -> Iterator[str]:
     yield from (f"FAILED: {text}" for text in session.failed)
 
 
-def python_text(session: Session) -> str:
-    """Return the version of Python, and how it was built."""
-    return f"Python {session.machine['python']} ({session.machine['optimisation'] or 'not optimised'})"
+def _figure(line: Line, value: float, digits: int = _PUBLISHED_DIGITS) -> str:
+    unit = _UNITS.get(line.measure.figure.rpartition("_")[2], "")
+    if unit == " µs" and digits == _PUBLISHED_DIGITS:
+        value, unit = rounded(value) / 1000, " ms"
+    return "-" if math.isnan(value) else number(value, digits) + unit.replace(" ", "\u00a0")
+
+
+# -- the terminal -----------------------------------------------------------------------------------------------------
 
 
 def show(session: Session, console: Console) -> None:
-    """Print the table."""
-    table = Table()
+    """Print the table, with a digit more than is published. Its ratios are raftkv's figure divided by the other."""
+    table, lines, known = Table(), session.lines(), ""
     for name in _COLUMNS:
-        table.add_column(name, justify="left" if name in ("workload", "contestant", "raftkv is") else "right")
-    known = ""
-    for line in session.lines():
+        table.add_column(name, justify="left" if name in (*_COLUMNS[:2], _COLUMNS[-1]) else "right")
+    for line in lines:
         if line.work.name != known:
             table.add_section()
-        cells = (median_text(line), *details(line), f"{line.errors:.0f}", ratios_text(line))
-        table.add_row(title(line), str(line.contestant), *cells)
+        spread = "-" if math.isnan(line.spread) else f"{100 * line.spread:.0f} %"
+        names = ("p50_ms", "p99_ms", "cpu_us", "memory_mib")
+        cells = (number(line.medians.get(name), _TERMINAL_DIGITS) for name in names)
+        what = ": ".join(filter(None, (line.work.title, line.measure.label)))
+        median = _figure(line, line.value, _TERMINAL_DIGITS)
+        table.add_row(what, str(line.contestant), median, spread, *cells, f"{line.errors:.0f}", _ratios(line))
         known = line.work.name
     console.print(table)
-    for remark in (*remarks(session), *(f"missing: {text}" for text in session.missing)):
+    for remark in (*_interface_costs(lines), *remarks(session), *(f"missing: {text}" for text in session.missing)):
         console.print(remark, highlight=False)
 
 
-def page(session: Session, chart: str) -> str:
-    """Return the page for the manual: what ran where, one table of medians, and the chart.
-
-    :param chart: file name of the chart.
-    """
-    facts, lines = session.machine, session.lines()
-    versions = ", ".join(f"{name} {version}" for name, version in session.versions.items())
-    measured = {line.work.name for line in lines}
-    absent = ", ".join(f"`{work.name}`" for work in BRIEF if work.name not in measured)
-    sentences = (
-        f"Run of {datetime.datetime.now(datetime.UTC):%Y-%m-%d} with revision `{facts['revision']}` on "
-        f"{facts['cores']} cores ({facts['processor']}), {facts['system']}, {python_text(session)}, {versions}.",
-        *remarks(session),
-        *([f"This run did not include {absent}."] if absent else []),
-        *(f"{line.errors:,.0f} requests to {line.contestant} failed in `{line.work.name}`." for line in _failed(lines)),
-        "Figures are medians. In parentheses are the CPU time of a request and the quartiles of the ratios.",
-    )
-    rivals = [*dict.fromkeys(line.contestant.rival for line in lines if line.contestant.peer != HOME)]
-    head = ("workload", HOME, *rivals, "raftkv : etcd", "ahead")
-    table = _markdown([head, *(_row(line, lines, rivals) for line in lines if line.contestant.peer == HOME)])
-    introduction = textwrap.fill(" ".join(sentences), 120, break_on_hyphens=False)
-    return f"{introduction}\n\n{table}\n\n![raftkv compared with etcd]({chart})\n"
+def _ratios(line: Line) -> str:
+    texts = []
+    for rival, theirs in line.rivals.items():
+        text = f"{number(quotient(line.value, theirs, _TERMINAL_DIGITS), _TERMINAL_DIGITS)} x {rival}"
+        ratios = line.round_ratios[rival]
+        texts.append(f"{text} ({_range(ratios)})" if len(ratios) > 1 else text)
+    return ", ".join(texts)
 
 
-def summary(session: Session) -> str:
+def _range(values: Sequence[float]) -> str:
+    return f"{number(min(values))} to {number(max(values))}"
+
+
+def _interface_costs(lines: Sequence[Line]) -> Iterator[str]:
+    """Compare the CPU time of the two HTTP interfaces that raftkv has for a request."""
+    first: dict[tuple[str, str], Line] = {}
+    for line in lines:
+        peer = line.contestant.peer
+        if peer != "etcd" and line.measure == line.work.measures[0] and "cpu_us" in line.medians:
+            other = first.setdefault((line.work.name, peer), line)
+            if other is not line:
+                one, two = sorted((line, other), key=lambda each: "/v1/" in each.contestant.interface)
+                times = one.medians["cpu_us"] / two.medians["cpu_us"]
+                yield f"{one.contestant} takes {times:.2f} times the CPU time of {two.contestant.interface}."
+
+
+# -- the pages --------------------------------------------------------------------------------------------------------
+
+
+def page(sessions: Sequence[Session]) -> str:
+    """Return the table for the manual, and the machines that it comes from."""
+    found = _rows(sessions)
+    chosen = [(text, *found[row]) for row, text in PAGE_ROWS.items() if row in found]
+    marks = _marks([session for _, _, session in chosen])
+    rows = [(text + marks[_setup(session)], *_cells(line), ahead(line)) for text, line, session in chosen]
+    table = _markdown([("", HOME, "etcd", "times better", "ahead"), *rows])
+    notes = [f"Rows with{mark}: {setup}." if mark else f"Measured on {setup}." for setup, mark in marks.items()]
+    return f"{table}\n\n{_paragraph(notes)}\n"
+
+
+def summary(sessions: Sequence[Session]) -> str:
     """Return the table for the README: three rates."""
-    lines = {line.work.name: line for line in reversed(session.lines()) if "etcd" in line.ratios}
-    rows = [
-        (text, median_text(lines[name]).replace(" /", "/"), f"{lines[name].ratios['etcd']:.1f}")
-        for name, text in _HEADLINES.items()
-        if name in lines
-    ]
-    cores, version = session.machine["cores"], session.versions.get("etcd")
-    return _markdown([(f"three nodes on {cores} cores", HOME, f"times the rate of etcd {version}"), *rows]) + "\n"
+    found = _rows(sessions)
+    chosen = [(text, *found[row]) for row, text in _HEADLINES.items() if row in found]
+    cores = " or ".join(sorted({str(session.machine["cores"]) for _, _, session in chosen}))
+    versions = " or ".join(sorted({session.versions["etcd"] for _, _, session in chosen}))
+    head = (f"three nodes on {cores} cores", HOME, f"etcd {versions}", "times the rate")
+    return _markdown([head, *((text, *_cells(line)) for text, line, _ in chosen)]) + "\n"
 
 
-def ahead(line: Line) -> str:
-    """Return which of raftkv and etcd is better, or ``level`` within 15 %; a dash without a ratio."""
-    times = advantage(line, "etcd")
-    if times != times:
-        return "-"
-    return HOME if times > _LEVEL else "etcd" if times < 1 / _LEVEL else "level"
-
-
-def advantage(line: Line, peer: str) -> float:
-    """Return how many times better raftkv is; above 1 it is ahead, also for times and memory."""
-    value = line.ratios.get(peer, float("nan"))
-    return value if line.measure.better == "higher" else (1 / value if value else float("nan"))
+def details(sessions: Sequence[Session]) -> str:
+    """Return the table of all rows, and what ran where."""
+    rows = []
+    for line, session in _rows(sessions).values():
+        ratios = line.round_ratios["etcd"]
+        times = ratios if line.measure.better == "higher" else [1 / each for each in ratios if each]
+        rounds = f"{_range(times)} in {len(times)}" if len(times) > 1 else "one round"
+        rows.append((title(line), *_cells(line), rounds, ahead(line), str(sessions.index(session) + 1)))
+    parts = [_markdown([("workload", HOME, "etcd", "times better", "in single rounds", "ahead", "run"), *rows])]
+    for place, session in enumerate(sessions, 1):
+        facts = session.machine
+        where = f"**Run {place}** is of {session.made[:10]}, with revision `{facts['revision']}` and {facts['system']}"
+        parts.append(_paragraph([f"{where}, on {_setup(session)}.", *remarks(session), *_errors(session)]))
+    measured = {work.name for session in sessions for work in session.works}
+    if absent := ", ".join(f"`{work.name}`" for work in BRIEF if work.name not in measured):
+        parts.append(_paragraph([f"No run includes {absent}."]))
+    return "\n\n".join(parts) + "\n"
 
 
 def write_figures(path: Path, figures: str) -> None:
@@ -162,26 +219,44 @@ def write_figures(path: Path, figures: str) -> None:
     path.write_text(head + begin + figures + end + rest.partition(end)[2] if marked else figures)
 
 
-def _failed(lines: Sequence[Line]) -> list[Line]:
-    """Return a line for each run with errors. During a failover, they are expected."""
-    first = [line for line in lines if line.measure == line.work.measures[0]]
-    return [line for line in first if line.errors and line.work.kind != "failover"]
+def compared_lines(sessions: Sequence[Session]) -> list[Line]:
+    """Return raftkv's lines that have a figure of etcd, in the order of the workloads."""
+    return [line for line, _ in _rows(sessions).values()]
 
 
-def _row(ours: Line, lines: Sequence[Line], rivals: Sequence[str]) -> tuple[str, ...]:
-    alike = [line for line in lines if (line.work, line.measure) == (ours.work, ours.measure)]
-    found = {line.contestant.rival: line for line in alike}
-    is_ambiguous = sum(line.contestant.peer == HOME for line in alike) > 1
-    name = f"{title(ours)} (`{ours.contestant.interface}`)" if is_ambiguous else title(ours)
-    return (name, _cell(ours), *(_cell(found.get(rival)) for rival in rivals), ratio_text(ours, "etcd"), ahead(ours))
+def _rows(sessions: Sequence[Session]) -> dict[_Row, tuple[Line, Session]]:
+    places = {work.name: place for place, work in enumerate(WORKLOADS)}
+    found = [(line, session) for session in sessions for line in session.lines() if "etcd" in line.rivals]
+    found.sort(key=lambda each: places.get(each[0].work.name, 0))
+    return {(line.work.name, line.measure.figure, line.contestant.interface): (line, each) for line, each in found}
 
 
-def _cell(line: Line | None) -> str:
-    if line is None or not line.rounds:
-        return "-"
-    text = median_text(line).replace(" /", "/").replace(" ", "\u00a0")
-    cpu = line.medians.get("cpu_us") if line.measure.figure in ("per_second", "p50_ms") else None
-    return f"{text} ({number(cpu)}\u00a0µs)" if cpu else text
+def _cells(line: Line) -> tuple[str, str, str]:
+    return _figure(line, line.value), _figure(line, line.rivals["etcd"]), number(advantage(line))
+
+
+def _setup(session: Session) -> str:
+    machine = f"{session.machine['cores']} cores ({session.machine['processor']})"
+    versions = ", ".join(f"{name} {session.versions[name]}" for name in (HOME, "etcd") if name in session.versions)
+    return f"{machine}, {python_text(session)}, {versions}"
+
+
+def _marks(sessions: Sequence[Session]) -> dict[str, str]:
+    """Return the mark of each setup in a table. The one with the most rows has none."""
+    setups = [*map(_setup, sessions)]
+    ordered = sorted(dict.fromkeys(setups), key=setups.count, reverse=True)
+    return {setup: f" {'†' * place}".rstrip() for place, setup in enumerate(ordered)}
+
+
+def _errors(session: Session) -> Iterator[str]:
+    """Name each run with errors. During a failover, they are expected."""
+    for line in session.lines():
+        if line.errors and line.measure == line.work.measures[0] and line.work.kind != "failover":
+            yield f"{line.errors:,.0f} requests to {line.contestant} failed in `{line.work.name}`."
+
+
+def _paragraph(sentences: Sequence[str]) -> str:
+    return textwrap.fill(" ".join(sentences), 120, break_on_hyphens=False)
 
 
 def _markdown(rows: Sequence[Sequence[str]]) -> str:

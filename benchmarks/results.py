@@ -8,14 +8,14 @@ import platform
 import statistics
 import subprocess
 import sysconfig
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from random import Random
 from typing import Any, Final, TypeVar
 
 from benchmarks.runs import Contestant, Sample
-from benchmarks.workloads import Better, Measure, Workload
+from benchmarks.workloads import WORKLOADS, Better, Measure, Workload, shortened
 
 T = TypeVar("T")
 
@@ -26,8 +26,9 @@ HOME: Final = "raftkv"
 class Line:
     """One contestant's result for one measure of a workload.
 
-    :ivar ratios: for raftkv only: the median of its result divided by each rival's best in the same round.
-    :ivar quartiles: the lower and the upper one of these ratios.
+    :ivar value: the median of its rounds.
+    :ivar rivals: for raftkv only: the median of each rival, with the same interface or else its best one.
+    :ivar round_ratios: raftkv's figure divided by that rival's, for each round.
     """
 
     work: Workload
@@ -38,19 +39,20 @@ class Line:
     medians: Mapping[str, float]
     errors: float
     rounds: int
-    ratios: Mapping[str, float] = field(default_factory=dict)
-    quartiles: Mapping[str, tuple[float, float]] = field(default_factory=dict)
+    rivals: Mapping[str, float]
+    round_ratios: Mapping[str, Sequence[float]]
 
 
 @dataclass(slots=True, kw_only=True)
 class Session:
     """Everything that was measured in one run of the command.
 
-    :ivar is_brief: whether each system has one HTTP interface, and keeps its cluster for all rounds of a workload.
+    :ivar is_brief: whether each system keeps its cluster for all rounds of a workload, and has fewer HTTP interfaces.
+    :ivar is_shortened: whether the workloads that have a duration of their own took only ``seconds``.
     :ivar versions: of the systems, by name.
     :ivar missing: which contestants did not take part in which workload, and why.
     :ivar failed: which runs failed, and why; each text starts with the workload and a colon.
-    :ivar repeated: the revision of each workload that was not measured together with most others.
+    :ivar foreign_load: the load average before the first run, which other programs caused.
     """
 
     works: Sequence[Workload]
@@ -58,37 +60,15 @@ class Session:
     rounds: int
     is_quick: bool
     is_brief: bool = False
+    is_shortened: bool = False
+    made: str = field(default_factory=lambda: datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"))
+    foreign_load: float = 0.0
     # Read at the start: the files that a session writes would mark the revision as changed.
     machine: Mapping[str, Any] = field(default_factory=dict)
     versions: Mapping[str, str] = field(default_factory=dict)
     samples: list[Sample] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
     failed: list[str] = field(default_factory=list)
-    repeated: dict[str, str] = field(default_factory=dict)
-
-    @property
-    def foreign_load(self) -> float:
-        """The load average before the first run, which other programs caused; later ones include the benchmark."""
-        return next((each.load_average for each in self.samples if each.work not in self.repeated), 0.0)
-
-    def continue_from(self, earlier: Mapping[str, Any], works: Sequence[Workload]) -> None:
-        """Take the results of all other workloads from the JSON of an earlier session.
-
-        :param works: all that either session may have, in the order of the table.
-        """
-        again = {work.name for work in self.works}
-        others = {work.name for work in works} - again
-        self.samples = [Sample.from_dict(each) for each in earlier["samples"] if each["work"] in others]
-        self.versions = earlier["versions"] | dict(self.versions)
-        kept = dict.fromkeys((each.work for each in self.samples), earlier["machine"]["revision"])
-        if len(kept) < len(again):
-            self.repeated = {name: earlier["repeated"].get(name, revision) for name, revision in kept.items()}
-        else:
-            self.repeated = earlier["repeated"] | dict.fromkeys(sorted(again), self.machine["revision"])
-            self.machine = earlier["machine"]
-        self.failed = [text for text in earlier["failed"] if text.partition(":")[0] in others]
-        names = again | {sample.work for sample in self.samples}
-        self.works = [work for work in works if work.name in names]
 
     def lines(self) -> list[Line]:
         """Return the lines of the table."""
@@ -98,7 +78,7 @@ class Session:
         contestants = list(dict.fromkeys(sample.contestant for sample in self.samples if sample.work == work.name))
         values = {each: self._values(work, each, measure.figure) for each in contestants}
         medians = {each: median(found) for each, found in values.items()}
-        paired = {each: self._paired(work, each, medians, measure) for each in contestants}
+        rivals = {each: _rivals(each, medians, measure.better) for each in contestants}
         return [
             Line(
                 work=work,
@@ -109,25 +89,15 @@ class Session:
                 medians={name: median(self._values(work, each, name)) for name in self._names(work, each)},
                 errors=sum(self._values(work, each, "errors")),
                 rounds=len(values[each]),
-                ratios={rival: median(found) for rival, found in paired[each].items()},
-                quartiles={rival: quartiles(found) for rival, found in paired[each].items()},
+                rivals={rival.rival: medians[rival] for rival in rivals[each]},
+                round_ratios={rival.rival: self._ratios(work, each, rival, measure.figure) for rival in rivals[each]},
             )
             for each in contestants
         ]
 
-    def _paired(
-        self, work: Workload, ours: Contestant, medians: Mapping[Contestant, float], measure: Measure
-    ) -> dict[str, list[float]]:
-        """Return our figure divided by each rival's, for each round; of a rival's interfaces, the better one counts."""
-        if ours.peer != HOME:
-            return {}
-        paired, own = {}, self._by_round(work, ours, measure.figure)
-        for rival in dict.fromkeys(each.rival for each in medians if each.peer != HOME):
-            winner = best({each: value for each, value in medians.items() if each.rival == rival}, measure.better)
-            if winner is not None:
-                theirs = self._by_round(work, winner, measure.figure)
-                paired[rival] = [own[number] / theirs[number] for number in own if theirs.get(number)]
-        return paired
+    def _ratios(self, work: Workload, ours: Contestant, rival: Contestant, figure: str) -> list[float]:
+        own, theirs = self._by_round(work, ours, figure), self._by_round(work, rival, figure)
+        return [own[number] / theirs[number] for number in own if theirs.get(number)]
 
     def _values(self, work: Workload, contestant: Contestant, figure: str) -> list[float]:
         return list(self._by_round(work, contestant, figure).values())
@@ -154,35 +124,49 @@ class Session:
     def to_dict(self) -> dict[str, Any]:
         """Return everything for JSON."""
         return {
-            "made": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-            "machine": self.machine,
-            "load_average_before": self.foreign_load,
-            "seconds": self.seconds,
-            "rounds": self.rounds,
-            "is_quick": self.is_quick,
-            "is_brief": self.is_brief,
-            "versions": self.versions,
-            "missing": self.missing,
-            "failed": self.failed,
-            "repeated": self.repeated,
-            "lines": [
-                {
-                    "work": line.work.name,
-                    "title": line.work.title,
-                    "contestant": str(line.contestant),
-                    "figure": line.measure.figure,
-                    "median": line.value,
-                    "spread": line.spread,
-                    "medians": line.medians,
-                    "errors": line.errors,
-                    "rounds": line.rounds,
-                    "ratios": line.ratios,
-                    "quartiles": line.quartiles,
-                }
-                for line in self.lines()
-            ],
+            **{each.name: getattr(self, each.name) for each in fields(self)},
+            "works": [work.name for work in self.works],
             "samples": [sample.to_dict() for sample in self.samples],
         }
+
+    @classmethod
+    def from_dict(cls, value: Mapping[str, Any]) -> Session:
+        """Return the session that :meth:`to_dict` describes, without workloads that do not exist any more."""
+        works = [
+            shortened(work) if value["is_shortened"] else work for work in WORKLOADS if work.name in value["works"]
+        ]
+        return cls(**{**value, "works": works, "samples": [*map(Sample.from_dict, value["samples"])]})
+
+    def only(self, names: Collection[str]) -> Session:
+        """Return the results and failures of some workloads."""
+        return replace(
+            self,
+            works=[work for work in self.works if work.name in names],
+            samples=[sample for sample in self.samples if sample.work in names],
+            failed=[text for text in self.failed if text.partition(":")[0] in names],
+        )
+
+
+def updated(earlier: Sequence[Session], later: Session) -> list[Session]:
+    """Return sessions in which the workloads that a later one has measured replace their earlier results.
+
+    A shortened run does not replace one that is long enough to include snapshots.
+    """
+    new = {sample.work for sample in later.samples}
+    if later.is_shortened:
+        new -= {work.name for each in earlier if not each.is_shortened for work in each.works if work.seconds}
+    kept = (each.only({work.name for work in each.works} - new) for each in earlier)
+    return [each for each in (later.only(new), *kept) if each.works]
+
+
+def _rivals(ours: Contestant, medians: Mapping[Contestant, float], better: Better) -> list[Contestant]:
+    """Return the contestant of each rival that one of raftkv is compared with."""
+    found = []
+    for name in dict.fromkeys(each.rival for each in medians if ours.peer == HOME != each.peer):
+        all_interfaces = {each: value for each, value in medians.items() if each.rival == name}
+        same = {each: value for each, value in all_interfaces.items() if each.interface == ours.interface}
+        found.append(best(same or all_interfaces, better))
+    return [each for each in found if each is not None]
 
 
 def machine() -> dict[str, Any]:
@@ -228,14 +212,6 @@ def spread(values: Sequence[float]) -> float:
     """Return the difference between the largest and the smallest value, divided by the median; ``nan`` without."""
     middle = median(values)
     return (max(values) - min(values)) / middle if values and middle else float("nan")
-
-
-def quartiles(values: Sequence[float]) -> tuple[float, float]:
-    """Return the lower and the upper quartile; ``nan`` without values."""
-    if len(values) < 2:
-        return median(values), median(values)
-    low, _, high = statistics.quantiles(values, method="inclusive")
-    return low, high
 
 
 def shuffled(rounds: int, contestants: Sequence[T], chance: Random) -> Iterator[tuple[int, T]]:

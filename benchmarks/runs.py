@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import kubernetes, large_state, written_bytes
-from benchmarks.load import peaks, wrk
+from benchmarks.load import past_reads, peaks, wrk
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.generator import Generator
 from benchmarks.load.grpc import LIKE_GO
@@ -267,7 +267,7 @@ def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, length
     address = cluster.http_address if isinstance(peer, RaftKV) else cluster.native_address
     load = replace(
         _native_load(peer, cluster, work, lengths),
-        generator="threads",
+        generator=work.kind,
         protocol=_library(peer),
         addresses=_leader_first(cluster, address),
         reads=0.5,
@@ -408,6 +408,7 @@ def _snapshot(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengt
 _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Lengths], Figures]]] = {
     "native": _native,
     "threads": _threads,
+    "python_locks": _threads,
     "http": _http,
     "grpc": _grpc,
     "mix": _mix,
@@ -415,7 +416,7 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "large-range": partial(_peak, peaks.large_range),
     "overload": partial(_peak, peaks.overload),
     "pages": _single_client,
-    "past_reads": _single_client,
+    "past_reads": partial(_peak, past_reads.measure),
     "lock_cycles": _single_client,
     "written": _written,
     "watch": _watch,

@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 Better = Literal["higher", "lower"]
 Kind = Literal[
-    "native", "threads", "http", "grpc", "watch", "failover", "footprint", "snapshot",
+    "native", "threads", "python_locks", "http", "grpc", "watch", "failover", "footprint", "snapshot",
     "mix", "written", "kubernetes", "pages", "past_reads", "lock_cycles", "burst", "large-range", "overload",
 ]  # fmt: skip
 Operation = Literal["put", "get", "mixed", "cas", "grant", "keepalive", "watch"]
@@ -39,8 +39,9 @@ class Measure:
 class Workload:
     """One workload; each of its measures is a line of the table.
 
-    :ivar kind: ``native`` uses the system's own protocol with a lean generator, ``threads`` a blocking client for
-        Python. ``grpc`` and ``mix`` use etcd's API of both raftkv and etcd. :mod:`benchmarks.runs` has the others.
+    :ivar kind: ``native`` uses the system's own protocol with a lean generator, ``threads`` and
+        ``python_locks`` a blocking client for Python. ``grpc`` and ``mix`` use etcd's API of both raftkv and etcd.
+        :mod:`benchmarks.runs` has the others.
     :ivar operation: ``mixed`` alternates between ``get`` and ``put``. :mod:`benchmarks.load.checked_calls`
         describes swaps and leases.
     :ivar outstanding: concurrent requests; over HTTP, connections.
@@ -90,7 +91,6 @@ class Workload:
 
 
 _RATE: Final = (Measure(figure="per_second", better="higher"),)
-_LATENCY: Final = (Measure(figure="p50_ms", better="lower"),)
 
 
 def _native(title: str, operation: Operation, outstanding: int, measures: tuple[Measure, ...] = _RATE) -> Workload:
@@ -114,12 +114,11 @@ _MIX: Final = Workload(name="", title="", kind="mix", tls=True, keys=2000, value
 
 
 def _mix_works() -> Iterator[Workload]:
-    delays = [
+    swap, event, keepalive = [
         Measure(figure=f"{name}_p50_ms", better="lower", label=f"median delay of {label}")
-        for name, label in (("swap", "a swap"), ("event", "an event"))
+        for name, label in (("swap", "a swap"), ("event", "an event"), ("keepalive", "a keepalive"))
     ]
-    for rate in (50, 500, 2000):
-        measures = (_CPU, *delays) if rate == 500 else (_CPU,)
+    for rate, measures in ((50, (_CPU, swap, event)), (500, (_CPU, swap, keepalive)), (2000, (_CPU, swap))):
         title = f"the mix at {rate:,}/s"
         yield replace(_MIX, name=f"mix-{rate}", title=title, rate=rate, weight=_MAJOR, measures=measures)
     yield replace(
@@ -144,9 +143,16 @@ def _mix_works() -> Iterator[Workload]:
         measures=(replace(_CPU, label="CPU time of a write"),),
     )
     small = replace(_MIX, keys=1000, value_bytes=100)
-    yield replace(small, name="past", title="read of 1,000 keys, 50 versions ago", kind="past_reads")
+    reads = (
+        replace(_CPU, label="CPU time of a range"),
+        Measure(figure="page_cpu_us", better="lower", label="CPU time of a first page of 100"),
+    )
+    yield replace(small, name="past", title="1,000 keys, 50 versions ago", kind="past_reads", measures=reads)
     cycle = Measure(figure="cycle_p50_ms", better="lower")
-    yield replace(small, name="lock", title="take and release a lock", kind="lock_cycles", measures=(cycle,))
+    yield replace(small, name="lock", title="gRPC: take and release a lock", kind="lock_cycles", measures=(cycle,))
+    free = Workload(name="python-lock", title="Python: take and release a lock", kind="python_locks", measures=(cycle,))
+    yield free
+    yield replace(free, name="python-hand-over", title="Python: hand a lock over among ten", outstanding=10)
     yield replace(
         _MIX, name="pages", title="first read of a page of 500 keys", kind="pages", keys=20_000, weight=_MAJOR
     )
@@ -183,11 +189,11 @@ def _full_load_works() -> Iterator[Workload]:
     yield replace(_WATCH, name="watch-grpc", title=f"gRPC: {_WATCH.title}", streams=100)
     yield _for_a_minute(replace(_native("puts, 1,000 outstanding", "put", 1000), keys=200_000))
     yield _native("reads, 1,000 outstanding", "get", 1000)
-    yield _native("one put at a time", "put", 1, _LATENCY)
+    yield _native("one put at a time", "put", 1, (Measure(figure="p50_ms", better="lower", label="delay"), _CPU))
     threads = _native("blocking Python client, 50 threads", "mixed", 50)
     yield _for_a_minute(replace(threads, name="threads-50", kind="threads"))
-    yield _with_protocol("http", "HTTP", _native("`POST /set`", "put", 64))
-    yield _with_protocol("http", "HTTP", _native("`GET /get`", "get", 64))
+    yield _with_protocol("http", "HTTP", _native("puts", "put", 64))
+    yield _with_protocol("http", "HTTP", _native("reads", "get", 64))
 
 
 def _node_works() -> Iterator[Workload]:
@@ -257,7 +263,7 @@ def _growing_works() -> Iterator[Workload]:
 
 
 _MAIN: Final = (*_mix_works(), *_peak_works(), *_full_load_works(), *_node_works())
-#: The rows of the manual's table.
+#: The published comparison.
 BRIEF: Final = tuple(work for work in _MAIN if work.kind not in ("pages", "burst", "snapshot"))
 WORKLOADS: Final = (*_MAIN, _WATCH, *_engine_works(), *_growing_works())
 

@@ -38,7 +38,7 @@ class Etcd:
 
     def refusal(self, work: Workload) -> str:
         """Return missing tools."""
-        if work.kind == "threads" and find_spec("grpc") is None:
+        if work.kind in ("threads", "python_locks") and find_spec("grpc") is None:
             return "no grpcio, which its client in Python needs: pip install 'raftkv[bench]'"
         if work.kind == "snapshot" and not self.program.with_name("etcdctl").exists():
             return "no etcdctl, which takes the snapshot"

@@ -5,12 +5,13 @@ from __future__ import annotations
 import tempfile
 from contextlib import closing
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.growth import run_load, time_restart
-from benchmarks.load import closed, fanout, wrk
+from benchmarks.load import closed, fanout, python_locks, wrk
 from benchmarks.load.mix import Mix
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
@@ -21,7 +22,7 @@ class GeneratorTests(SynchronousTestCase):
     """The node serves both its own protocols and etcd's."""
 
     def test_answers_are_right(self) -> None:
-        """Swaps, keepalives and watches pass the generators' checks, and so does wrk if installed."""
+        """Swaps, keepalives, watches and locks pass the generators' checks, and so does wrk if installed."""
         self.patch(fanout, "WATCHERS", 20)
         with tempfile.TemporaryDirectory() as folder, running(RaftKVCluster(Path(folder), 1)) as cluster:
             native, http = (cluster.native_address(0),), (cluster.http_address(0),)
@@ -34,6 +35,8 @@ class GeneratorTests(SynchronousTestCase):
                 runs.append((fanout, watch))
             swaps = replace(grpc, operation="cas", requests=100)
             runs.append((closed, replace(swaps, outstanding=2, connections=2, hosts=2)))
+            clients = ("raftkv", "etcd") if find_spec("grpc") else ("raftkv",)
+            runs += [(python_locks, replace(grpc, protocol=client, outstanding=2)) for client in clients]
             if wrk.is_installed():
                 runs.append((wrk, replace(rpc, addresses=http, interface="PUT /v1/kv/", outstanding=4)))
             for generator, load in runs:

@@ -7,7 +7,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks.results import best, median, quartiles, shuffled, spread
+from benchmarks.results import best, median, shuffled, spread
 
 NAN = float("nan")
 
@@ -24,10 +24,6 @@ class MedianTests(SynchronousTestCase):
         """Without rounds, neither exists; one round has no spread."""
         self.assertTrue(math.isnan(median([])) and math.isnan(spread([])))
         self.assertEqual(spread([5.0]), 0.0)
-
-    def test_quartiles(self) -> None:
-        """Half of the values are between the quartiles; those of one value are that value."""
-        self.assertEqual((quartiles([5.0, 1.0, 2.0, 90.0, 3.0]), quartiles([7.0])), ((2.0, 5.0), (7.0, 7.0)))
 
 
 class OrderTests(SynchronousTestCase):

@@ -14,19 +14,28 @@ from rich.console import Console
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks import chart, report
-from benchmarks.__main__ import entrants, measure
+from benchmarks.__main__ import entrants, measure, read_sessions
 from benchmarks.peers import Etcd, RaftKV
-from benchmarks.results import Session, machine
+from benchmarks.results import Session, updated
 from benchmarks.runs import Contestant, Lengths, Runs, Sample, failover_seconds
-from benchmarks.workloads import BRIEF, WORKLOADS, Measure, Workload, chosen, quick
+from benchmarks.workloads import BRIEF, WORKLOADS, Measure, Workload, chosen, quick, shortened
 
+ROOT = Path(__file__).resolve().parents[3]
 RATE = Measure(figure="per_second", better="higher")
 PUT = Workload(name="put-1000", title="put", kind="native", measures=(RATE,))
 
 
-def session(samples: dict[str, list[float]], work: Workload = PUT, figure: str = "per_second") -> Session:
+def named(name: str) -> Workload:
+    """Return a workload of the comparison."""
+    (work,) = chosen((name,))
+    return work
+
+
+def session(samples: dict[str, list[float]], work: Workload = PUT, figure: str = "") -> Session:
     """Return a session with the figures of each contestant's rounds; a contestant is ``peer`` or ``peer interface``."""
-    made = Session(works=[work], seconds=1.0, rounds=3, is_quick=False)
+    made, figure = Session(works=[work], seconds=1.0, rounds=3, is_quick=False), figure or work.measures[0].figure
+    made.machine = {"revision": "abc", "cores": 2, "processor": "P", "system": "S", "python": "3", "optimisation": "O"}
+    made.versions = {"raftkv": "1", "etcd": "3.5.1", "baseline": "0"}
     for name, values in samples.items():
         peer, _, interface = name.partition(" ")
         for number, value in enumerate(values):
@@ -46,37 +55,31 @@ def session(samples: dict[str, list[float]], work: Workload = PUT, figure: str =
 class LineTests(SynchronousTestCase):
     """The lines of the table."""
 
-    def test_paired_ratios(self) -> None:
-        """A ratio is the median of those of each round, so neither a slow phase nor one disturbed run counts."""
-        ours, theirs = session({"raftkv": [60.0, 30.0, 1.0], "etcd": [10.0, 5.0, 10.0]}).lines()
-        self.assertEqual((ours.value, theirs.value, ours.ratios), (30.0, 10.0, {"etcd": 6.0}))
-        self.assertEqual(theirs.ratios, {})
-
-    def test_several_peers(self) -> None:
-        """There is a ratio for each peer."""
-        ours, *_ = session({"raftkv": [60.0], "etcd": [10.0], "baseline": [600.0]}).lines()
-        self.assertEqual(ours.ratios, {"etcd": 6.0, "baseline": 0.1})
+    def test_medians(self) -> None:
+        """A line of raftkv has the median of each peer, and the ratio of each round."""
+        ours, theirs, _ = session({"raftkv": [60.0, 30.0, 1.0], "etcd": [10.0, 5.0, 10.0], "baseline": [6.0]}).lines()
+        self.assertEqual((ours.value, ours.rivals, theirs.rivals), (30.0, {"etcd": 10.0, "baseline": 6.0}, {}))
+        self.assertEqual(ours.round_ratios, {"etcd": [6.0, 6.0, 0.1], "baseline": [10.0]})
 
     def test_better_door(self) -> None:
         """Of a peer's interfaces, the better one is compared with each of ours."""
         lines = session({"raftkv a": [8.0], "raftkv b": [4.0], "etcd v3": [1.0], "etcd v2": [2.0]}).lines()
-        self.assertEqual([line.ratios for line in lines[:2]], [{"etcd": 4.0}, {"etcd": 2.0}])
+        self.assertEqual([line.rivals for line in lines[:2]], [{"etcd": 2.0}] * 2)
+
+    def test_same_door(self) -> None:
+        """A peer with the same interfaces is compared in each of them."""
+        lines = session({"raftkv a": [8.0], "raftkv b": [4.0], "baseline a": [7.0], "baseline b": [3.0]}).lines()
+        self.assertEqual([line.rivals for line in lines[:2]], [{"baseline": 7.0}, {"baseline": 3.0}])
 
     def test_retired_door(self) -> None:
         """A retired interface of a peer has its own ratio."""
         ours, *_ = session({"raftkv": [6.0], "etcd v3": [1.0], "etcd retired v2": [8.0]}).lines()
-        self.assertEqual(ours.ratios, {"etcd": 6.0, "etcd retired v2": 0.75})
+        self.assertEqual(ours.rivals, {"etcd": 1.0, "etcd retired v2": 8.0})
 
     def test_times(self) -> None:
         """Of times the lower is better, so the faster interface is compared."""
-        work = Workload(name="w", title="", kind="http", measures=(Measure(figure="p50_ms", better="lower"),))
-        ours, *_ = session({"raftkv": [1.2], "etcd v3": [1.0], "etcd v2": [2.0]}, work, "p50_ms").lines()
-        self.assertEqual(ours.ratios, {"etcd": 1.2})
-
-    def test_no_peer(self) -> None:
-        """Without peers there are no ratios."""
-        (ours,) = session({"raftkv": [60.0]}).lines()
-        self.assertEqual(ours.ratios, {})
+        ours, *_ = session({"raftkv": [1.2], "etcd v3": [1.0], "etcd v2": [2.0]}, named("put-1")).lines()[:3]
+        self.assertEqual(ours.rivals, {"etcd": 1.0})
 
     def test_run_without_success(self) -> None:
         """A round without a success is not part of the median, and the number of rounds shows it."""
@@ -142,24 +145,24 @@ class SessionTests(SynchronousTestCase):
         self.assertIn("without optimisations", progress.getvalue())
 
     def test_update(self) -> None:
-        """A later session replaces the results and failures of its workloads, keeps the others, and says so."""
-        other = replace(PUT, name="other")
-        earlier = session({"raftkv": [1.0]})
-        earlier.samples += session({"raftkv": [2.0]}, other).samples
-        earlier.machine, earlier.failed = {"revision": "old"}, ["put-1000: a", "other: b", "interrupted"]
-        later = session({})
-        later.machine = {"revision": "new"}
-        later.continue_from(json.loads(json.dumps(earlier.to_dict())), [other, PUT, replace(PUT, name="neither")])
-        self.assertEqual((later.works, later.samples, later.failed), ([other, PUT], earlier.samples[1:], ["other: b"]))
-        self.assertIn("Measured separately, with `new`: `put-1000`.", report.remarks(later))
+        """A later session replaces the results and failures of what it has measured, also after a way through JSON."""
+        earlier = session({"raftkv": [1.0]}, named("put-1"))
+        earlier.works = [named("lock"), named("put-1")]
+        earlier.samples += session({"raftkv": [2.0]}, named("lock")).samples
+        earlier.failed = ["put-1: a", "lock: b", "interrupted"]
+        later = session({"raftkv": [3.0]}, named("put-1"))
+        later.works = earlier.works
+        first, kept = updated([Session.from_dict(json.loads(json.dumps(earlier.to_dict())))], later)
+        self.assertEqual((first.works, first.samples), ([named("put-1")], later.samples))
+        self.assertEqual((kept.works, kept.samples, kept.failed), ([named("lock")], earlier.samples[1:], ["lock: b"]))
 
-    def test_update_of_most(self) -> None:
-        """If a later session measures most workloads, the page describes it, and names the kept ones."""
-        earlier, later = session({"raftkv": [1.0]}), session({})
-        earlier.machine, later.machine = {"revision": "old"}, {"revision": "new"}
-        later.works = [replace(PUT, name=name) for name in "ab"]
-        later.continue_from(earlier.to_dict(), [PUT, *later.works])
-        self.assertEqual((later.machine, later.repeated), ({"revision": "new"}, {"put-1000": "old"}))
+    def test_shortened_update(self) -> None:
+        """Short rounds do not replace a run of a minute."""
+        work = named("threads-50")
+        earlier, later = session({"raftkv": [1.0]}, work), session({"raftkv": [2.0]}, shortened(work))
+        self.assertEqual(updated([earlier], later), [later])
+        later.is_shortened = True
+        self.assertEqual(updated([earlier], later), [earlier])
 
 
 class ShownTests(SynchronousTestCase):
@@ -173,30 +176,52 @@ class ShownTests(SynchronousTestCase):
             for names in (["raftkv"], ["raftkv", "etcd", "baseline"]):
                 for figure in (each.figure for each in work.measures):
                     made = session({name: [2.0, 3.0] for name in names}, work, figure)
-                    ElementTree.fromstring(chart.draw(made))
-                    told: dict[str, Any] = json.loads(json.dumps(made.to_dict()))
-                    self.assertEqual(len(told["lines"]), len(names) * len(work.measures))
+                    ElementTree.fromstring(chart.draw([made]))
+                    self.assertEqual(Session.from_dict(json.loads(json.dumps(made.to_dict()))), made)
                     console = Console(record=True, width=200, file=io.StringIO())
                     report.show(made, console)
                     self.assertIn(work.title[:20], console.export_text())
 
     def test_page(self) -> None:
-        """The page names revision, versions and failed requests, and has one table with a dash for a missing figure."""
-        made = session({"raftkv": [9.0, 10.0, 11.0], "etcd": [5.0], "baseline": [float("nan")]})
-        made.machine, made.versions = machine() | {"revision": "abc"}, {"etcd": "3.5.1"}
-        made.missing.append("wrk: not here")
-        introduction, table, _ = (" ".join(part.split()) for part in report.page(made, "a.svg").split("\n\n"))
-        self.assertRegex(introduction, r"^Run of \d{4}-.*`abc` on \d+ cores.*etcd 3.5.1.*3 requests to raftkv failed")
-        self.assertNotIn("not here", introduction)
-        self.assertIn("| put | 10.0/s | 5.00/s | - | 1.80 (1.80-1.80) |", table)
-
-    def test_summary(self) -> None:
-        """The README gets its rates with their ratios."""
-        made = session({"raftkv": [3.0], "etcd": [1.0]}, replace(PUT, name="threads-50"))
-        made.machine = {"cores": 2}
+        """Ratios are the quotients of the printed figures, and favour raftkv above 1. Another machine is marked."""
+        rate = session({"raftkv": [1449.0, 9.0, 2000.0], "etcd": [1051.0], "baseline": [5.0]}, named("threads-50"))
+        delay = session({"raftkv": [0.996], "etcd": [0.504]}, named("put-1"))
+        rate.machine = {**rate.machine, "processor": "Q"}
         self.assertEqual(
-            report.summary(made).splitlines()[2:], ["| reads and writes from 50 Python threads | 3.00/s | 3.0 |"]
+            report.page([rate, delay]).replace("\u00a0", " ").splitlines()[2:],
+            [
+                "| one put at a time | 1.0 ms | 0.50 ms | 0.50 | etcd |",
+                "| reads and writes from 50 Python threads † | 1,400/s | 1,100/s | 1.3 | raftkv |",
+                "",
+                "Measured on 2 cores (P), Python 3 (O), raftkv 1, etcd 3.5.1. Rows with †: 2 cores (Q), Python 3 (O), "
+                "raftkv 1, etcd",
+                "3.5.1.",
+            ],
         )
+        self.assertIn("| reads and writes from 50 Python threads | 1,400/s | 1,100/s | 1.3 |", report.summary([rate]))
+
+    def test_details(self) -> None:
+        """The details have the ratios of single rounds, the revision, failed requests, and the missing workloads."""
+        text = " ".join(report.details([session({"raftkv": [1.0, 2.0], "etcd": [4.0, 4.0]}, named("lock"))]).split())
+        self.assertRegex(text, r"2.7 \| 2.0 to 4.0 in 2 .*`abc`.*2 requests to raftkv failed.*No run includes `mix-50`")
+
+    def test_interfaces(self) -> None:
+        """The terminal compares the CPU time of raftkv's two interfaces."""
+        made = session({"raftkv PUT /v1/kv/": [100.0], "raftkv POST /set": [150.0]}, named("http-put-64"), "cpu_us")
+        console = Console(record=True, width=200, file=io.StringIO())
+        report.show(made, console)
+        self.assertIn("raftkv POST /set takes 1.50 times the CPU time of PUT /v1/kv/.", console.export_text())
+
+    def test_published(self) -> None:
+        """The pages have the figures of the JSON file; ``make bench BENCH="--skip '' --update"`` writes them again."""
+        sessions = read_sessions(ROOT / "docs" / "performance.json")
+        pages = {
+            "README.md": report.summary,
+            "docs/performance.md": report.page,
+            "benchmarks/README.md": report.details,
+        }
+        for name, figures in pages.items():
+            self.assertIn(f"-->\n\n{figures(sessions)}\n<!--", (ROOT / name).read_text(), name)
 
     def test_level(self) -> None:
         """A difference within 15 % puts neither system ahead."""
@@ -207,20 +232,9 @@ class ShownTests(SynchronousTestCase):
         """The table and the chart show that other programs were running."""
         made = session({"raftkv": [1.0], "etcd": [1.0]})
         self.assertNotIn("Other programs", " ".join(report.remarks(made)))
-        made.samples = [
-            Sample(work=s.work, contestant=s.contestant, round=s.round, figures=s.figures, load_average=3.0)
-            for s in made.samples
-        ]
+        made.foreign_load = 3.0
         self.assertIn("was 3.0", " ".join(report.remarks(made)))
-        self.assertIn("busy machine", chart.draw(made))
-
-    def test_advantage(self) -> None:
-        """In the chart, longer bars are better, for rates and for times."""
-        work = Workload(name="w", title="", kind="native", measures=(Measure(figure="p50_ms", better="lower"),))
-        ours, _ = session({"raftkv": [1.0], "etcd": [4.0]}, work, "p50_ms").lines()
-        self.assertEqual(report.advantage(ours, "etcd"), 4.0)
-        ours, _ = session({"raftkv": [8.0], "etcd": [4.0]}).lines()
-        self.assertEqual(report.advantage(ours, "etcd"), 2.0)
+        self.assertIn("busy machine", chart.draw([made]))
 
 
 class WorksTests(SynchronousTestCase):
@@ -231,8 +245,10 @@ class WorksTests(SynchronousTestCase):
         self.assertEqual(len({work.name for work in WORKLOADS}), len(WORKLOADS))
 
     def test_short_table(self) -> None:
-        """The manual's table has at most 25 rows."""
-        self.assertLessEqual(sum(len(work.measures) for work in BRIEF), 25)
+        """The manual's table has at most 16 rows, all of which ``make bench`` measures."""
+        measured = {(work.name, each.figure) for work in BRIEF for each in work.measures}
+        self.assertEqual({row[:2] for row in report.PAGE_ROWS} - measured, set())
+        self.assertLessEqual(len(report.PAGE_ROWS), 16)
 
     def test_chosen(self) -> None:
         """A name selects one workload or, as a prefix, several; an unknown one is an error."""
