@@ -101,9 +101,10 @@ _DATA_FILES: Final = (
 )
 
 
-def compose(live: LiveConfig, reactor: Any, *, pidfile: str | None = None) -> IService:
+def compose(live: LiveConfig, reactor: Any, *, pidfile: str | None = None, memory_shared_by: int = 1) -> IService:
     """Create all services of a process that only runs a node.
 
+    :param memory_shared_by: number of nodes that share the system's memory limit.
     :raises raftkv.errors.ConfigurationError: see :func:`compose_node`, like the next one.
     :raises raftkv.errors.StorageError: the data cannot be read or trusted.
     """
@@ -129,6 +130,7 @@ def compose(live: LiveConfig, reactor: Any, *, pidfile: str | None = None) -> IS
         reactor,
         supervisor.fatal,
         open_files=lambda: raise_limit(descriptors_for(config.limits.max_connections) + _engine_files(config)),
+        memory=ProcessMemory(shared_by=memory_shared_by),
         process_services=process_services,
         node_changed=node_changed,
     )
@@ -142,6 +144,7 @@ def compose_node(
     fatal: Callable[[BaseException], None],
     *,
     open_files: Callable[[], int],
+    memory: ProcessMemory,
     process_services: Callable[[], Iterable[Any]] = list,
     node_changed: Callable[[INode], object] = lambda node: None,
     make_disk: Callable[[str], LocalDisk] = LocalDisk,
@@ -153,6 +156,7 @@ def compose_node(
     :param services: where they are added.
     :param fatal: called in the reactor thread with an error after which all of them must stop.
     :param open_files: returns how many file descriptors the process may have open.
+    :param memory: measures the process.
     :param process_services: creates services that start before those of the node, after its ports are bound.
     :param node_changed: called with the node, and again when it has found its cluster or repaired its log.
     :param make_disk: creates the data directory from its path.
@@ -181,7 +185,14 @@ def compose_node(
                 endpoints.append(BoundEndpoint(reactor=reactor, setting=setting, address=address))
         add_parts(services, [DirectoryLock(disk), *process_services()])
         _NodeServices(
-            live, reactor, fatal, disk=disk, endpoints=endpoints, open_files=open_files, node_changed=node_changed
+            live,
+            reactor,
+            fatal,
+            disk=disk,
+            endpoints=endpoints,
+            open_files=open_files,
+            memory=memory,
+            node_changed=node_changed,
         ).add_to(services)
     except BaseException:  # the process may continue without the node
         for endpoint in endpoints:
@@ -202,11 +213,12 @@ class _NodeServices:
         disk: LocalDisk,
         endpoints: Iterable[BoundEndpoint],
         open_files: Callable[[], int],
+        memory: ProcessMemory,
         node_changed: Callable[[INode], object],
     ) -> None:
         config = self._config = live.current
         self._live, self._reactor, self._fatal, self._disk = live, reactor, fatal, disk
-        self._open_files, self._node_changed = open_files, node_changed
+        self._open_files, self._memory, self._node_changed = open_files, memory, node_changed
         tls = self._tls = NodeTls(
             config, clock=reactor, wall_seconds=time.time, warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom
         )
@@ -340,7 +352,7 @@ class _NodeServices:
                 max_open_files=self._open_files,
                 log_write_seconds=lambda: self._sync_latency.recent_seconds,
             ),
-            memory=ProcessMemory(),
+            memory=self._memory,
             tls_status=self._security_status,
             archive=_archive(config, reactor),
             keyring=self._keyring,

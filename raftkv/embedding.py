@@ -1,6 +1,6 @@
 """Runs a node inside an application on Twisted, beside the application's own services.
 
-Signals, log output, the garbage collector and the end of the process remain the application's.
+Signals, log output, the garbage collector, the memory and the end of the process remain the application's.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from raftkv.composition import compose_node
 from raftkv.config import NodeConfig, load_config, parse_config
 from raftkv.config.live_config import LiveConfig
 from raftkv.daemon.node_process import FatalErrorObserver
+from raftkv.daemon.process_memory import ProcessMemory
 from raftkv.free_ports import reserve_port
 from raftkv.persistence.disk import LocalDisk
 from raftkv.server.bootstrap import OrderedServices
@@ -88,7 +89,13 @@ class EmbeddedNode(OrderedServices):
         live = LiveConfig(config, path)
         live.require_restart("raft.logLevel")  # the log is the application's
         compose_node(
-            self, live, MonotonicReactor(reactor), self._fail, open_files=lambda: open_files, make_disk=make_disk
+            self,
+            live,
+            MonotonicReactor(reactor),
+            self._fail,
+            open_files=lambda: open_files,
+            memory=ProcessMemory(includes_application=True),
+            make_disk=make_disk,
         )
 
     @property

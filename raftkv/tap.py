@@ -56,6 +56,7 @@ class Options(usage.Options):
         ("data-dir", "d", None, "Instead of --config: the data directory of a cluster of one."),
         ("http-addr", None, "127.0.0.1:8080", "With --data-dir: the address of the HTTP server."),
         ("tls-dir", None, None, "tls.dir, unless the file has settings for TLS."),
+        ("memory-shared-by", None, 1, "The number of nodes that share the machine's memory equally.", int),
     )
 
     config: NodeConfig
@@ -78,6 +79,8 @@ class Options(usage.Options):
                 "raftkv: --config is missing; expected: twistd -n raftkv --config node.yaml, "
                 "or --data-dir DIR for a cluster of one"
             )
+        if self["memory-shared-by"] < 1:
+            raise SystemExit(f"raftkv: --memory-shared-by: found {self['memory-shared-by']}, expected at least 1")
         try:
             self.user = ServiceUser.from_options(self.parent or {})
             if self["config"] is None:
@@ -151,7 +154,9 @@ def makeService(options: Options) -> IService:
     use_monotonic_clock(reactor)
     try:
         with options.user.effective():
-            service = compose(options.live, reactor, pidfile=options.pidfile)
+            service = compose(
+                options.live, reactor, pidfile=options.pidfile, memory_shared_by=options["memory-shared-by"]
+            )
     except (ConfigurationError, StorageError) as error:
         raise _refusal(error, options) from None
     freeze_long_lived()

@@ -8,6 +8,7 @@ x-node: &node
     TMPDIR: /var/lib/raftkv # for a backup on standard input; only the volume is writable
   restart: unless-stopped
   stop_grace_period: 75s # the node limits its stop to 60 seconds
+  # mem_limit: 2g # each node's share; without it, each takes the whole machine for its own
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

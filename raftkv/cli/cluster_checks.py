@@ -369,9 +369,18 @@ def _memory(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None
     if not used:
         return None
     message = f"{name} {used:.0f} of {limit:.0f} MiB" if limit else f"{name} {used:.0f} MiB without a limit"
-    if "memory_nearly_full" in machine["alarms"]:
-        return warning(check, f"{message}; full at {full:.0f} MiB", "delete keys and compact, or add memory")
-    return ok(check, message)
+    if "memory_system_limit_bytes" in machine:
+        setting, system = (machine[f"memory_{what}_bytes"] / 1024**2 for what in ("setting", "system_limit"))
+        message += f"; limits.maxMemoryBytes is {setting:.0f} MiB, but the system allows only {system:.0f} MiB"
+        return warning(
+            check, message, "lower or remove the setting, or add memory; the node may be killed or throttled"
+        )
+    if "memory_nearly_full" not in machine["alarms"]:
+        return ok(check, message)
+    if not full:
+        advice = "add memory, or let the application use less; the node refuses no writes without limits.maxMemoryBytes"
+        return warning(check, f"{message}, together with the application that embeds it", advice)
+    return warning(check, f"{message}; full at {full:.0f} MiB", "delete keys and compact, or add memory")
 
 
 def _disk_space(check: str, name: str, machine: Mapping[str, Any]) -> Finding:

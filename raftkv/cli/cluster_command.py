@@ -111,7 +111,7 @@ class _LocalCluster:
             self._report("removed", f"{name} was removed from the cluster, and is not started")
         try:
             for node in self._nodes:
-                node.start()
+                node.start(memory_shared_by=len(self._nodes))
             if self._wait_for_leader():
                 self._introduce()
                 self._watch_over()
@@ -261,8 +261,13 @@ class LocalNode:
         """Return whether its data directory is that of a removed member."""
         return os.path.exists(os.path.join(self.config.data_dir, REMOVED_FILE))
 
-    def start(self) -> None:
-        """Start it; its log goes into its data directory."""
+    def start(self, *, memory_shared_by: int) -> None:
+        """Start it; its log goes into its data directory.
+
+        :param memory_shared_by: number of nodes on this machine.
+        """
+        if memory_shared_by > 1:
+            self._arguments.append(f"--memory-shared-by={memory_shared_by}")
         self._process = subprocess.Popen(
             # -P: a module in the working directory must not replace one that the node imports.
             [sys.executable, "-P", "-m", "raftkv.cli", "run", f"--logfile={self.log}", *self._arguments],

@@ -23,6 +23,12 @@ from raftkv.cli.argument_parsing import InputFile
 )
 @click.option("--tls-dir", type=click.Path(file_okay=False), help="tls.dir, unless CONFIG has settings for TLS.")
 @click.option(
+    "--memory-shared-by",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Number of nodes that share the machine's memory equally, unless CONFIG has limits.maxMemoryBytes.",
+)
+@click.option(
     "--logfile", type=click.Path(dir_okay=False), help="Write the log to this file.  [default: standard output]"
 )
 @click.option("--json", "as_json", is_flag=True, help="Write the log, and errors of the start, as JSON.")
@@ -31,6 +37,7 @@ def run(
     data_dir: str | None,
     http_addr: str | None,
     tls_dir: str | None,
+    memory_shared_by: int | None,
     logfile: str | None,
     as_json: bool,
 ) -> None:
@@ -43,7 +50,13 @@ def run(
         raise click.UsageError("expected either a configuration file, or --data-dir DIR for a cluster of one")
     if config is not None and http_addr is not None:
         raise click.UsageError("--http-addr: expected only with --data-dir; set httpAddr in the configuration file")
-    options = {"--config": config, "--data-dir": data_dir, "--http-addr": http_addr, "--tls-dir": tls_dir}
+    options = {
+        "--config": config,
+        "--data-dir": data_dir,
+        "--http-addr": http_addr,
+        "--tls-dir": tls_dir,
+        "--memory-shared-by": memory_shared_by,
+    }
     given = [f"{name}={value}" for name, value in options.items() if value is not None]
     try:
         run_node([*given, "--json"] if as_json else given, logfile or "-")

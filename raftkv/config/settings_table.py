@@ -603,7 +603,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="slow_request_seconds",
         kind=Seconds(0.001, 3600),
         unit="seconds",
-        doc="A request that takes longer is [logged with its cause](troubleshooting.md#slow-requests).",
+        doc="A request or a pause that takes longer is [logged with its cause](troubleshooting.md#slow-requests).",
     ),
     Setting(
         key="limits.leaderWait",

@@ -1,4 +1,4 @@
-"""Measures the memory of this process and its children on Linux, and finds the limit at which the kernel kills them.
+"""Measures the memory of this process and its children on Linux, and finds the limits that the kernel enforces.
 
 :mod:`raftkv.server.memory_monitor` judges the figures.
 """
@@ -9,7 +9,7 @@ import ctypes
 import mmap
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -24,10 +24,13 @@ class ProcessMemory:
     """The :class:`~raftkv.server.memory_monitor.MemoryGauge` of a real process. Without ``/proc``, all figures are 0.
 
     :param proc: where that file system is mounted.
+    :param shared_by: number of nodes that share the limits equally.
     """
 
-    def __init__(self, proc: str = "/proc") -> None:
+    def __init__(self, proc: str = "/proc", *, shared_by: int = 1, includes_application: bool = False) -> None:
+        self.includes_application = includes_application
         self._proc = proc
+        self._shared_by = shared_by
         self._cgroups = list(self._find_cgroups())
 
     def limit_bytes(self) -> int:
@@ -37,7 +40,14 @@ class ProcessMemory:
             limits.append(_number(r"^(\d+)$", _read(f"{folder}/{_LIMIT_FILES[kind]}")))
             if kind == "cgroup":  # this includes the parents that a container cannot see
                 limits.append(_number(r"^hierarchical_memory_limit (\d+)", _read(f"{folder}/memory.stat")))
-        return min(filter(None, limits), default=0)
+        return self._share_of_lowest(limits)
+
+    def high_bytes(self) -> int:
+        """Return the lowest ``memory.high`` of our cgroup and its parents."""
+        return self._share_of_lowest(_number(r"^(\d+)$", _read(f"{folder}/memory.high")) for folder, _ in self._cgroups)
+
+    def _share_of_lowest(self, limits: Iterable[int]) -> int:
+        return min(filter(None, limits), default=0) // self._shared_by
 
     def _find_cgroups(self) -> Iterator[tuple[PurePosixPath, str]]:
         """Yield the folders of our memory cgroup and of its visible parents, with the type of their file system."""

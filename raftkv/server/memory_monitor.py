@@ -46,10 +46,18 @@ _TIDIED_AT_ONCE: Final = 15_000  # compacted changes that are freed in a tick wh
 
 
 class MemoryGauge(Protocol):
-    """The memory of a node's processes, in bytes."""
+    """The memory of a node's processes, in bytes.
+
+    :ivar includes_application: whether the figures are also those of an application that embeds the node.
+    """
+
+    includes_application: bool
 
     def limit_bytes(self) -> int:
         """Return how much they may use; 0 if that is unknown."""
+
+    def high_bytes(self) -> int:
+        """Return the use above which the system throttles them; 0 for none."""
 
     def own_bytes(self) -> int:
         """Return what the node's process has taken from the system; 0 if that is unknown. It is cheap."""
@@ -98,7 +106,10 @@ class MemoryMonitor:
         self._storage = storage
         self._seconds = seconds
         self._is_nearly_full = False
-        self._system_limit_bytes = self._limit_bytes = self._full_bytes = self._exhausted_bytes = 0
+        self._system_limit_bytes = self._high_bytes = 0
+        self._limit_bytes = self._full_bytes = self._exhausted_bytes = 0  # for refusals; 0 if there are none
+        self._lowest_limit_bytes = 0  # for the first alarm
+        self._excess: dict[str, int] = {}  # the setting and the system's limit, if that is lower
         self._children_bytes = self._reusable_bytes = self._unmeasured_bytes = 0
         self._program_bytes = self._resident_bytes = gauge.own_bytes() if gauge else 0
         self._next_survey = self._next_trim = self._next_limit = seconds()
@@ -112,19 +123,23 @@ class MemoryMonitor:
         return [name for name, is_raised in raised.items() if is_raised]
 
     def counters(self) -> dict[str, float]:
-        """Return the figures for the status and the metrics; without a limit, only the use."""
+        """Return the figures for the metrics; without a limit, only the use."""
         figures = {
             "memory_used_bytes": max(0, self._resident_bytes - self._reusable_bytes),
             "memory_full_bytes": self._full_bytes,
-            "memory_limit_bytes": self._limit_bytes,
+            "memory_limit_bytes": self._lowest_limit_bytes,
         }
         return {name: size_bytes for name, size_bytes in figures.items() if size_bytes}
 
+    def status(self) -> dict[str, float]:
+        """Return the counters, and the figures of a setting that exceeds the system's limit."""
+        return {**self.counters(), **self._excess}
+
     def overlay_bytes(self) -> int:
         """Return ``raft.engineOverlayBytes``, or less if the limit is small: no refusal stops a running commit."""
-        if not self._limit_bytes:
+        if not self._lowest_limit_bytes:
             return self._overlay_bytes
-        return min(self._overlay_bytes, max(int(_OVERLAY_SHARE * self._limit_bytes), _LEAST_OVERLAY_BYTES))
+        return min(self._overlay_bytes, max(int(_OVERLAY_SHARE * self._lowest_limit_bytes), _LEAST_OVERLAY_BYTES))
 
     # -- measuring -----------------------------------------------------------------------------------------------
 
@@ -156,21 +171,45 @@ class MemoryMonitor:
         self._next_survey = now + _SURVEY_SECONDS
         if now >= self._next_limit:
             self._next_limit = now + _LIMIT_SECONDS
-            self._system_limit_bytes = gauge.limit_bytes() or self._system_limit_bytes
-        self._set_limit(self._limits.max_memory_bytes)
+            if limit_bytes := gauge.limit_bytes():
+                self._system_limit_bytes, self._high_bytes = limit_bytes, gauge.high_bytes()
+        self._set_limit(self._limits.max_memory_bytes, gauge)
+        self._check_setting(self._limits.max_memory_bytes)
         self._children_bytes = gauge.children_bytes()
-        if not 0 < (_ALARM_SHARE - _END_SHARE) * self._limit_bytes <= self._resident_bytes:
+        if not 0 < (_ALARM_SHARE - _END_SHARE) * self._lowest_limit_bytes <= self._resident_bytes:
             self._reusable_bytes = 0
         elif now >= self._next_trim:
             self._reusable_bytes = gauge.trim()
             self._next_trim = now + min(_SURVEY_PAUSE_FACTOR * (self._seconds() - now), _LIMIT_SECONDS)
 
-    def _set_limit(self, setting_bytes: int) -> None:
-        limit = self._limit_bytes = self._system_limit_bytes if setting_bytes < 0 else setting_bytes
+    def _set_limit(self, setting_bytes: int, gauge: MemoryGauge) -> None:
+        is_default = setting_bytes < 0
+        limit = self._system_limit_bytes if is_default else setting_bytes
+        self._lowest_limit_bytes = min(limit, self._high_bytes or limit)
+        if is_default and gauge.includes_application:
+            limit = 0  # no refusal and no delete would free the application's memory
+        self._limit_bytes = limit
         keys = 0 if self._has_engine else self._state_machine.store.key_count
         usable_bytes = (1 - _SPARE_SHARE) * limit - _PENDING_BYTES - _KEY_RESERVE_BYTES * keys
         self._full_bytes = int(min(max(usable_bytes, _LEAST_FULL_SHARE * limit), _MOST_FULL_SHARE * limit))
         self._exhausted_bytes = (self._full_bytes + limit) // 2
+        if is_default:
+            # It needs no reserve, since the system kills no process for it.
+            self._full_bytes = min(self._full_bytes, self._high_bytes or limit)
+
+    def _check_setting(self, setting_bytes: int) -> None:
+        system_bytes = min(self._system_limit_bytes, self._high_bytes or self._system_limit_bytes)
+        figures = {"memory_setting_bytes": setting_bytes, "memory_system_limit_bytes": system_bytes}
+        before, self._excess = self._excess, figures if 0 < system_bytes < setting_bytes else {}
+        if self._excess and self._excess != before:
+            self._log.warn(
+                "{setting} is {size_bytes}, but the system allows {node_id} only {limit} bytes; it may be killed or "
+                "throttled before it refuses writes",
+                setting="limits.maxMemoryBytes",
+                size_bytes=setting_bytes,
+                node_id=self._node.node_id,
+                limit=system_bytes,
+            )
 
     def _measure(self, gauge: MemoryGauge) -> None:
         self._unmeasured_bytes = 0
@@ -178,10 +217,10 @@ class MemoryMonitor:
             return
         self._program_bytes = min(self._program_bytes, own_bytes)
         resident_bytes = self._resident_bytes = own_bytes + self._children_bytes
-        limit, before = self._limit_bytes, self._node.memory
+        limit, before = self._lowest_limit_bytes, self._node.memory
 
         def reaches(size_bytes: float, threshold_bytes: float, has_reached: bool) -> bool:
-            return limit > 0 and size_bytes >= threshold_bytes - has_reached * _END_SHARE * limit
+            return threshold_bytes > 0 and size_bytes >= threshold_bytes - has_reached * _END_SHARE * limit
 
         used_bytes = resident_bytes - self._reusable_bytes
         # Freed memory is no help near the limit, since objects of another size may not fit into it.
@@ -206,20 +245,20 @@ class MemoryMonitor:
         return self._storage.log_bytes_behind(max(self._state_machine.store.applied_index, self._node.snapshot_index))
 
     def _report(self, level: Memory) -> None:
-        text = "{node_id} uses {size_bytes} of its {limit} bytes of memory ({setting})"
+        text, limit = "{node_id} uses {size_bytes} of its {limit} bytes of memory ({setting})", self._lowest_limit_bytes
         facts = {
             "node_id": self._node.node_id,
             "size_bytes": self._resident_bytes - (0 if level else self._reusable_bytes),
-            "limit": self._limit_bytes,
-            "setting": "limits.maxMemoryBytes",
+            "limit": limit,
+            "setting": "memory.high of its cgroup" if limit == self._high_bytes else "limits.maxMemoryBytes",
         }
         if level is Memory.EXHAUSTED:
             self._log.warn(text + "; it is full, and lags until the data fits", alarm="memory_full", **facts)
         elif level is Memory.FULL:
             self._log.warn(text + "; it is full, and writes need a majority with room", alarm="memory_full", **facts)
         elif self._is_nearly_full:
-            full = round(100 * self._full_bytes / self._limit_bytes)
-            text += "; it will be full at {percent} %"
+            full = round(100 * self._full_bytes / limit)
+            text += "; it will be full at {percent} %" if full else "; this includes the application that embeds it"
             self._log.warn(text, percent=full, alarm="memory_nearly_full", **facts)
         else:
             self._log.info("{node_id} has enough memory again", node_id=self._node.node_id)
@@ -271,7 +310,8 @@ class MemoryMonitor:
         return self._has_engine or self._fits_beside_state(max(self._received_bytes, own_state_bytes))
 
     def _fits_beside_state(self, state_bytes: int) -> bool:
-        return not 0 < _ALARM_SHARE * self._limit_bytes <= self._resident_bytes + state_bytes
+        limit = min(self._limit_bytes, self._lowest_limit_bytes)
+        return not 0 < _ALARM_SHARE * limit <= self._resident_bytes + state_bytes
 
     def _fits(self, state_bytes: int) -> bool:
         return not 0 < self._exhausted_bytes <= self._program_bytes + self._children_bytes + state_bytes

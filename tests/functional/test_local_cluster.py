@@ -11,6 +11,7 @@ import urllib.request
 import yaml
 
 from raftkv.client import KVClient
+from raftkv.daemon.process_memory import ProcessMemory
 from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, files_in, free_port
 
 
@@ -58,6 +59,9 @@ class LocalClusterTests(FunctionalTestCase):
         self.assertRegex(self.said(), r"n\d leads in term \d+; 0 keys at revision 0")
         self.assertIn(f"export RAFTKV_ADDRESSES={nodes[0].url},{nodes[1].url},{nodes[2].url}\n", self.said())
         self.assertIn("raftkv set greeting hello\n", self.said())
+        whole = ProcessMemory()
+        share_bytes = min(whole.limit_bytes(), whole.high_bytes() or whole.limit_bytes()) // 3
+        self.assertEqual([node.status()["machine"].get("memory_limit_bytes", 0) for node in nodes], [share_bytes] * 3)
         self.assertEqual(nodes[0].set("greeting", "hello").status, 200)
         command.send_signal(signal.SIGINT)
         self.assertEqual(command.wait(60), 0, self.said())

@@ -16,17 +16,22 @@ from raftkv.testing.cluster import Composition
 _LIMIT_BYTES: Final = 16 * 1024 * 1024
 _PROGRAM_BYTES: Final = 1024
 _SHARES: Final = (0.0, 0.0, 0.5, 0.5, 0.65, 0.8, 0.9)  # from too little for two states to exhausted
+_HIGH_SHARES: Final = (0.0, 0.0, 0.0, 0.6)
+_EMBEDDED_SHARE: Final = 0.1  # of the nodes
 
 
 @dataclass(kw_only=True)
 class SimulatedMemory:
     """The :class:`~raftkv.server.memory_monitor.MemoryGauge` of a simulated node. It takes all values as small.
 
+    :ivar throttled_bytes: as ``memory.high``; 0 for none.
     :ivar buffer_bytes: used besides the state.
     :ivar freed_bytes: kept for reuse.
     """
 
     size_bytes: int
+    throttled_bytes: int = 0
+    includes_application: bool = False
     buffer_bytes: int = 0
     child_bytes: int = 0
     freed_bytes: int = 0
@@ -40,6 +45,9 @@ class SimulatedMemory:
 
     def limit_bytes(self) -> int:
         return self.size_bytes
+
+    def high_bytes(self) -> int:
+        return self.throttled_bytes
 
     def own_bytes(self) -> int:
         if self.replica is None:
@@ -65,6 +73,10 @@ class MemoryLimits(Feature):
         self._rng = random.Random(f"raftkv memory {simulation.seed}")
         self._memories = {name: SimulatedMemory(size_bytes=_LIMIT_BYTES) for name in self.cluster.names}
         self._has_ended = False
+        kinds = random.Random(f"raftkv kinds of limits {simulation.seed}")
+        for memory in self._memories.values():
+            memory.throttled_bytes = int(kinds.choice(_HIGH_SHARES) * _LIMIT_BYTES)
+            memory.includes_application = kinds.random() < _EMBEDDED_SHARE
 
     def prepare(self) -> None:
         compose = self.simulation.compose

@@ -35,6 +35,13 @@ MUTANTS = (
         hints=REPLACEMENT_TESTS,
     ),
     Mutant(
+        name="keys-compared-by-id",
+        rule="Members with different keys under one ID raise an alarm.",
+        reference="docs/decisions/encrypted-files.md",
+        edits=(Edit("raftkv/persistence/key_file.py", "hashlib.blake2b(key=key, ", "hashlib.blake2b("),),
+        hints=("tests.unit.engine.test_sealed_nodes",),
+    ),
+    Mutant(
         name="former-member-removed-at-once",
         rule="A former member is removed only after a day, or if there are too many.",
         reference="docs/decisions/automatic-steps.md",

@@ -8,6 +8,7 @@ DRIVER = "raftkv/server/driver.py"
 LEADERSHIP = "raftkv/raft/leadership.py"
 LOADING = "raftkv/persistence/log_index.py"
 LOG = "raftkv/raft/log.py"
+MONITOR = "raftkv/server/memory_monitor.py"
 NODE = "raftkv/raft/node.py"
 PERSISTENT_LOG = "raftkv/persistence/segmented_log.py"
 READING = "raftkv/persistence/log_index.py"
@@ -20,6 +21,20 @@ READBACK = ("tests.unit.raft.test_readback",)
 READERS = ("tests.unit.persistence.test_log_index",)
 
 MUTANTS = (
+    Mutant(
+        name="refuses-for-the-application",
+        rule="By default, an embedded node refuses nothing for lack of memory.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(MONITOR, "if is_default and gauge.includes_application:", "if False:"),),
+        hints=("tests.unit.server.test_memory_monitor",),
+    ),
+    Mutant(
+        name="writes-beyond-memory-high",
+        rule="Writes are refused when the use reaches memory.high.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(MONITOR, "min(self._full_bytes, self._high_bytes or limit)", "self._full_bytes"),),
+        hints=("tests.unit.server.test_memory_monitor",),
+    ),
     Mutant(
         name="memory-freed-before-the-sync",
         rule="Only entries that are on the node's own disk are removed from memory.",

@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SkipTest, TestCase
 
 from raftkv.client import KVClient
+from raftkv.daemon.process_memory import ProcessMemory
 from raftkv.embedding import EmbeddedNode, embed_node
 from raftkv.errors import ConfigurationError, InvariantViolation
 
@@ -57,6 +58,15 @@ class EmbeddingTests(TestCase):
             yield node.disownServiceParent()
         yield application.stopService()
         self.assertEqual(self.failures, [])
+
+    @inlineCallbacks
+    def test_memory_of_the_application(self) -> Any:
+        """A node accepts writes although its application uses all the memory."""
+        self.patch(ProcessMemory, "limit_bytes", lambda memory: memory.own_bytes())
+        node = self.make_node()
+        node.startService()
+        self.addCleanup(node.stopService)
+        self.assertEqual((yield Deferred.fromCoroutine(self.use(node))), 1)
 
     def test_engine_without_children(self) -> None:
         """A node with an engine is refused at once if the application's program cannot run its jobs."""

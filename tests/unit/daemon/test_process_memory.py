@@ -17,7 +17,10 @@ MIB = 1024 * 1024
 
 class LimitTests(SynchronousTestCase):
     def limit(self, cgroup, mount, files):
-        """Return the limit on a machine of 1,024,000 bytes. ``{}`` in the mount stands for its folder."""
+        return self.gauge(cgroup, mount, files).limit_bytes()
+
+    def gauge(self, cgroup, mount, files, **options):
+        """Return a gauge on a machine of 1,024,000 bytes. ``{}`` in the mount stands for its folder."""
         root = Path(self.mktemp()).resolve()
         folder = str(root / "the cgroups").replace(" ", r"\040")
         contents = {
@@ -29,7 +32,7 @@ class LimitTests(SynchronousTestCase):
         for name, text in contents.items():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
             (root / name).write_text(text)
-        return ProcessMemory(str(root)).limit_bytes()
+        return ProcessMemory(str(root), **options)
 
     def test_version_2(self):
         """The lowest of the cgroup, its parents and the machine counts."""
@@ -38,6 +41,18 @@ class LimitTests(SynchronousTestCase):
             files = {"a/b:c/memory.max": own, "a/memory.max": parent, "a/other/memory.max": 1}
             self.assertEqual(self.limit("0::/a/b:c\n", mount, files), expected)
         self.assertEqual(self.limit("0::/\n", mount, {"memory.max": 400}), 400)
+
+    def test_high(self):
+        """The lowest ``memory.high`` of the cgroup and its parents is a limit of its own."""
+        for own, parent, expected in ((150, "max", 150), (300, 200, 200), ("max", "max", 0)):
+            files = {"a/b/memory.high": own, "a/memory.high": parent, "a/b/memory.max": 1000}
+            gauge = self.gauge("0::/a/b\n", "/ {} rw - cgroup2 cgroup2 rw", files)
+            self.assertEqual((gauge.limit_bytes(), gauge.high_bytes()), (1000, expected))
+
+    def test_shared(self):
+        """Nodes that share a machine or a cgroup each get an equal part of both limits."""
+        gauge = self.gauge("0::/\n", "/ {} rw - cgroup2 cgroup2 rw", {"memory.high": 400}, shared_by=4)
+        self.assertEqual((gauge.limit_bytes(), gauge.high_bytes()), (256_000, 100))
 
     def test_version_1(self):
         """A container sees only its own folder, which also has the limit of its parents."""

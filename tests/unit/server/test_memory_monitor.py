@@ -23,7 +23,7 @@ LIMIT_BYTES = 400_000  # of which 50 keys take 3 %
 GIB = 1024**3
 
 
-class MemoryTests(TrioTestCase):
+class MemoryTestCase(TrioTestCase):
     settings = ClusterSettings(
         history_max_revisions=2, trailing_entries=1, max_snapshots=1, step_keys=256, step_seconds=0.2
     )
@@ -75,16 +75,21 @@ class MemoryTests(TrioTestCase):
             self.assertEqual(self.read(name, b"k")[0], value)
             self.assertNotIn("memory_full", self.alarms(name))
 
+    def doctor(self):
+        status = self.replica(self.leader).status()
+        status["machine"] |= {"log_write_seconds": None, "open_files": None, "free_bytes": 1, "disk_bytes": 1}
+        [found] = (each for each in check_cluster({}, {self.leader: status}) if each.check == "memory")
+        return f"{found.result}: {found.message}"
+
+
+class MemoryTests(MemoryTestCase):
     def test_warns_before_it_refuses(self):
         """The alarm and the doctor's warning come at 60 %, and nothing is refused below 70 %, also on the way down."""
         self.use(0.55)
         self.assertEqual(self.alarms(self.leader), set())
         self.use(0.61)
         self.assertEqual(self.alarms(self.leader), {"memory_nearly_full"})
-        status = self.replica(self.leader).status()
-        status["machine"] |= {"log_write_seconds": None, "open_files": None, "free_bytes": 1, "disk_bytes": 1}
-        findings = {each.check: each.result for each in check_cluster({}, {self.leader: status})}
-        self.assertEqual(findings["memory"], "warning")
+        self.assertRegex(self.doctor(), "^warning")
         self.use(0.73)
         self.assertIsInstance(self.add_keys(1), DiskFull)
         self.use(0.69)
@@ -342,3 +347,84 @@ class MemoryTests(TrioTestCase):
         self.run_for(2)
         self.assert_all_serve()
         self.assertEqual(self.read(self.follower, b"0")[0], b"")
+
+
+class RightLimitTests(MemoryTestCase):
+    """Which of several limits counts."""
+
+    def limit(self, **fields):
+        """Restart the nodes on machines with 1 GiB."""
+        for name, memory in self.memories.items():
+            vars(memory).update(size_bytes=GIB, **fields)
+            self.cluster.crash(name, power_loss=False)
+            self.cluster.start(name)
+        self.leader = self.stabilize()
+
+    def test_application(self):
+        """The memory of an embedding application raises only the first alarm, and a node that lags catches up."""
+        self.limit(includes_application=True)
+        self.use(0.97)
+        self.assert_all_serve()
+        self.assertEqual(self.alarms(self.leader), {"memory_nearly_full"})
+        self.assertRegex(self.doctor(), r"warning: n\d 993 of 1024 MiB, together with the application")
+        away = next(name for name in NAMES if name != self.leader)
+        self.cluster.crash(away, power_loss=False)
+        self.assertIsNone(self.add_keys(2))
+        self.replica(self.leader).backups.take("linearizable")
+        self.run_for(1)
+        self.cluster.start(away)
+        self.run_for(2)
+        self.assert_all_serve()
+
+    def test_application_with_setting(self):
+        """With ``limits.maxMemoryBytes``, an embedded node refuses writes like any other."""
+        self.setting_bytes = GIB // 2
+        self.limit(includes_application=True)
+        self.use(0.4)
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+
+    def test_high(self):
+        """``memory.high`` raises the alarm at 60 %, but writes are refused only when it is reached."""
+        self.limit(throttled_bytes=GIB // 100)
+        self.use(0.0055)
+        self.assertEqual(self.alarms(self.leader), set())
+        self.use(0.0098)
+        self.assertEqual(self.alarms(self.leader), {"memory_nearly_full"})
+        self.assertRegex(self.doctor(), "10 of 10 MiB; full at 10 MiB")
+        self.assert_all_serve()
+        self.use(0.0101)
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+        self.assertEqual(self.read(self.leader, b"k")[0], b"2")
+        self.use(0.0095)
+        self.assert_all_serve()
+        self.use(0.005)
+        self.assertEqual(self.alarms(self.leader), set())
+
+    def test_high_near_the_limit(self):
+        """A ``memory.high`` just below the limit does not take the reserve away."""
+        self.limit(throttled_bytes=int(0.95 * GIB))
+        self.use(0.86)
+        self.assertIsInstance(self.add_keys(1), DiskFull)
+
+    def test_setting_above_the_system(self):
+        """A setting above either limit of the system applies, with one warning for each node, until there is more."""
+        self.setting_bytes = 4 * GIB
+        for high_bytes, system in ((GIB // 2, 512), (0, 1024)):
+            with capturedLogs() as events:
+                self.limit(throttled_bytes=high_bytes)
+                self.use(0.9)
+            self.assertEqual(sum("but the system allows" in formatEvent(event) for event in events), 3)
+            self.assertRegex(self.doctor(), f"warning: .* is 4096 MiB, but the system allows only {system} MiB")
+            self.assert_all_serve()
+        for memory in self.memories.values():
+            memory.size_bytes = 4 * GIB
+        self.run_for(11)
+        self.assertRegex(self.doctor(), "ok: .* of 4096 MiB")
+
+    def test_turned_off(self):
+        """With a setting of 0, ``memory.high`` has no effect either."""
+        self.setting_bytes = 0
+        self.limit(throttled_bytes=GIB // 2)
+        self.use(0.9)
+        self.assertEqual(self.alarms(self.leader), set())
+        self.assert_all_serve()
