@@ -19,23 +19,24 @@ from raftkv.raft.state import ServerState
 
 def accept_entries(state: ServerState, message: AppendEntries) -> None:
     """Process an AppendEntries (section 5.3)."""
-    if not _is_contiguous(message):
+    entries = message.entries
+    # The log checks the entries between the first and the last one.
+    if entries and not message.prev_log_index == entries[0].index - 1 == entries[-1].index - len(entries):
         state.events.append(f"ignored entries of {message.sender} that are not contiguous")
         return
     if not _matches(state, message.prev_log_index, message.prev_log_term):
         _reject(state, message)
         return
-    entries = _within_memory(state, message)
+    if message.leader_commit > state.log.last_index:
+        entries = _within_memory(state, message)
     last_verified = message.prev_log_index + _append_new(state, entries)
     # Later entries in our log may be a former leader's; this message does not commit them (B16).
-    state.commit_to(min(message.leader_commit, last_verified))
-    position, announced_index = state.last_append
-    state.last_append = (message.term, last_verified), min(message.leader_commit, last_verified)
-    is_acknowledged = not message.entries and position == (message.term, last_verified)
-    raises_commit = announced_index < min(message.leader_commit, last_verified)
-    if is_acknowledged and raises_commit and state.node_id in state.configuration.members:
+    commit_index = min(message.leader_commit, last_verified)
+    state.commit_to(commit_index)
+    before, state.last_append = state.last_append, (message.term, last_verified, commit_index)
+    if not message.entries and _only_raises_commit(state, before):
         # The response would repeat the last one. If that was lost, the leader asks again after each heartbeat, and the
-        # commit index cannot rise beyond our entries (B18). It waits for the response of a removed member.
+        # commit index cannot rise beyond our entries (B18).
         return
     # Committed entries are in every leader's log (section 5.4.3), so they match, too.
     acknowledge(state, message.sender, max(last_verified, state.commit_index), read_round=message.read_round)
@@ -111,13 +112,13 @@ def acknowledge(state: ServerState, leader: str, match_index: int, *, read_round
     )
 
 
-def _is_contiguous(message: AppendEntries) -> bool:
-    index = message.prev_log_index
-    for entry in message.entries:
-        index += 1
-        if entry.index != index:
-            return False
-    return True
+def _only_raises_commit(state: ServerState, before: tuple[int, int, int]) -> bool:
+    """Return whether the last AppendEntries differs from the one before it only in a higher commit index.
+
+    Never for a removed member, since the leader waits for its response.
+    """
+    is_member = state.node_id in state.configuration.members
+    return is_member and before[:2] == state.last_append[:2] and before < state.last_append
 
 
 def _matches(state: ServerState, prev_log_index: int, prev_log_term: int) -> bool:

@@ -56,6 +56,7 @@ class LeaderState:
         self._yielded_at = Room.AMPLE
         self._full_memory_ticks = 0
         self._asked_another_to_lead = False
+        self._lasting_configuration: Configuration | None = None  # committed, and no step has to follow it
         self.transferring_to: str | None = None
         self._uncommitted_bytes = state.log.size_between(state.commit_index + 1, state.log.last_index + 1)
 
@@ -156,7 +157,7 @@ class LeaderState:
         self._uncommitted_bytes -= state.log.size_between(state.commit_index + 1, index + 1)
         state.commit_to(index)
         self.replication.commit_advanced()
-        if state.configurations.current_index <= index:
+        if state.configuration is not self._lasting_configuration and state.configurations.current_index <= index:
             self._configuration_committed()
 
     def _configuration_committed(self) -> None:
@@ -176,6 +177,8 @@ class LeaderState:
             if (successor := self._best_successor(at_once=True)) is not None:
                 self._send_timeout_now(successor)
             self._step_down("this server is no longer a voter")
+        else:
+            self._lasting_configuration = state.configuration
 
     def _has_committed_in_term(self) -> bool:
         return self._state.log.term_at(self._state.commit_index) == self._state.current_term

@@ -68,4 +68,4 @@ def _majority_result(voters: Collection[str], votes: Mapping[str, bool]) -> Vote
 
 def has_quorum(voters: Collection[str], outgoing: Collection[str], present: Collection[str]) -> bool:
     """Return whether the servers in ``present`` include a majority (of both sides)."""
-    return vote_result(voters, outgoing, dict.fromkeys(present, True)) is VoteResult.WON
+    return bool(_agreed(voters, outgoing, present.__contains__))

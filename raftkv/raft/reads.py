@@ -44,23 +44,24 @@ class ReadBatches(Generic[_Read]):
     :ivar number: the newest batch.
     :ivar wanted: whether messages should be sent now.
     :ivar under_way: the unconfirmed batches by number, oldest first.
+    :ivar waiting: the reads for the next batch.
     """
 
     def __init__(self, *, first_number: int = 0) -> None:
         self.number = first_number
         self.wanted = False
         self.under_way: dict[int, list[_Read]] = {}
-        self._waiting: dict[_Read, None] = {}
+        self.waiting: dict[_Read, None] = {}
 
     def add(self, read: _Read) -> None:
         """Add a read to the next batch; a duplicate changes nothing."""
-        self._waiting[read] = None
+        self.waiting[read] = None
         self.wanted = self.wanted or not self.under_way
 
     @property
     def may_overlap(self) -> bool:
         """Whether reads wait for the end of a batch, and another one may begin before."""
-        return bool(self._waiting) and 0 < len(self.under_way) < MAX_UNDER_WAY
+        return bool(self.waiting) and 0 < len(self.under_way) < MAX_UNDER_WAY
 
     def overlap(self) -> None:
         """Let the next batch begin although others are under way."""
@@ -68,8 +69,8 @@ class ReadBatches(Generic[_Read]):
 
     def abandon(self) -> list[_Read]:
         """Remove and return all reads."""
-        reads = [*(read for batch in self.under_way.values() for read in batch), *self._waiting]
-        self.under_way, self._waiting, self.wanted = {}, {}, False
+        reads = [*(read for batch in self.under_way.values() for read in batch), *self.waiting]
+        self.under_way, self.waiting, self.wanted = {}, {}, False
         return reads
 
     @property
@@ -79,13 +80,13 @@ class ReadBatches(Generic[_Read]):
 
     def _begin_batch(self) -> None:
         self.number += 1
-        self.under_way[self.number] = list(self._waiting)
-        self._waiting, self.wanted = {}, False
+        self.under_way[self.number] = list(self.waiting)
+        self.waiting, self.wanted = {}, False
 
     def _end_oldest(self) -> list[_Read]:
         reads = self.under_way.pop(self.oldest)
         if not self.under_way:
-            self.wanted = bool(self._waiting)
+            self.wanted = bool(self.waiting)
         return reads
 
 

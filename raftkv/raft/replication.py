@@ -40,6 +40,7 @@ class Replication:
         self._sharing = LinkSharing(state)
         self.peers: dict[str, PeerProgress] = {}
         self.wanted = True
+        self._may_have_full_peer = False  # so that a write need not look at each peer
         # The commit index at each tick of the last half of an election timeout.
         self._recent_commits: deque[int] = deque(maxlen=state.settings.election_ticks // 2 + 1)
         self.reconfigure()
@@ -118,6 +119,8 @@ class Replication:
             if message.sent_at and self._state.now is not None and message.sent_at <= self._state.now:
                 progress.note_round_trip(self._state.now - message.sent_at)
             progress.room, progress.memory = Room(message.room), Memory(message.memory)
+            if message.room or message.memory or self._may_have_full_peer:
+                self._may_have_full_peer = Room.NONE in map(_room_of, self.peers.values())
             progress.priority, progress.is_fit = message.priority, message.is_fit
             progress.has_listeners = message.has_listeners
             progress.heartbeat_answered(self._state.log.last_index)
@@ -204,9 +207,9 @@ class Replication:
 
         ``False`` if no voter is full: an inactive voter may return at any moment.
         """
-        state, configuration = self._state, self._configuration
-        if state.least_room is not Room.NONE and Room.NONE not in map(_room_of, self.peers.values()):
+        if not self._may_have_full_peer and self._state.least_room is not Room.NONE:
             return False
+        state, configuration = self._state, self._configuration
         full = {peer for peer, progress in self.peers.items() if progress.least_room is Room.NONE}
         if state.least_room is Room.NONE:
             full.add(state.node_id)
@@ -313,9 +316,9 @@ class Replication:
         if self._sharing.last_index is not None:
             last_index = min(last_index, self._sharing.last_index)
         while True:
-            is_behind = (
-                progress.may_send_entries and progress.next_index <= last_index and not self._is_spared(progress)
-            )
+            is_behind = progress.next_index <= last_index and progress.may_send_entries
+            if self._may_have_full_peer and self._is_spared(progress):
+                is_behind = False
             if not is_behind and not self._needs_empty_message(progress):
                 return
             prev_log_term = log.term_at(progress.next_index - 1)
@@ -335,14 +338,16 @@ class Replication:
                 return  # the commit index was sent, too
 
     def _needs_empty_message(self, progress: PeerProgress) -> bool:
-        commit_index_wanted = self._needs_commit_index(progress) and progress.state is ProgressState.REPLICATE
-        return progress.may_send_probe and (commit_index_wanted or progress.contact_wanted)
+        if progress.state is ProgressState.REPLICATE:
+            return progress.contact_wanted or self._needs_commit_index(progress)
+        return progress.contact_wanted and progress.may_send_probe
 
     def _needs_commit_index(self, progress: PeerProgress) -> bool:
         """Return whether our commit index must be sent to a peer now, even without entries."""
+        if progress.commit_sent >= self._state.commit_index:
+            return False
         is_listening = progress.has_listeners and self._state.settings.announce_commit_at_once
-        is_due = is_listening or progress.commit_wanted or progress.departing
-        return is_due and progress.commit_sent < self._state.commit_index
+        return is_listening or progress.commit_wanted or progress.departing
 
     def _append_to(
         self, peer: str, progress: PeerProgress, prev_log_term: int, entries: tuple[Entry, ...], read_round: int

@@ -36,12 +36,13 @@ class ServerState:
     :ivar lost_term: see :attr:`may_lack_entries`; 0 if no entries were lost.
     :ivar now: the driver's monotonic clock in seconds. ``None`` if the driver does not set it; then there are neither
         leases nor promises.
+    :ivar least_room: how much space we have for writes, on the disk and in memory.
     :ivar admits_missed: returns whether we have the memory for an entry that was committed without us.
     :ivar may_apply: whether the state machine accepts entries now.
     :ivar has_listeners: whether this server needs each new commit index at once while it follows.
     :ivar withheld_index: for the next ``Ready``; 0 for none.
     :ivar messages: to be returned by the next ``Ready``, like ``reads``, ``snapshot_peers``, ``entries_wanted`` and
-        ``events``.
+        ``events``. ``queues`` has these five lists.
     :ivar send: sends a message that does not depend on our disk.
     """
 
@@ -85,13 +86,14 @@ class ServerState:
         self.disk = StallDetector(patience_ticks=settings.election_ticks)
         self.room = DiskRoom()
         self.memory = Memory.AMPLE
+        self.least_room = Room.AMPLE
         self.admits_missed: Callable[[Entry], bool] = lambda entry: True
         self.preference = Preference(priority=settings.leader_priority, election_ticks=settings.election_ticks)
         self.role = Role.FOLLOWER
         self.leader: str | None = None
         self.commit_index = log.snapshot_index
         self.last_applied = log.snapshot_index
-        self.last_append = (0, 0), 0
+        self.last_append = 0, 0, 0
         self.last_rejection = 0, 0, 0
         self.now: float | None = None
         self.may_apply = True
@@ -106,11 +108,11 @@ class ServerState:
         self.reads: list[ReadState] = []
         self.snapshot_peers: list[str] = []
         self.events: list[str] = []
+        self.queues = (self.messages, self.reads, self.snapshot_peers, self.entries_wanted, self.events)
 
-    @property
-    def least_room(self) -> Room:
-        """How much space we have for writes, on the disk and in memory."""
-        return Room.NONE if self.memory else self.room.level
+    def update_least_room(self) -> None:
+        """Compute ``least_room`` after a change of ``room`` or ``memory``."""
+        self.least_room = Room.NONE if self.memory else self.room.level
 
     # -- term and vote ---------------------------------------------------------------------------------------------
 
@@ -240,15 +242,19 @@ class ServerState:
     def take_committed(self) -> tuple[Entry, ...]:
         """Return the next committed entries to apply, limited in size, and count them as applied.
 
-        Entries that are only on disk are requested, and returned by a later call.
+        There must be some, and the state machine must accept them.
         """
-        if not self.has_committed:
-            return ()
         start = self.last_applied + 1
+        if start < self.log.cached_index:
+            return self._take_from_disk(start)
+        entries = self.log.slice(start, self.commit_index + 1, self.settings.max_committed_bytes)
+        self.last_applied, self._read_to_apply = entries[-1].index, ()
+        return entries
+
+    def _take_from_disk(self, start: int) -> tuple[Entry, ...]:
+        """Return the entries that were read for the state machine, if any, and request the next ones."""
         entries, self._read_to_apply = self._read_to_apply, ()
-        if start >= self.log.cached_index:
-            entries = self.log.slice(start, self.commit_index + 1, self.settings.max_committed_bytes)
-        elif entries and entries[0].index != start:
+        if entries and entries[0].index != start:
             entries = ()  # a snapshot was installed since they were requested
         if entries:
             self.last_applied = entries[-1].index

@@ -124,7 +124,7 @@ class Driver(Service):
         self._gatherers: list[Callable[[], None]] = []
         self._role_observers: list[RoleObserver] = []
         self._append_observers: list[AppendObserver] = []
-        self._checks: list[Callable[[], None]] = []  # called in each turn, before the output of the core is taken
+        self._check: Callable[[], None] = lambda: None  # called in each turn, before the output of the core is taken
         self._beginnings: list[Callable[[], None]] = []  # called once, in the next turn
         self._check_configuration: Callable[[], None] = lambda: None
         self._known_configuration: Configuration | None = None  # the latest one that was checked when it was committed
@@ -193,8 +193,8 @@ class Driver(Service):
         self._on_reads = receiver
 
     def in_each_turn(self, check: Callable[[], None]) -> None:
-        """Call ``check`` in each turn, when everything that has arrived was passed to the core."""
-        self._checks.append(check)
+        """Set the function that is called in each turn, when everything that has arrived was passed to the core."""
+        self._check = check
 
     def on_configuration(self, check: Callable[[], None]) -> None:
         """Call ``check`` in each turn from a change of the configuration until the one in force is committed."""
@@ -284,7 +284,7 @@ class Driver(Service):
                 self.wake()
             else:
                 self._run_turn()
-        elif self._read_overlap is None:
+        elif self.node.waiting_reads:
             self._schedule_read_overlap()
 
     def peer_unreachable(self, peer: str) -> None:
@@ -386,8 +386,7 @@ class Driver(Service):
                 self._check_configuration()
                 if node.configuration_index <= node.commit_index:
                     self._known_configuration = node.configuration
-            for check in self._checks:
-                check()
+            self._check()
             # A follower acknowledges entries before it applies them, since the leader waits only for the
             # acknowledgement. They are applied in the turn in which the write is durable, or in the next one without a
             # write.
@@ -415,12 +414,12 @@ class Driver(Service):
                     self._log.failure("a callback at the end of a turn failed")
         if self._wanted_again or node.has_ready():
             self.wake()
-        if self._read_overlap is None:
+        if node.waiting_reads:
             self._schedule_read_overlap()
 
     def _schedule_read_overlap(self) -> None:
         batch = self.node.blocking_read_batch
-        if batch is not None and self.failure is None and self.running:
+        if batch is not None and self._read_overlap is None and self.failure is None and self.running:
             self._read_overlap = self._clock.callLater(READ_OVERLAP_SECONDS, self._overlap_reads, batch)
 
     def _overlap_reads(self, batch: int) -> None:

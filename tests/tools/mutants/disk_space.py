@@ -127,7 +127,7 @@ MUTANTS = (
         name="full-follower-not-spared",
         rule="A follower with a full disk gets no entries that can be committed without it.",
         reference="B50",
-        edits=(Edit(REPLICATION, " and not self._is_spared(progress)", ""),),
+        edits=(Edit(REPLICATION, "and self._is_spared(progress):", "and False:"),),
         hints=CORE,
     ),
     Mutant(

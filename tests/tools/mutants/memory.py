@@ -116,8 +116,8 @@ MUTANTS = (
         edits=(
             Edit(
                 STATE,
-                "        elif entries and entries[0].index != start:\n            entries = ()",
-                "        elif False:\n            entries = ()",
+                "        if entries and entries[0].index != start:\n            entries = ()",
+                "        if False:\n            entries = ()",
             ),
             Edit(STATE, "        if wanted.start == self.last_applied + 1:\n", "        if True:\n"),
         ),
@@ -127,7 +127,7 @@ MUTANTS = (
         name="read-back-before-a-snapshot-came",
         rule="Entries that were read for the state machine are discarded when a later snapshot arrives.",
         reference="our design, B39",
-        edits=(Edit(STATE, "        elif entries and entries[0].index != start:\n", "        elif False:\n"),),
+        edits=(Edit(STATE, "        if entries and entries[0].index != start:\n", "        if False:\n"),),
         hints=READBACK,
     ),
     Mutant(

@@ -63,9 +63,9 @@ MUTANTS = (
         edits=(
             Edit(
                 READS,
-                "        self._waiting[read] = None\n",
+                "        self.waiting[read] = None\n",
                 "        if self.under_way:\n            return self.under_way[self.number].append(read)\n"
-                "        self._waiting[read] = None\n",
+                "        self.waiting[read] = None\n",
             ),
         ),
         hints=BUGS,
@@ -197,7 +197,7 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/raft/reads.py",
-                "self.wanted = bool(self._waiting)\n        return reads",
+                "self.wanted = bool(self.waiting)\n        return reads",
                 "self.wanted = False\n        return reads",
             ),
         ),

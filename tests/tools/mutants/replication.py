@@ -119,8 +119,8 @@ MUTANTS = (
         edits=(
             Edit(
                 FOLLOWER,
-                "state.commit_to(min(message.leader_commit, last_verified))",
-                "state.commit_to(min(message.leader_commit, state.log.last_index))",
+                "commit_index = min(message.leader_commit, last_verified)",
+                "commit_index = min(message.leader_commit, state.log.last_index)",
             ),
         ),
         hints=BUGS,

@@ -388,8 +388,8 @@ class PlantedReadBugTests(SynchronousTestCase):
 
         def wrong(reads: Any) -> tuple[int, bool]:
             if reads.under_way and reads._elapsed_ticks >= reads._retry_ticks:
-                reads.under_way[reads.number] += reads._waiting
-                reads._waiting = {}
+                reads.under_way[reads.number] += reads.waiting
+                reads.waiting = {}
             return right(reads)
 
         self.assert_found(ForwardedReads, "request", wrong)

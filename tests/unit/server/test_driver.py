@@ -43,6 +43,7 @@ class ScriptedNode:
         self.role = Role.LEADER
 
     blocking_read_batch = None
+    waiting_reads = ()
     campaign_turn = 0
 
     def note_fitness(self, is_fit: bool) -> None:
