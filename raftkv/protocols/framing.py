@@ -245,9 +245,12 @@ class MessageLineReceiver(Protocol):
         self.flush()
 
     def send_lines(self, lines: bytes) -> None:
-        """Send the result of :func:`pack_lines` now."""
-        self._queue.append(lines)
-        self.flush()
+        """Send the result of :func:`pack_lines` now, before any queued messages."""
+        if not self.closing and self.transport is not None:
+            self._has_sent = True
+            send_at_once(self.transport, lines)
+            if self.output_paused:
+                self.output_buffered(len(lines))
 
     def queue_message(self, message: Any) -> None:
         """Send a message at the end of this reactor turn, in one write with all others of the turn."""
@@ -279,13 +282,9 @@ class MessageLineReceiver(Protocol):
         self._write_queue()
 
     def _write_queue(self) -> None:
-        if self._queue and not self.closing and self.transport is not None:
-            data = b"".join(self._queue)
-            self._has_sent = True
-            send_at_once(self.transport, data)
-            if self.output_paused:
-                self.output_buffered(len(data))
-        self._queue.clear()
+        if self._queue:
+            self.send_lines(b"".join(self._queue))
+            self._queue.clear()
 
     # -- signs of life -----------------------------------------------------------------------------------------------
 

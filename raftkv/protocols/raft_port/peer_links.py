@@ -219,7 +219,7 @@ class PeerLink:
         if self.connection is not None:
             self.connection.abort()
 
-    def send(self, lines: bytes) -> None:
+    def send_lines(self, lines: bytes) -> None:
         """Send packed messages in one write, or drop them."""
         connection = self.connection
         if connection is None or connection.closing:

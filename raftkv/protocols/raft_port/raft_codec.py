@@ -90,11 +90,13 @@ def encode_ranked(message: Message) -> Wire:
 
 
 def split(message: AppendEntries) -> list[AppendEntries]:
-    """Split a message into several with at most ``MAX_ENTRIES`` entries each.
+    """Split a message, if necessary, into several with at most ``MAX_ENTRIES`` entries each.
 
     A follower handles them like any pipelined messages (section 5.3).
     """
     entries = message.entries
+    if len(entries) <= MAX_ENTRIES:
+        return [message]
     parts = [replace(message, entries=entries[:MAX_ENTRIES])]
     for start in range(MAX_ENTRIES, len(entries), MAX_ENTRIES):
         before = entries[start - 1]

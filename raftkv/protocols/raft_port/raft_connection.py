@@ -32,7 +32,6 @@ class RaftConnection(HandshakeProtocol):
         self.receives_raft = False
         self._deliver = received
         self._history_changed = history_changed
-        self._received: list[Message] = []  # in the current read
 
     def repeat_hello(self) -> None:
         """Send the hello again if the history in it has changed. Older programs would close the connection."""
@@ -46,11 +45,11 @@ class RaftConnection(HandshakeProtocol):
         if hello is None or not self.receives_raft:
             super().messages_received(messages)
             return
+        received = []
         for message in messages:
             if is_hello(message):
                 self._hello_repeated(hello, decode_hello(message).identity)
                 if self.closing:
-                    self._received.clear()
                     return
                 continue
             decoded = decode(message, sender=hello.identity.node_id, to=self._identity.node_id)
@@ -58,7 +57,9 @@ class RaftConnection(HandshakeProtocol):
                 # Only IncomingSnapshot creates this message, after it has stored the file. Without one, Raft would drop
                 # its log.
                 raise ProtocolViolation("an InstallSnapshot without a file")
-            self._received.append(decoded)
+            received.append(decoded)
+        if received:
+            self._deliver(hello.identity, received)
 
     def _hello_repeated(self, first: Hello, sent: Identity) -> None:
         """Take only the history from it, since the handshake has checked the rest."""
@@ -71,9 +72,3 @@ class RaftConnection(HandshakeProtocol):
         if not self.receives_raft:
             raise ProtocolViolation("a message on a connection on which only this node may send")
         self.messages_received([message])
-
-    def read_finished(self) -> None:
-        """Pass on the Raft messages of one read."""
-        if self._received and self.peer_hello is not None:
-            received, self._received = self._received, []
-            self._deliver(self.peer_hello.identity, received)

@@ -444,8 +444,8 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/protocols/raft_port/peer_service.py",
-                "version >= LISTENERS_VERSION",
-                "version >= DUPLEX_VERSION",
+                "version < LISTENERS_VERSION",
+                "version < DUPLEX_VERSION",
             ),
         ),
         hints=("tests.unit.protocols.test_silence",),
