@@ -223,7 +223,8 @@ class Storage:
                 self._sizes.reset(write.snapshot.index)
         size_bytes = self._sizes.append(write.entries) if write.entries else 0
         here = may_wait and write.only_appends and self._is_small(size_bytes)
-        size_bytes = self._with_segments(write.entries, size_bytes)
+        if size_bytes > self._settings.max_batch_bytes // 2:
+            size_bytes += self._extra_segments_bytes(write.entries)
         self._queued_sizes.append(size_bytes)
         self._queued_bytes += size_bytes
         self._submit(write, here=here)
@@ -270,16 +271,10 @@ class Storage:
         most_bytes = min(_WAITED_FOR_BYTES, self._settings.max_batch_bytes // 2)
         return size_bytes <= most_bytes and 2 * size_bytes < self.room_bytes()
 
-    def _with_segments(self, entries: Sequence[Entry], size_bytes: int) -> int:
-        """Return the space that entries need, including the extra segments for very large entries.
-
-        :param size_bytes: total size of the entries.
-        """
-        most_bytes = self._settings.max_batch_bytes
-        if size_bytes <= most_bytes // 2:  # the usual case
-            return size_bytes
-        large = sum(size_bound(len(entry.payload)) > most_bytes for entry in entries)
-        return size_bytes + large * 2 * self._settings.segment_bytes
+    def _extra_segments_bytes(self, entries: Sequence[Entry]) -> int:
+        """Return the space of the extra segments that very large entries need."""
+        large = sum(size_bound(len(entry.payload)) > self._settings.max_batch_bytes for entry in entries)
+        return large * 2 * self._settings.segment_bytes
 
     def _submit(self, item: Any, *, here: bool = False) -> None:
         if not self._running:
