@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import replace
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 from raftkv.errors import InvariantViolation, ProtocolViolation
@@ -60,6 +60,8 @@ MAX_ENTRIES: Final = 256
 
 _LIMIT: Final = 2**63  # of indexes, terms and counters
 _MAX_INCARNATION: Final = 512  # characters
+_MAX_ROOM: Final = max(Room)
+_MAX_MEMORY: Final = max(Memory)
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 Wire = tuple[Any, ...]
@@ -110,20 +112,10 @@ def encode_snapshot_meta(meta: SnapshotMeta) -> Wire:
     return (meta.index, meta.term, meta.configuration.encode(), meta.configuration_index)
 
 
-def _encode_request_vote(message: RequestVote) -> Wire:
-    return (
-        REQUEST_VOTE,
-        message.term,
-        message.last_log_index,
-        message.last_log_term,
-        message.pre_vote,
-        message.leadership_transfer,
-        message.to_incarnation,
-    )
-
-
-def _encode_request_vote_response(message: RequestVoteResponse) -> Wire:
-    return (REQUEST_VOTE_RESPONSE, message.term, message.vote_granted, message.pre_vote)
+def _encoder(code: int, *fields: str) -> Callable[[Any], Wire]:
+    """Return the encoder of a message whose elements are its term and some other fields."""
+    read = attrgetter("term", *fields)
+    return lambda message: (code, *read(message))
 
 
 def _encode_append_entries(message: AppendEntries) -> Wire:
@@ -154,21 +146,7 @@ def _encode_entries(prev_log_index: int, entries: tuple[Entry, ...]) -> list[lis
     return groups
 
 
-def _encode_append_entries_response(message: AppendEntriesResponse) -> Wire:
-    return (
-        APPEND_ENTRIES_RESPONSE,
-        message.term,
-        message.success,
-        message.match_index,
-        message.rejected_index,
-        message.hint_index,
-        message.hint_term,
-        message.read_round,
-    )
-
-
-def _encode_heartbeat(message: Heartbeat) -> Wire:
-    return (HEARTBEAT, message.term, message.commit_index, message.read_round, message.lease, message.sent_at)
+_encode_heartbeat: Final = _encoder(HEARTBEAT, "commit_index", "read_round", "lease", "sent_at")
 
 
 def _encode_heartbeat_response(message: HeartbeatResponse) -> Wire:
@@ -186,28 +164,24 @@ def _encode_install_snapshot(message: InstallSnapshot) -> Wire:
     return (INSTALL_SNAPSHOT, message.term, encode_snapshot_meta(message.snapshot))
 
 
-def _encode_read_index_request(message: ReadIndexRequest) -> Wire:
-    return (READ_INDEX_REQUEST, message.term, message.context, message.lease)
-
-
-def _encode_read_index_response(message: ReadIndexResponse) -> Wire:
-    return (READ_INDEX_RESPONSE, message.term, message.context, message.index)
-
-
 def _encode_timeout_now(message: TimeoutNow) -> Wire:
     return (TIMEOUT_NOW, message.term)
 
 
 _ENCODERS: Final[dict[type[Message], Callable[[Any], Wire]]] = {
-    RequestVote: _encode_request_vote,
-    RequestVoteResponse: _encode_request_vote_response,
+    RequestVote: _encoder(
+        REQUEST_VOTE, "last_log_index", "last_log_term", "pre_vote", "leadership_transfer", "to_incarnation"
+    ),
+    RequestVoteResponse: _encoder(REQUEST_VOTE_RESPONSE, "vote_granted", "pre_vote"),
     AppendEntries: _encode_append_entries,
-    AppendEntriesResponse: _encode_append_entries_response,
+    AppendEntriesResponse: _encoder(
+        APPEND_ENTRIES_RESPONSE, "success", "match_index", "rejected_index", "hint_index", "hint_term", "read_round"
+    ),
     Heartbeat: _encode_heartbeat,
     HeartbeatResponse: _encode_heartbeat_response,
     InstallSnapshot: _encode_install_snapshot,
-    ReadIndexRequest: _encode_read_index_request,
-    ReadIndexResponse: _encode_read_index_response,
+    ReadIndexRequest: _encoder(READ_INDEX_REQUEST, "context", "lease"),
+    ReadIndexResponse: _encoder(READ_INDEX_RESPONSE, "context", "index"),
     TimeoutNow: _encode_timeout_now,
 }
 
@@ -389,7 +363,7 @@ def _decode_heartbeat_response(value: Wire, sender: str, to: str) -> Message:
     if not (math.isfinite(sent_at) and 0 <= promised_seconds < math.inf):
         raise ProtocolViolation("a HeartbeatResponse with an invalid time or promise")
     memory, room = divmod(room, _MEMORY_FACTOR)
-    if room > max(Room) or memory > max(Memory):
+    if room > _MAX_ROOM or memory > _MAX_MEMORY:
         raise ProtocolViolation("a HeartbeatResponse with an unknown state of the disk or the memory")
     return HeartbeatResponse(
         term=term,
