@@ -7,9 +7,9 @@ client that hangs fails its test (B66) rather than the run.
 from __future__ import annotations
 
 import asyncio
-import gc
 import inspect
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError, Future, InvalidStateError, ThreadPoolExecutor
 from contextlib import suppress
@@ -23,6 +23,7 @@ from twisted.trial.unittest import SynchronousTestCase
 import raftkv.client.aio
 import raftkv.client.sync
 from raftkv.client.deferred import KVClient as DeferredClient
+from tests.support.running_time import use_running_time
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
 
 
@@ -71,6 +72,7 @@ class DeferredDriver(Driver):
 
     def __init__(self) -> None:
         self.reactor = SelectReactor()
+        self.reactor.seconds = time.monotonic  # which a test may have replaced
         arguments = {"installSignalHandlers": False}
         self._thread = threading.Thread(target=self.reactor.run, kwargs=arguments, daemon=True)
         self._thread.start()
@@ -138,8 +140,7 @@ class FlavouredTestCase(SynchronousTestCase):
     driver_class: type[Driver]
 
     def setUp(self) -> None:
-        gc.disable()  # a full collection stops all threads for longer than the short time limits of these tests
-        self.addCleanup(gc.enable)
+        use_running_time(self)
         self.cluster = self.new_cluster()
         self.driver = self.driver_class()
         self.addCleanup(self.driver.stop)

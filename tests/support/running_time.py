@@ -1,0 +1,60 @@
+"""A clock for tests with real threads and sockets: it stands still while the process does not run.
+
+Such a test can have time limits of a fraction of a second, although a busy machine stalls it for seconds. The clock
+does not help a test that waits for another process, or that forks.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from time import monotonic as real_seconds
+from time import sleep as real_sleep
+
+from twisted.trial.unittest import SynchronousTestCase
+
+_TICK_SECONDS = 0.01
+_LONGEST_GAP_SECONDS = 0.03  # between two ticks; the rest of a longer one is a stall
+
+
+class RunningTime:
+    """A thread notes that the process runs. Readers take no lock, so they can be interrupted anywhere."""
+
+    def __init__(self) -> None:
+        self._last_tick = (real_seconds(),) * 2  # in real time, and on this clock
+        self._stopped = threading.Event()
+        self._ticker = threading.Thread(target=self._tick, name="running time", daemon=True)
+        self._ticker.start()
+
+    def _tick(self) -> None:
+        while not self._stopped.wait(_TICK_SECONDS):
+            now = real_seconds()
+            self._last_tick = now, self._at(now)
+
+    def _at(self, now: float) -> float:
+        real, running = self._last_tick
+        return running + (now - real if self._stopped.is_set() else min(now - real, _LONGEST_GAP_SECONDS))
+
+    def seconds(self) -> float:
+        return self._at(real_seconds())
+
+    def sleep(self, seconds: float) -> None:
+        end = self.seconds() + seconds
+        real_sleep(seconds)
+        while (left := end - self.seconds()) > 0:
+            real_sleep(left)
+
+    def stop(self) -> None:
+        """End the thread. For those who still read the clock, it then follows real time."""
+        self._stopped.set()
+        self._ticker.join()
+
+
+def use_running_time(case: SynchronousTestCase) -> None:
+    """Replace the monotonic clocks of the module ``time`` until the test ends. Call it before creating a client."""
+    clock = RunningTime()
+    case.addCleanup(clock.stop)
+    case.patch(time, "monotonic", clock.seconds)
+    case.patch(time, "sleep", clock.sleep)
+    if hasattr(time, "clock_gettime"):
+        case.patch(time, "clock_gettime", lambda which: clock.seconds())
