@@ -19,7 +19,7 @@ _CODE = ("tests", "benchmarks")
 #: Inputs of the tests whose code has their name in a string.
 _NAMED = ("docs", "conf", "deploy", ".github", "README.md", "NEWS.rst", "CONTRIBUTING.md", "LICENSE", "Makefile")
 _GENERATED = re.compile(r"__pycache__|_build|build|dist|dropin\.cache|.*\.egg-info|_trial_temp.*")
-_DOTTED = re.compile(rf"\b(?:{'|'.join(_CODE)})(?:\.\w+)+|^benchmarks$")
+_DOTTED = re.compile(r"\btests(?:\.\w+)+|\bbenchmarks\b")
 _COPIES_CHECKOUT = re.compile(r"copytree\(\s*ROOT,|symlink_to\(ROOT\)|else ROOT\b")
 
 
