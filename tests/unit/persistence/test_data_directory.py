@@ -115,7 +115,7 @@ class DirectoryTests(SynchronousTestCase):
             elif spoil == "vote":
                 HardStateFile(self.disk).store(HardState(term=1, voted_for="b"), log_batch=0)
             else:
-                self.disk.replace("snapshots/x", b"")
+                self.disk.replace(f"snapshots/{1:020}-{1:020}.snapshot", b"")
             self.disk.remove(META_FILE)
             error = self.assertRaises(CorruptData, prepare, self.disk)
             self.assertIn("the file meta, which identifies the node, is missing", str(error))

@@ -47,7 +47,7 @@ class RotationTests(LevelTestCase):
         """Keys change without a write in between, and the level can be lowered only after the last encrypted file."""
         disks = [self.cluster.nodes[name].disk for name in NAMES]
         self.rotate(NAMES, "none")
-        disks[0].replace(f"snapshots/{1:020}-{1:020}.snapshot.9.0.partial", CANARY)
+        disks[0].replace(f"snapshots/{1:020}-{1:020}.snapshot.9.{0:032}.partial", CANARY)
         self.assertTrue(all(map(has_canary, disks)))
         self.rotate(NAMES, "k1")
         self.assertFalse(any(map(has_canary, disks)))
