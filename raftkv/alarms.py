@@ -137,8 +137,8 @@ ALARMS: Final = (
         name="log_reverted",
         meaning="within five minutes, the node has found that it lacks entries which it had acknowledged: its data "
         "directory is an old copy, or its disk has lost writes",
-        advice="nothing if the other voters are a majority, since it catches up; next time, start it empty instead "
-        "of from a copy. If it was no copy, check that the disk keeps synced writes",
+        advice="it catches up once a majority runs without it; in a cluster of two, run raftkv recover on the other "
+        "node. Next time, start it empty. If it was no copy, check that the disk keeps synced writes",
         page="membership.md#mistakes-that-no-node-can-detect",
     ),
     Alarm(
