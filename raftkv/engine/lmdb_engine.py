@@ -281,8 +281,10 @@ class LmdbEngine(TableFolders):
             try:
                 if os.path.samefile(f"{self._path(name)}/{_DATA}", f"{self._path(other)}/{_DATA}"):
                     yield self._checked_note(other)
-            except (FileNotFoundError, NotADirectoryError, CorruptData):
+            except (FileNotFoundError, CorruptData):
                 continue  # it is incomplete, or the node is removing it
+            except (NotADirectoryError, PermissionError):
+                continue  # another program has put it there, such as lost+found
 
     def _checked_note(self, name: str) -> _Note:
         path = Path(self._path(name))

@@ -56,6 +56,21 @@ class LmdbTableTests(SynchronousTestCase):
         """B110: each table keeps its records, whichever one the next derives from, with keys around LMDB's limit."""
         self.write_random_tables()
 
+    def test_folder_of_another_user(self) -> None:
+        """A folder beside the tables that the node may not enter, such as ``lost+found``, does not fail a write."""
+        self.engine.disk.make_folder("engine/lost+found")
+        stat = os.stat
+
+        def stat_as_other_user(path: str, **options: object) -> os.stat_result:
+            if "/lost+found/" in str(path):
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
+            return stat(path, **options)
+
+        self.patch(os, "stat", stat_as_other_user)
+        self.engine.write("b", "a", [(b"new", b"value")])
+        self.assert_table("b", {**self.values, b"new": b"value"})
+        self.assert_table("a", self.values)
+
     def test_any_table_on_full_disk(self) -> None:
         """The same holds while deleted buckets are hidden, removed later, and their pages become holes."""
         self.patch(self.engine.disk, "free_bytes", lambda: self.random.choice((0, 1000, 50_000)))
