@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.daemon import service_user
 from raftkv.errors import ConfigurationError, DamagedLog
 from raftkv.offline.backup_restore import refuse_used
-from raftkv.persistence import own_files
+from raftkv.persistence import data_directory, own_files
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.hard_state import create_hard_state
 from raftkv.persistence.log_repair import LogRepair
@@ -80,6 +80,16 @@ class NodeTests(EngineTestCase):
         self.assertEqual({folder for folder, _ in files}, {"", *FOLDERS})
         for folder, name in files:
             self.assertTrue(any(kind.fullmatch(name) for kind in kinds.get(folder, own_files.STATE_FILES)), name)
+
+    def test_incomplete_notes(self) -> None:
+        """A start removes the incomplete copy of each small file in the data directory."""
+        self.begin(disk=(disk := MemoryDisk("n1")), engine="memory")
+        files = [f"{name}.tmp" for constant, name in vars(data_directory).items() if constant.endswith("_FILE")]
+        for file in files:
+            disk.open(file, create=True).close()
+        disk.sync_folder("")
+        self.restart(engine="memory")
+        self.assertEqual(list(filter(disk.exists, files)), [])
 
 
 class CopiedSegmentTests(SynchronousTestCase):
