@@ -38,6 +38,7 @@ _KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and 
 _ENTRY_GROWTH: Final = 16  # the largest ratio of an entry's memory in the state to its size
 _UNAPPLIED_GROWTH: Final = 2  # for the copy in the state, and the entries that the leader has sent meanwhile
 _UNMEASURED_BYTES: Final = 256 * 1024  # of new entries between two measurements
+_LARGEST_PAGE_BYTES: Final = 64 * 1024  # the kernel rounds the limit of a cgroup down to whole pages
 _SURVEY_SECONDS: Final = 1.0
 _SURVEY_PAUSE_FACTOR: Final = 50  # a trim may take a fiftieth of the time
 _LIMIT_SECONDS: Final = 10.0  # a cgroup's limit can change while the node runs
@@ -200,8 +201,10 @@ class MemoryMonitor:
     def _check_setting(self, setting_bytes: int) -> None:
         system_bytes = min(self._system_limit_bytes, self._high_bytes or self._system_limit_bytes)
         figures = {"memory_setting_bytes": setting_bytes, "memory_system_limit_bytes": system_bytes}
-        before, self._excess = self._excess, figures if 0 < system_bytes < setting_bytes else {}
-        if self._excess and self._excess != before:
+        if not 0 < system_bytes <= setting_bytes - _LARGEST_PAGE_BYTES:
+            self._excess = {}
+        elif self._excess != figures:
+            self._excess = figures
             self._log.warn(
                 "{setting} is {size_bytes}, but the system allows {node_id} only {limit} bytes; it may be killed or "
                 "throttled before it refuses writes",

@@ -421,6 +421,12 @@ class RightLimitTests(MemoryTestCase):
         self.run_for(11)
         self.assertRegex(self.doctor(), "ok: .* of 4096 MiB")
 
+    def test_setting_equal_to_the_system(self):
+        """A setting with the value of the cgroup's limit gets no warning, although the kernel rounds that to pages."""
+        self.setting_bytes = GIB + 4095
+        self.limit()
+        self.assertRegex(self.doctor(), "^ok")
+
     def test_turned_off(self):
         """With a setting of 0, ``memory.high`` has no effect either."""
         self.setting_bytes = 0
