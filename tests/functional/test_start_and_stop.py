@@ -208,7 +208,7 @@ class ForegroundTests(FunctionalTestCase):
 
     def test_log_level(self) -> None:
         """With logLevel warn, a normal start and stop log nothing."""
-        node = self.make_node(logLevel="warn")
+        node = self.make_node(logLevel="warn", limits={"slowRequest": "1h"})  # a stall would be logged
         node.start()
         self.wait_ready(node)
         self.assertEqual(node.stop(), 0)
@@ -254,7 +254,7 @@ class OtherProgramTests(FunctionalTestCase):
 
     def test_twist(self) -> None:
         """``twist raftkv`` runs a node, with the log level of its configuration."""
-        node = self.make_node(logLevel="warn")
+        node = self.make_node(logLevel="warn", limits={"slowRequest": "1h"})  # a stall would be logged
         node.command = (sys.executable, "-m", "twisted", "raftkv", "--config", node.path.name)
         self.check_runs(node)
         self.assertEqual(node.log(), "")
