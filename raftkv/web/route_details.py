@@ -98,7 +98,8 @@ to handle these cases too:
     "GET /health/ready": """\
 A node has caught up when it has applied everything that the leader had committed when the node first asked it. It stays
 ready under load, unless it lacks an entry that the leader applied more than `limits.requestTimeout` ago. A follower
-must also reach the leader's RPC port, since it forwards writes there.
+must also reach the leader's RPC port, since it forwards writes there. A future voter that joins with discovery is first
+ready when it votes and no voter is silent, or after two minutes with the alarm `join_incomplete`.
 """,
     "GET /v1/status": """\
 `role` is `leader`, `follower` or `candidate` for a voter; otherwise `learner`, `joining` (waits to found a cluster or
