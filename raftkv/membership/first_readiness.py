@@ -17,7 +17,8 @@ from raftkv.errors import RaftKVError
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import SoftState
 
-#: In which the node could serve. A source may lag by 30 s, and the leader may then query it only 30 s later.
+#: The longest wait; it counts only while the node can serve. A source may lag by 30 s, and the leader may then query it
+#: only 30 s later.
 WAIT_SECONDS: Final = 120.0
 _ALARM: Final = "join_incomplete"
 
