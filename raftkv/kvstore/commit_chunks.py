@@ -88,10 +88,6 @@ class OverlayRecords(Records):
         return self.overlay.base.read_bytes // BYTES_AS_KEY
 
     @property
-    def is_in_memory(self) -> bool:
-        return False
-
-    @property
     def reads_much(self) -> bool:
         return self.overlay.base.has_large_values
 

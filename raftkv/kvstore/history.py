@@ -189,6 +189,11 @@ class History:
         self._index_versions()
         return min(self.versions.first_after(key, revision) or changed, changed)
 
+    def changes_known_after(self, revision: int) -> int:
+        """Return about how many changes follow a revision, without reading them; it may be many more."""
+        replaced = sum(islice(self._objects, bisect_right(self._firsts, revision), None)) // RECORD_BYTES
+        return max(self.next_revision - 1 - revision, replaced)
+
     def previous(self, revision: int, key: bytes) -> Previous:
         """Return the state of a key before its change at a revision.
 

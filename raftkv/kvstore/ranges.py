@@ -26,8 +26,7 @@ Item = tuple[bytes, Record]
 
 _FEW_KEYS = 8  # are read quickly, whatever their values
 _CHANGES_AS_KEY = 8  # so many changes are counted in the time that a key is looked up,
-_CHANGES_AS_LARGE_KEY = 1024  # or a key whose large value is read from the disk,
-_CHANGES_AS_PRESENT_KEY = 2  # or a key in memory that was not deleted
+_CHANGES_AS_LARGE_KEY = 1024  # or a key whose large value is read from the disk
 _AFTER = b"\x00"  # appended to a key, it gives the next possible key
 
 
@@ -257,9 +256,7 @@ def count(records: Records, start: bytes, end: bytes | None, revision: int, budg
         return found
     keys = found + records.tombstones.count(start, end)
     changes_left = keys * (_CHANGES_AS_LARGE_KEY if records.reads_much and found > _FEW_KEYS else _CHANGES_AS_KEY)
-    if records.is_in_memory:
-        changes_left -= found * (_CHANGES_AS_KEY - _CHANGES_AS_PRESENT_KEY)
-    if records.revision - revision <= changes_left:
+    if records.history.changes_known_after(revision) <= changes_left:
         for block in records.blocks_after(revision):
             changes_left -= (changes := len(block) // 3)
             if changes_left < 0:
@@ -271,10 +268,11 @@ def count(records: Records, start: bytes, end: bytes | None, revision: int, budg
             yield from budget.spend(1 + changes // _CHANGES_AS_KEY)
         else:
             return found
-    found, size = 0, budget.portion_keys
+    found = 0
     place: bytes | None = start
     while place is not None:
         budget.note_reads(records.read_work)
+        size = max(budget.left, budget.portion_keys)  # an engine reads ahead, which is lost at the end of a portion
         existing, place = _count_portion(records, place, end, size, revision)
         found += existing
         budget.left -= min(size, keys)

@@ -127,11 +127,6 @@ class Records:
         return 0
 
     @property
-    def is_in_memory(self) -> bool:
-        """Whether no record is read from the disk."""
-        return True
-
-    @property
     def reads_much(self) -> bool:
         """Whether reading one record may take much longer than usual."""
         return False
