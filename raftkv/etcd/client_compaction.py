@@ -37,10 +37,13 @@ def is_expected(store: Store, now_ms: int) -> bool:
         return True  # keep the history; the node is about to replace its state
 
 
-def remembered_compaction(store: Store, revision: int) -> list[Command]:
-    """Return the commands for a client's compaction. The first has its result."""
+def remembered_compaction(store: Store, revision: int, fingerprint: bytes) -> list[Command]:
+    """Return the commands for a client's compaction. The first has its result.
+
+    :param fingerprint: random, so that another call for this revision gets ``SEQUENCE_REUSED`` instead of this result.
+    """
     names = (_ANY_CALL, _REPEATED_CALL) if _is_recent(store, _ANY_CALL, store.cluster_time_ms) else (_ANY_CALL,)
-    return [commands.in_session(name, revision, commands.compact(revision)) for name in names]
+    return [(commands.SESSION, name, revision, fingerprint, commands.compact(revision)) for name in names]
 
 
 def _is_recent(store: Store, name: bytes, now_ms: int) -> bool:

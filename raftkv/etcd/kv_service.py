@@ -101,14 +101,19 @@ async def compact(call: EtcdCall, request: Request) -> Response:
     if revision <= min(state.compact_revision, client_compaction.last_revision(state)):
         raise Compacted(state.compact_revision)
     if revision:
-        remembered = client_compaction.remembered_compaction(state, revision)
+        fingerprint = call.member.random.randbytes(commands.FINGERPRINT_BYTES)
+        remembered = client_compaction.remembered_compaction(state, revision, fingerprint)
         try:
             # The sessions of a user would have other names.
             status = (await callback(partial(call.member.authorizer.write_as_node, remembered)))[0][0]
         except Overloaded:
             status = None  # too many sessions must not prevent a compaction
-        if status not in (commands.OK, commands.COMPACTED) and revision > (await call.barrier()).compact_revision:
-            await call.write(commands.compact(revision))
+        if status != commands.OK:
+            state = await call.barrier()
+            if revision > state.compact_revision:
+                await call.write(commands.compact(revision))
+            elif status == commands.SEQUENCE_REUSED or revision < client_compaction.last_revision(state):
+                raise Compacted(state.compact_revision)  # a simultaneous call came first in the log
     return {"header": call.header()}
 
 

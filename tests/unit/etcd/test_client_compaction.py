@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raftkv.errors import Overloaded
+from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.kvstore import commands
 from tests.unit.etcd.simulated_etcd import EtcdTestCase
 from tests.unit.server.trio import NAMES
@@ -29,6 +30,25 @@ class ClientCompactionTests(EtcdTestCase):
         for revision in (-1, 0, 2, 3):
             self.assert_fails(11, "has been compacted", "Compact", revision=revision)
         self.assert_fails(11, "future revision", "Compact", revision=99)
+
+    def test_simultaneous_calls(self) -> None:
+        """Of the calls for one revision, only the first in the log succeeds, whichever nodes receive them."""
+        discarded = self.churn() - 1
+        for revision in (discarded, self.replica(self.node).revision()):
+            calls = []
+            for self.node in NAMES * 2:
+                calls.append(self.begin("Compact", revision=revision))
+            self.wait(lambda calls=calls: all(calls))
+            errors = [outcome.message for (outcome,) in calls if isinstance(outcome, EtcdError)]
+            self.assertEqual(errors, ["etcdserver: mvcc: required revision has been compacted"] * 5)
+
+    def test_overtaken(self) -> None:
+        """A call fails if one for a later revision comes first in the log."""
+        self.churn()
+        latest = self.replica(self.node).revision()
+        first, second = (self.begin("Compact", revision=revision) for revision in (latest, latest - 1))
+        self.wait(lambda: first and second)
+        self.assertEqual((type(first[0]), second[0].code), (dict, 11))
 
     def test_regular_calls(self) -> None:
         """After the second call, no leader compacts, even after all nodes have restarted. No level is raised."""

@@ -270,7 +270,7 @@ class CompactionTests(HousekeepingTestCase):
         for time_ms in times_ms:
             self.now_ms = time_ms
             self.put_many(1)
-            self.apply(*remembered_compaction(self.store, self.store.revision))
+            self.apply(*remembered_compaction(self.store, self.store.revision, bytes(8)))
 
     def test_ceiling(self) -> None:
         """While a client compacts, only the ceiling applies, with an alarm. 15 minutes later, the others do."""
