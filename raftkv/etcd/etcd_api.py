@@ -37,6 +37,7 @@ from raftkv.etcd.etcd_calls import (
     callback,
 )
 from raftkv.etcd.etcd_errors import UNIMPLEMENTED, EtcdError, server_error
+from raftkv.etcd.etcd_messages import RANGE_STREAM
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.snapshot_service import send_snapshot
 from raftkv.interfaces import IBackups, INode
@@ -90,6 +91,7 @@ _CALLS: Final[dict[str, tuple[RouteRight, Callable[[EtcdCall, Request], Awaitabl
     "/grpc.health.v1.Health/Check": ("public", cluster_service.check_health),
 }
 _STREAMS: Final[dict[str, tuple[RouteRight, Callable[[EtcdStream], Awaitable[None]]]]] = {
+    RANGE_STREAM: ("keys", kv_service.stream_range),
     "/etcdserverpb.Watch/Watch": ("keys", watch_service.watch),
     "/etcdserverpb.Lease/LeaseKeepAlive": ("keys", etcd_streams.keep_alive),
     "/etcdserverpb.Maintenance/Snapshot": ("backup", send_snapshot),
@@ -100,7 +102,7 @@ WAITING_METHODS: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Electi
 _RELEASES: Final = ("/LeaseRevoke", "/Unlock", "/Resign")
 _REFUSABLE: Final = frozenset(
     path for path, call in _CALLS.items() if call[0] == "keys" and not path.endswith(_RELEASES)
-)
+) | {RANGE_STREAM}
 _HEALTH_CHECK: Final = b"\n\x06health"  # ``etcdctl endpoint health`` reads this key
 #: What to use instead of the methods that raftkv refuses, by the beginning of their path.
 _ALTERNATIVES: Final = {"/etcdserverpb.Cluster/": "raftkv member"}

@@ -5,13 +5,14 @@ The protobuf classes are created from this table at import, so no generated code
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final
 
 from raftkv.config import Limits
 from raftkv.etcd.protobuf_schema import MessageType, message_types
 
+RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"  #: has a stream of responses, but is a read that ends by itself
 PREFIX_BYTES: Final = 5  #: of a message in gRPC: whether it is compressed, and its length
 SMALL_REQUEST_BYTES: Final = 16 * 1024  #: every method accepts this size
 FIELDS_PER_OPERATION: Final = 128  #: more than any valid transaction has, for each operation that is allowed
@@ -125,6 +126,7 @@ _FIELDS: Final = {
         6 sort_target SortTarget, 7 serializable bool, 8 keys_only bool, 9 count_only bool, 10 min_mod_revision int64,
         11 max_mod_revision int64, 12 min_create_revision int64, 13 max_create_revision int64""",
     "RangeResponse": f"{_HEADER}, 2 kvs KeyValue[], 3 more bool, 4 count int64",
+    "RangeStreamResponse": "1 range_response RangeResponse",
     "PutRequest": "1 key bytes, 2 value bytes, 3 lease int64, 4 prev_kv bool, 5 ignore_value bool, 6 ignore_lease bool",
     "PutResponse": f"{_HEADER}, 2 prev_kv KeyValue",
     "DeleteRangeRequest": "1 key bytes, 2 range_end bytes, 3 prev_kv bool",
@@ -291,6 +293,7 @@ def _method(path: str, messages: str | None, *gateway_paths: str, streams: str =
 
 _METHODS: Final = (
     _method("/etcdserverpb.KV/Range", "Range", "kv/range"),
+    replace(_method(RANGE_STREAM, "Range", streams="responses"), response=MESSAGES["RangeStreamResponse"]),
     _method("/etcdserverpb.KV/Put", "Put", "kv/put"),
     _method("/etcdserverpb.KV/DeleteRange", "DeleteRange", "kv/deleterange"),
     _method("/etcdserverpb.KV/Txn", "Txn", "kv/txn"),

@@ -10,7 +10,8 @@ from raftkv.access.permitted_state import PermittedState
 from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision, LeaseNotFound, Overloaded
 from raftkv.etcd import client_compaction, kv_translation
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
-from raftkv.etcd.etcd_errors import OUT_OF_RANGE, server_error
+from raftkv.etcd.etcd_errors import OUT_OF_RANGE, UNIMPLEMENTED, server_error
+from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.level_zero import write_at_level_zero
 from raftkv.etcd.response_memory import Reservation
 from raftkv.etcd.sorted_ranges import RevisionReader, is_in_key_order
@@ -28,10 +29,30 @@ _NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a 
 
 async def read_range(call: EtcdCall, request: Request) -> Response:
     operation = kv_translation.range_operation(request, call.member.checker)
+    await _wait_until_readable(call, request)
+    return await range_after_barrier(call, request, operation)
+
+
+async def stream_range(stream: EtcdStream) -> None:
+    """Send the response of :func:`read_range` in parts. Like etcd, it neither sorts nor filters records."""
+    call, request = stream.call, await stream.next_request()
+    if request is None:
+        raise BadRequest("key is not provided")
+    operation = kv_translation.range_operation(request, call.member.checker)
+    is_small = operation[0] == commands.GET or request.count_only
+    if not is_small and not is_in_key_order(operation):
+        raise server_error(UNIMPLEMENTED, "RangeStream supports only the order of keys, and no bounds on revisions")
+    await _wait_until_readable(call, request)
+    if is_small:
+        stream.send({"range_response": await range_after_barrier(call, request, operation)})
+    else:
+        await RevisionReader(call).stream_range(stream, request, operation)
+
+
+async def _wait_until_readable(call: EtcdCall, request: Request) -> None:
     await call.read("stale" if request.serializable else "linearizable")
     while request.revision and call.store.state().load_history_for(request.revision):
         await call.pause()
-    return await range_after_barrier(call, request, operation)
 
 
 async def range_after_barrier(call: EtcdCall, request: Request, operation: Operation) -> Response:

@@ -10,10 +10,13 @@ from itertools import accumulate, chain
 from typing import Final, TypeVar
 
 from raftkv.config import LIMIT_KEYS
-from raftkv.etcd.etcd_calls import EtcdCall, Response, callback, successful
+from raftkv.errors import NotFound
+from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, EtcdError, server_error
 from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
+from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
+from raftkv.etcd.protobuf_schema import varint
 from raftkv.etcd.response_memory import LARGE_SHARE, EncodedResponse, Reservation
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.commands import (
@@ -148,7 +151,7 @@ class SortedRange:
 class RevisionReader:
     """The reads of one call. Create and start it directly after the barrier.
 
-    :param reservation: makes it wait for memory; ``None`` for the read of a single record.
+    :param reservation: makes it wait for memory; ``None`` for a single record, and for a stream.
     :ivar revision: of the state at the barrier.
     """
 
@@ -236,11 +239,42 @@ class RevisionReader:
             if place is None or (limit and length == limit):
                 break
             await self._pause()
-        count = length if count is None else count
-        if length < count and not found.request.reverse:
-            self._remember_count((steps.revision, last + b"\0", found.request.end), count - length)
-        pieces[-1] += _RESPONSE.encode({"more": length < count, "count": count})
+        pieces[-1] += self._encoded_end(steps, count, length, last)
         return EncodedResponse(*pieces)
+
+    async def stream_range(self, stream: EtcdStream, request: Request, operation: Operation) -> None:
+        """Send a range that :func:`is_in_key_order` in parts, each after the client has taken the previous ones.
+
+        Only the last part has the header and the count. Kubernetes stops at the record that reaches its limit, and
+        takes an empty part for an error unless it is the last. So that record is in the last part, and no other part
+        is empty.
+        """
+        call, limit, memory = self._call, operation[4], self._call.member.memory
+        steps, encoding = await self._begin_encoded(SortedRange(operation))
+        count = await self._in_steps(steps.counted()) if limit else None
+        part_bytes = min(_PIECE_BYTES, 2 * call.member.limits.watch_buffer_bytes)
+        length, last, place = 0, b"", None
+
+        async def read_part(reservation: Reservation) -> Response:
+            self._require_same_namespace()
+            page = steps.encoded_page(place, limit and limit - length, part_bytes, encoding, memory.pages)
+            # A copy, since the cache may change the page during a wait for memory.
+            position = (length + len(page.keys), page.keys[-1] if page.keys else last, page.next)
+            part = {"records": b"".join(page.records), "position": position}
+            await reservation.grow(page.size_bytes)
+            return part
+
+        while True:
+            part = await memory.read(call, request, read_part)
+            length, last, place = part["position"]
+            if place is None or (limit and length == limit):
+                header = _RESPONSE.encode({"header": call.header(self.revision)})
+                _send_part(stream, header + part["records"] + self._encoded_end(steps, count, length, last))
+                return
+            if part["records"]:
+                _send_part(stream, part.pop("records"))  # only the transport keeps them during the wait
+            await stream.until(lambda: stream.is_writable)
+            await call.pause()
 
     async def _begin_encoded(self, found: SortedRange) -> tuple[RangeSteps, Encoding]:
         call = self._call
@@ -250,10 +284,29 @@ class RevisionReader:
         self.revision = call.store.revision()
         return self._steps(found), Encoding(encode_key_values, found.request.keys_only)
 
+    def _encoded_end(self, steps: RangeSteps, count: int | None, length: int, last: bytes) -> bytes:
+        """Return the fields after the records.
+
+        :param count: of the range; ``None`` if the records are all.
+        :param length: the number of records, of which ``last`` is the last key.
+        """
+        count = length if count is None else count
+        if length < count and not steps.request.reverse:
+            self._remember_count((steps.revision, last + b"\0", steps.request.end), count - length)
+        return _RESPONSE.encode({"more": length < count, "count": count})
+
+    def _present_namespace(self) -> int | None:
+        rights = self._call.store.rights
+        return rights.namespace.number if rights.permissions() and rights.namespace else None
+
+    def _require_same_namespace(self) -> None:
+        """Fail if the namespace was removed and created again: the rest of the range would seem to be empty."""
+        if self._namespace is not None and self._present_namespace() not in (None, self._namespace):
+            raise NotFound(f"the namespace {self._call.store.rights.namespace_name!r} was removed during the read")
+
     def _steps(self, found: SortedRange) -> RangeSteps:
         request, revision = found.request, found.revision or self.revision
-        rights = self._call.store.rights
-        self._namespace = rights.namespace.number if rights.permissions() and rights.namespace else None
+        self._namespace = self._present_namespace()
         rest = (self._namespace, revision, request.start, request.end)
         # Only the read of a page checks the caller's rights and that the revision still exists.
         count = 0 if found.is_count_only else self._call.member.remaining_counts.get(rest)
@@ -304,6 +357,12 @@ class RevisionReader:
     async def _pause(self) -> None:
         self._records_in_turn = 0
         await self._call.pause()
+        self._require_same_namespace()
+
+
+def _send_part(stream: EtcdStream, fields: bytes) -> None:
+    """Send the fields of a ``RangeResponse`` in a ``RangeStreamResponse``."""
+    stream.send_encoded([b"".join((b"\x0a", varint(len(fields)), fields))])
 
 
 def _truncate(pieces: list[bytearray], size_bytes: int) -> None:

@@ -245,11 +245,11 @@ class TlsProxyTests(ProgramTestCase, ClosedNodeTestCase):
         etcdctl("put", "k", "2")
         self.wait_until(lambda: watched() == "PUT\nk\n1\nPUT\nk\n2\n", "the second event", 90)
 
-        # Kubernetes 1.37 tries this method first, and uses Range only after the status 12.
+        # A refusal keeps its status, also that of a stream.
         self.administer("PUT", "/v1/auth/users/idle", {"roles": []})
         token = self.administer("POST", "/v1/auth/tokens", {"user": "idle"})["token"]
         statuses = [self.grpc_status(proxy, method, token) for method in ("Range", "RangeStream")]
-        self.assertEqual(statuses, ["7", "12"])
+        self.assertEqual(statuses, ["7", "7"])
 
     def grpc_status(self, server: Node, method: str, token: str) -> str:
         """Read the key ``k`` with a method of the service KV, and return the status."""

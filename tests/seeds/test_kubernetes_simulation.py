@@ -21,12 +21,14 @@ class SeedTests(SynchronousTestCase):
 
     def test_seeds(self) -> None:
         """The guarantees hold, every kind of call is checked, and a seed repeats exactly."""
-        outcomes = [run_kubernetes_seed(seed) for seed in (0, 1, 2, 0)]
+        outcomes = [run_kubernetes_seed(seed) for seed in (0, 1, 8, 0)]
         self.assertEqual([each.details for each in outcomes], [""] * 4)
         self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
         kinds = ("swaps", "conflicts", "later_pages", "events", "requested_progress", "resumed_watches", "restarts")
-        self.assertEqual([each for each in (*kinds, "compactions_by_the_client") if not counts[each]], [])
+        self.assertEqual(
+            [each for each in (*kinds, "compactions_by_the_client", "later_parts") if not counts[each]], []
+        )
 
 
 class PlantedBugTests(SynchronousTestCase):
@@ -47,9 +49,20 @@ class PlantedBugTests(SynchronousTestCase):
         self.assert_caught("watch order")
 
     def test_unique(self) -> None:
-        """A message is sent twice."""
-        self.plant(GrpcCall, "send_encoded", lambda send, call, messages: send(call, messages + messages[-1:]))
+        """A message of a watch is sent twice."""
+        self.send_twice("/Watch")
         self.assert_caught("watch unique")
+
+    def test_repeated_part(self) -> None:
+        """A part of a range is sent twice."""
+        self.send_twice("/RangeStream")
+        self.assert_caught("wrong read")
+
+    def send_twice(self, method: str) -> None:
+        def twice(send, call, messages):
+            return send(call, messages + messages[-1:] * call.route.endswith(method))
+
+        self.plant(GrpcCall, "send_encoded", twice)
 
     def test_complete(self) -> None:
         """Every fifth revision is not sent."""

@@ -26,6 +26,7 @@ _PODS, _EVENTS, _NODES = _RESOURCES = (b"/registry/pods/", b"/registry/events/",
 _OBJECTS: Final = 5  # of each resource
 _DEADLINE_SECONDS: Final = 0.7
 _COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
+_RANGE_STREAM: Final = "KV/RangeStream"
 NO_LEASE: Final = "etcdserver: requested lease not found"
 
 
@@ -88,10 +89,16 @@ class EtcdClient:
         )
         call.send(**request)
         self._clock.callLater(_DEADLINE_SECONDS, call.cancel)
+        if method == _RANGE_STREAM:
+            call.set_reading(False)
+            self._clock.callLater(self._rng.choice((0, 0.1, 0.4)), call.set_reading, True)
         error = await ended
+        if method == _RANGE_STREAM and error is None:
+            self._counts["later_parts"] += len(responses) - 1
+            responses = [guarantees.merged_parts(request, responses)]
         self._plane.cluster.trace.note(f"{method} {error.message if error else responses[0].header.revision}")
         if error is None:
-            if method in ("KV/Range", "KV/Txn"):
+            if method in ("KV/Range", _RANGE_STREAM, "KV/Txn"):
                 guarantees.check_current(self._reference, responses[0].header.revision, at_least=at_least)
             return responses[0]
         if error.message in allowed:
@@ -149,13 +156,17 @@ class ApiServer(EtcdClient):
         """Read one object."""
         await self._range(self._any_key(), b"", 1, 0, node)
 
-    async def _range(self, key: bytes, end: bytes | None, limit: int, revision: int, node: str = "") -> Any:
+    async def _range(
+        self, key: bytes, end: bytes | None, limit: int, revision: int, node: str = "", method: str = "KV/Range"
+    ) -> Any:
         request = {"key": key, "range_end": end, "limit": limit, "revision": revision}
         was_compacted = 0 < revision < self._reference.compact_revision
-        response = await self._call("KV/Range", request, node, [_COMPACTED])
+        # The present revision may be compacted while a stream waits for its reader.
+        oldest = revision or (self._reference.revision if method == _RANGE_STREAM else None)
+        response = await self._call(method, request, node, [_COMPACTED])
         if response == _COMPACTED:
             self._counts["compacted_pages"] += 1
-            if not 0 < revision < self._reference.compact_revision:
+            if oldest is None or oldest >= self._reference.compact_revision:
                 raise Violation("wrong read", f"{request} is refused, but the revision is kept")
         elif response is not None:
             self._counts["later_pages" if revision else "reads"] += 1
@@ -165,10 +176,13 @@ class ApiServer(EtcdClient):
         return response
 
     async def _list(self, prefix: bytes) -> int | None:
-        """Read a resource in pages, and return their revision; ``None`` if it was compacted meanwhile."""
+        """Read a resource in pages or streams, and return their revision; ``None`` if it was compacted meanwhile."""
         key, revision = prefix, 0
         limit = self._rng.choice((1, 2, 3)) if len(self._reference.records) < 100 else 150
-        while (page := await self._range(key, prefix_end(prefix), limit, revision)) != _COMPACTED:
+        method = self._rng.choice(("KV/Range", _RANGE_STREAM))  # before and since Kubernetes 1.37
+        if method == _RANGE_STREAM and self._rng.random() < 0.6:
+            limit = 0
+        while (page := await self._range(key, prefix_end(prefix), limit, revision, method=method)) != _COMPACTED:
             if page is None:
                 continue
             revision = revision or page.header.revision

@@ -34,11 +34,21 @@ def check_current(reference: ReferenceStore, revision: int, *, at_least: int) ->
         raise Violation("read misses a write", f"revision {revision}, expected {at_least} to {reference.revision}")
 
 
+def merged_parts(request: dict[str, Any], responses: Sequence[Any]) -> Any:
+    """Return the response of a Range for those of a RangeStream, if Kubernetes can read them."""
+    *earlier, last = parts = [each.range_response for each in responses]
+    has_only_records = all([field.name for field, _ in each.ListFields()] == ["kvs"] for each in earlier)
+    if not has_only_records or (last.more and not last.kvs):
+        raise Violation("wrong read", f"{request} has the parts {parts}")
+    return type(last).FromString(b"".join([each.SerializeToString() for each in parts]))
+
+
 def check_page(reference: ReferenceStore, request: dict[str, Any], response: Any) -> None:
     """Check the response to a Range: all pages of a list show the revision of the first."""
     revision, key = request["revision"] or response.header.revision, request["key"]
     rows = reference.range(key, request["range_end"] or key + b"\0", revision)
-    expected = (rows[: request["limit"]], len(rows), len(rows) > request["limit"])
+    limit = request["limit"] or len(rows)
+    expected = (rows[:limit], len(rows), len(rows) > limit)
     if (found := (_rows(response.kvs), response.count, response.more)) != expected:
         raise Violation("wrong read", f"{request} at {revision} returns {found}, not {expected}")
 

@@ -30,7 +30,7 @@ class KubernetesSimulation(ClientScenario):
         self._fault_seconds = min(_FAULT_SECONDS, reduction.seconds or _FAULT_SECONDS)
         super().__init__(rng, keep_trace=keep_trace)
         cluster = self.cluster
-        limits = replace(cluster.config("n1").limits, watch_buffer_bytes=rng.choice((256, 65536)))
+        limits = replace(cluster.config("n1").limits, watch_buffer_bytes=rng.choice((16, 256, 65536)))
         engine = "rocksdb" if seed % 4 == 3 else "memory"
         cluster.adapt = lambda config: replace(config, limits=limits, engine=engine, engine_overlay_bytes=8000)
         self._window_bytes = rng.choice((512, 65535))

@@ -23,7 +23,14 @@ from raftkv.etcd import etcd_errors as codes
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi, passes_overload
 from raftkv.etcd.etcd_calls import CallContext, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error, request_too_large, server_error
-from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, METHODS, PREFIX_BYTES, SMALL_REQUEST_BYTES, EtcdMethod
+from raftkv.etcd.etcd_messages import (
+    FIELDS_PER_OPERATION,
+    METHODS,
+    PREFIX_BYTES,
+    RANGE_STREAM,
+    SMALL_REQUEST_BYTES,
+    EtcdMethod,
+)
 from raftkv.etcd.etcd_releases import is_release
 from raftkv.etcd.response_memory import EncodedResponse, SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
@@ -48,9 +55,11 @@ _STEP_RECORDS: Final = 400
 _UNCUT_BYTES: Final = 8 * PIECE_BYTES  # of a response that is queued in one piece
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
 _MEMBER_LIST: Final = METHODS["/etcdserverpb.Cluster/MemberList"]
+_STREAMING_METHODS: Final = {path for path, method in METHODS.items() if method.streams_responses}
+_ENDLESS_METHODS: Final = WAITING_METHODS | (_STREAMING_METHODS - {RANGE_STREAM})
 _MAX_HOST_BYTES: Final = 260  # a name of DNS with a port
-#: Unknown methods with one request, whose clients use another method if they get the status ``Unimplemented``.
-_WITH_FALLBACK: Final = frozenset({b"/etcdserverpb.KV/RangeStream", b"/grpc.health.v1.Health/Watch"})
+#: An unknown method with one request, whose clients use another method if they get the status ``Unimplemented``.
+_WITH_FALLBACK: Final = b"/grpc.health.v1.Health/Watch"
 _CONTENT_TYPE: Final = b"application/grpc"
 _OTHER_CONTENT_TYPE: Final = re.compile(rb"application/grpc(\+proto)?\s*(;|$)", re.IGNORECASE)
 _TIMEOUT: Final = re.compile(rb"([0-9]+)([HMSmun])")
@@ -179,9 +188,14 @@ class GrpcCall(Http2Stream):
         return now_seconds - self._progress[0] if self.window_bytes <= 0 else 0.0
 
     @property
+    def is_stream(self) -> bool:
+        """Whether the API may send it more responses."""
+        return self._requests is not None
+
+    @property
     def may_never_end(self) -> bool:
         """Whether it waits for something else than the store."""
-        return self._requests is not None or self.route in WAITING_METHODS
+        return self.route in _ENDLESS_METHODS
 
     # -- requests -----------------------------------------------------------------------------------------------------
 
@@ -195,7 +209,7 @@ class GrpcCall(Http2Stream):
         method = _METHODS.get(path)
         if method is None:
             self._refusal = EtcdError(codes.UNIMPLEMENTED, f"unknown method {path[:100].decode('latin-1')!a}")
-            if path in _WITH_FALLBACK:
+            if path == _WITH_FALLBACK:
                 self._skipped_bytes, self.incomplete_since = SMALL_REQUEST_BYTES, self._started
                 self._count_input(CALL_BYTES)
             else:
@@ -205,7 +219,7 @@ class GrpcCall(Http2Stream):
         if b"origin" in headers:
             self.end(server_error(codes.PERMISSION_DENIED, "permission denied"))
             return
-        if self._connection.refuses_waits and (method.streams_responses or method.path in WAITING_METHODS):
+        if self._connection.refuses_waits and method.path in _ENDLESS_METHODS:
             self.end(STOPPED)
             return
         self._timeout = headers.get(b"grpc-timeout", b"")[:32]  # most calls end before it has to be parsed

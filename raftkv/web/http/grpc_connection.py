@@ -270,7 +270,7 @@ class GrpcConnection(Protocol):
         now_seconds = self._seconds()
         queued = [call for call in self._calls.values() if call.queue is not None]
         stalled = [call for call in queued if call.stalled_seconds(now_seconds) >= _STALLED_SECONDS]
-        if calls := stalled or [call for call in queued if call.may_never_end]:
+        if calls := stalled or [call for call in queued if call.is_stream]:
             self._drop_output(calls)
         else:
             self.abort()

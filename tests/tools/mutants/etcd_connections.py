@@ -10,6 +10,7 @@ MEMORY = "raftkv/etcd/response_memory.py"
 RANGES = "raftkv/etcd/sorted_ranges.py"
 SWAP = "raftkv/etcd/compare_and_swap.py"
 LARGE_READS = "tests.unit.web.test_grpc_large_reads"
+RANGE_STREAM = "tests.unit.etcd.test_range_stream"
 LIMITS = "tests.unit.web.test_grpc_limits"
 
 
@@ -83,6 +84,30 @@ MUTANTS = (
         "Immediate resets are a flood even if the calls have deadlines.",
         Edit(CALL, "return _DEADLINE_RESET_COST if", "return 0 if"),
         LIMITS,
+    ),
+    _mutant(
+        "stream-outruns-its-reader",
+        "A stream of a range reads the next part only when its client has taken the previous ones.",
+        Edit(RANGES, "await stream.until(lambda: stream.is_writable)", "pass"),
+        RANGE_STREAM,
+    ),
+    _mutant(
+        "stream-with-empty-part",
+        "Only the last part of a range can be empty.",
+        Edit(RANGES, 'if part["records"]:', "if True:"),
+        RANGE_STREAM,
+    ),
+    _mutant(
+        "read-continues-in-new-namespace",
+        "A long read fails if its namespace is removed, even if another one gets its name.",
+        Edit(RANGES, "if self._namespace is not None and", "if False and"),
+        RANGE_STREAM,
+    ),
+    _mutant(
+        "simultaneous-compactions-succeed",
+        "Only the first Compact of a revision succeeds.",
+        Edit("raftkv/etcd/kv_service.py", "call.member.random.randbytes(", "bytes("),
+        "tests.unit.etcd.test_client_compaction",
     ),
     _mutant(
         "one-compaction-is-regular",

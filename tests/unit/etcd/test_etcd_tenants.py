@@ -110,6 +110,7 @@ def requests_of(revision, candidates):
         ],
         "Observe": [{"name": b"election"}],
         "Range": ranges,
+        "RangeStream": ranges,
         "Status": [{}],
         "Leader": [{"name": b"election"}],
         "Proclaim": [{"leader": each, "value": b"new"} for each in candidates],

@@ -83,7 +83,7 @@ class CallTests(GrpcTestCase):
         """An invalid call gets its status without reaching the API, and the connection continues."""
         valid = message(PUT, key=b"k")
         for headers, data, http_status, code in [
-            ({":path": "/etcdserverpb.KV/RangeStream"}, valid, "200", 12),
+            ({":path": "/etcdserverpb.KV/Other"}, valid, "200", 12),
             ({"origin": "http://x"}, valid, "200", 7),
             ({"content-type": "application/json"}, valid, "415", 3),
             ({"content-type": "application/grpc-web"}, valid, "415", 3),
@@ -96,14 +96,14 @@ class CallTests(GrpcTestCase):
         self.assertEqual(self.calls, [])
         self.assert_serves(self.client)
 
-    def test_methods_with_a_fallback(self) -> None:
-        """They are refused after their request, since a proxy that is still sending would cancel the call instead.
+    def test_method_with_a_fallback(self) -> None:
+        """It is refused after its request, since a proxy that is still sending would cancel the call instead.
         Another unknown method is refused at once: its client may wait for a response before it ends the request."""
-        for path in ("/etcdserverpb.KV/RangeStream", "/grpc.health.v1.Health/Watch"):
-            stream = self.client.send(self.client.open(path), message(PUT, key=b"k"))
-            self.assertIsNone(stream.status)
-            self.assertEqual(self.client.send(stream, b"", ends=True).status[0], 12)
-            self.assertEqual(self.client.send(self.client.open(path), bytes(16 * 1024)).status[0], 12)
+        path = "/grpc.health.v1.Health/Watch"
+        stream = self.client.send(self.client.open(path), message(PUT, key=b"k"))
+        self.assertIsNone(stream.status)
+        self.assertEqual(self.client.send(stream, b"", ends=True).status[0], 12)
+        self.assertEqual(self.client.send(self.client.open(path), bytes(16 * 1024)).status[0], 12)
         self.assertEqual(self.client.send(self.client.open("/other.Service/Chat"), b"\0").status[0], 12)
         self.assertEqual(self.server.site._buffered_bytes, 0)
 
