@@ -82,6 +82,9 @@ def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, skip_leased
 
     The whole input is checked first. Existing keys are overwritten. The keys get new revisions and no leases. An import
     is not atomic; after an error, it can be repeated.
+
+    An input that is cut off, comes from a failed export, or has no values is refused. There is a warning if etcdctl's
+    --limit has left keys out, or if all keys or values look like Base64. A pipe's input is kept in a temporary file.
     """
     if file.isatty():
         raise click.UsageError("Expected a FILE, or lines on standard input.")

@@ -142,6 +142,10 @@ def lock(
 
     COMMAND gets the fencing token in RAFTKV_LOCK_TOKEN. It is stopped if the lock is lost. The exit status is that of
     COMMAND, or 3 if the lock was not free in time or was lost.
+
+    If the lock cannot be renewed, COMMAND and its children get SIGTERM, and SIGKILL a quarter of --ttl later. After
+    Ctrl-C, the lock is held until they have ended; a second signal stops them. After --release, the next holder starts
+    at once, while the old COMMAND may still run.
     """
     if lists == (name is not None) or (release and (program or lists)):
         raise click.UsageError("Expected NAME [-- COMMAND...], NAME --release, or --list.")
