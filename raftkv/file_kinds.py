@@ -1,17 +1,24 @@
-"""Recognizes a file by its beginning, so that a command that cannot read it names the one that can."""
+"""Reads the files that users give to a command or a node, without filling the memory if one is the wrong file.
+
+A file is recognized by its beginning, so that a command that cannot read it names the one that can.
+"""
 
 from __future__ import annotations
 
+import errno
 import os
 import re
-from typing import Final, Literal
+from typing import IO, Final, Literal
 
 FileKind = Literal["backup", "dump", "configuration", "accounts", "other"]
 
 BEGINNING_BYTES: Final = 64 * 1024  #: suffice to recognize a file
 MAX_TEXT_BYTES: Final = 64 * 1024 * 1024  #: of a file or line that is read whole
-TOO_LARGE: Final = f"has more than {MAX_TEXT_BYTES >> 20} MiB; is this the right file?"
+TOO_LARGE: Final = f"has more than {MAX_TEXT_BYTES >> 20} MiB, so this is probably the wrong file"
 
+_MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
+_YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")  # NUL is half of a character in UTF-16
+_ACCOUNTS_SECTION: Final = re.compile(rb"""(users|roles|namespaces)["']?\s*:(?!\s*(\[|-\s))""")  # a map, not a list
 _PACKINGS: Final = (
     (rb"PK\x03\x04", "zip", "unzip"),
     (rb"\x1f\x8b", "gzip", "gunzip"),
@@ -38,17 +45,53 @@ _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
 )
 
 
-def read_text_file(path: str | os.PathLike[str], expected: FileKind) -> tuple[bytes, str]:
-    """Return the content of a file of settings, and the reason if it is of another kind or far too large."""
-    data = bytearray()
+def read_input(file: IO[bytes], name: object, *, expected: FileKind | None = None, one_line: bool = False) -> bytes:
+    """Return the rest of a user's file, or its next line. Whatever is needed whole is read with this function.
+
+    :param name: of the file, for the error.
+    :param expected: if the file is too large and of another known kind, the error says which.
+    :raises OSError: it cannot be read, or is far larger than any value, transaction or file of settings.
+    """
+    data, read = bytearray(), file.readline if one_line else file.read
+    # In pieces, since a single call would reserve the whole limit.
+    while not (one_line and data.endswith(b"\n")) and (piece := read(BEGINNING_BYTES)):
+        data += piece
+        if len(data) > MAX_TEXT_BYTES:
+            raise OSError(errno.EFBIG, other_kind(data, expected) or f"it {TOO_LARGE}", str(name))
+        if len(piece) < BEGINNING_BYTES:  # at a terminal, another call would wait for a second Ctrl-D
+            break
+    return bytes(data)
+
+
+def read_file(path: str | os.PathLike[str], expected: FileKind | None = None) -> bytes:
+    """Return the content of a user's file, as :func:`read_input` does."""
     with open(path, "rb") as file:
-        while len(data) <= MAX_TEXT_BYTES and (piece := file.read(BEGINNING_BYTES)):
-            data += piece
-    too_large = f"it {TOO_LARGE}" if len(data) > MAX_TEXT_BYTES else ""
-    return bytes(data), other_kind(bytes(data[:BEGINNING_BYTES]), expected) or too_large
+        return read_input(file, path, expected=expected)
 
 
-def other_kind(beginning: bytes, expected: FileKind) -> str:
+def read_yaml_file(path: str | os.PathLike[str], expected: FileKind) -> tuple[bytes, str]:
+    """Return the content of a file of settings, and the reason if it is of another kind or too large to try."""
+    data = read_file(path, expected)
+    return data, other_kind(data, expected) or _reason_not_to_parse(data, expected)
+
+
+def _reason_not_to_parse(data: bytes, expected: FileKind) -> str:
+    """PyYAML takes seconds and up to 200 MB for each MiB. Only a file of accounts can be valid with so much content."""
+    content = bytearray()
+    for line in _YAML_LINE.finditer(data):
+        if not line[0].startswith(b"#"):
+            content += line[0] + b"\n"
+        if len(content) > _MAX_YAML_BYTES:
+            is_accounts = expected == "accounts" and _ACCOUNTS_SECTION.search(content[:400].replace(b"\0", b""))
+            return (
+                ""
+                if is_accounts
+                else f"it has more than {_MAX_YAML_BYTES >> 20} MiB, so this is probably the wrong file"
+            )
+    return ""
+
+
+def other_kind(beginning: bytes | bytearray, expected: FileKind | None) -> str:
     """Return what a file is and what to do with it; empty if it is unknown or of the expected kind."""
     for kind, start, text in _KINDS:
         if re.match(start, beginning[:BEGINNING_BYTES], re.DOTALL):

@@ -152,6 +152,8 @@ class LazyCommands(click.Group):
                 shown = error
             elif isinstance(error, OSError) and not isinstance(error, BrokenPipeError):  # click handles that one
                 shown = click.ClickException(f"{error.filename}: {error.strerror}" if error.filename else str(error))
+            elif isinstance(error, MemoryError):  # parsing takes many times the size of the input
+                shown = click.ClickException("the command has run out of memory; is its input the right file?")
             else:
                 raise
             if ctx.meta[_AS_JSON]:

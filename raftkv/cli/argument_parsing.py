@@ -105,6 +105,16 @@ class InputFile(click.Path):
         return super().convert(value, param, ctx)
 
 
+def read_standard_input(*, one_line: bool = False) -> bytes:
+    """Return all of standard input, or its next line.
+
+    :raises OSError: it is far too large.
+    """
+    from raftkv.file_kinds import read_input
+
+    return read_input(sys.stdin.buffer, "standard input", one_line=one_line)
+
+
 def input_path(path: str) -> str:
     """Return a path as it is; for ``-``, that of a private copy of standard input, until the command ends."""
     if path != "-":
@@ -112,7 +122,7 @@ def input_path(path: str) -> str:
     from tempfile import TemporaryFile
 
     copy = click.get_current_context().with_resource(TemporaryFile())  # noqa: SIM115 # the context closes it
-    copy.write(sys.stdin.buffer.read())
+    copy.write(read_standard_input())
     copy.seek(0)
     # Otherwise a command that also reads a value or a password there would take it for empty.
     sys.stdin = io.TextIOWrapper(io.BufferedReader(_UsedInput()))
@@ -147,7 +157,7 @@ def read_password(*, is_new: bool = False) -> str:
     if sys.stdin.isatty():
         return str(click.prompt("Password", hide_input=True, confirmation_prompt=is_new, err=True))
     try:
-        password = sys.stdin.buffer.readline().decode("utf-8-sig").rstrip("\r\n")
+        password = read_standard_input(one_line=True).decode("utf-8-sig").rstrip("\r\n")
     except UnicodeDecodeError:
         raise click.UsageError("The password is not UTF-8 text.") from None
     if not password:

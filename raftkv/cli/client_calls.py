@@ -45,7 +45,8 @@ LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and 
 
 _TABLE_ROWS = 10_000  # a longer list is printed as several tables, so that it need not fit into memory
 _MEMBERS_SECONDS = 6.0
-_URL = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|\w[\w.-]*)(:[1-5]?\d{1,4})?", re.ASCII)
+#: The usual addresses, which need no check by the client: it takes long to import.
+_URL = re.compile(r"https?://(\[::1\]|\w[\w.-]*)(:(?!0+$)[1-5]?\d{1,4})?", re.ASCII)
 
 
 def node_urls(addresses: Sequence[str], scheme: str = "http") -> tuple[str, ...]:

@@ -1,4 +1,7 @@
-"""Reads the input of ``raftkv import``: recognises its format, and checks all of it before a key is changed."""
+"""Reads the input of ``raftkv import``: recognises its format, and checks all of it before a key is changed.
+
+The input may have any size; only one line or record is in memory at a time.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +11,13 @@ import io
 import re
 import shutil
 import tempfile
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import IO, Any, Final
 
-import orjson
-
+from raftkv.cli.json_reader import JsonReader, MalformedJson
 from raftkv.cli.printing import counted, json_line
 from raftkv.client.programs.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
@@ -54,6 +58,7 @@ class Dump:
         self._file = file
         self._start = file.tell()
         self.leased = 0
+        self._is_utf16 = self._is_document = False
 
     def check(self, progress: Progress, *, allow_empty: bool) -> None:
         """Read the whole input, and translate a format of another program.
@@ -61,40 +66,51 @@ class Dump:
         :param allow_empty: accept a dump of etcdctl in which no key has a value.
         :raises BadRequest: it is malformed or incomplete.
         """
-        beginning = self._beginning()
+        beginning = self._file.read(BEGINNING_BYTES)
         if found := other_kind(beginning, "dump"):
             raise BadRequest(found)
-        if beginning.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # PowerShell redirects output as UTF-16
-            try:
-                self._replace(self._file.read().decode("utf-16").encode())
-            except UnicodeError as error:
-                raise BadRequest(str(error)) from None
-        beginning = self._beginning().removeprefix(codecs.BOM_UTF8)
+        self._is_utf16 = beginning.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell redirects
+        beginning = next(self._pieces(progress), b"").removeprefix(codecs.BOM_UTF8)
         if not beginning.strip():
             self.warnings.append("the input is empty; check whether the command that wrote it has failed")
         if _DOCUMENT_START.match(beginning):
-            self._replace(b"".join(map(json_line, self._translated(allow_empty))))
+            self._is_document = True
+            # A pass of its own, since only the whole document shows how its records are encoded.
+            document = self._document(progress, may_have_kvs=b'"kvs"' in beginning)
+            deque(document.lines(), maxlen=0)
+            self.warnings += document.verify(allow_empty=allow_empty)
             self._check_lines(progress, may_be_encoded=False)
         else:
             self._check_lines(progress, may_be_encoded=True, first_line=beginning.lstrip().partition(b"\n")[0])
 
     def lines(self, progress: Progress) -> Iterator[bytes]:
         """Yield the lines from the beginning."""
+        if self._is_document:
+            yield from self._document(progress).lines()
+            return
+        begun = bytearray()
+        for piece in self._pieces(progress):
+            complete, newline, rest = piece.rpartition(b"\n")
+            if newline:
+                yield from io.BytesIO(begun + complete + newline)
+                begun.clear()
+            begun += rest
+            if len(begun) > MAX_TEXT_BYTES:
+                raise BadRequest(f"a line {TOO_LARGE}")
+        if begun:
+            yield bytes(begun)
+
+    def _pieces(self, progress: Progress) -> Iterator[bytes]:
+        """Yield the input from the beginning, in UTF-8."""
         size_bytes = self._file.seek(0, io.SEEK_END)
         self._file.seek(self._start)
-        while piece := self._file.read(64 * 1024):
-            if len(rest := self._file.readline(MAX_TEXT_BYTES)) == MAX_TEXT_BYTES:
-                raise BadRequest(f"a line {TOO_LARGE}")
-            yield from io.BytesIO(piece + rest)
+        pieces: Iterable[bytes] = iter(partial(self._file.read, BEGINNING_BYTES), b"")
+        for piece in map(str.encode, _decoded(pieces, "utf-16")) if self._is_utf16 else pieces:
+            yield piece
             progress(self._file.tell(), size_bytes)
 
-    def _beginning(self) -> bytes:
-        found = self._file.read(BEGINNING_BYTES)
-        self._file.seek(self._start)
-        return found
-
-    def _replace(self, data: bytes) -> None:
-        self._file, self._start = io.BytesIO(data), 0
+    def _document(self, progress: Progress, *, may_have_kvs: bool = False) -> _Document:
+        return _Document(JsonReader(_decoded(self._pieces(progress), "utf-8-sig")), may_have_kvs=may_have_kvs)
 
     def _check_lines(self, progress: Progress, *, may_be_encoded: bool, first_line: bytes = b"") -> None:
         keys_are_encoded = values_are_encoded = may_be_encoded
@@ -121,48 +137,75 @@ class Dump:
             yield line
             self.leased += has_lease(line)
 
-    def _translated(self, allow_empty: bool) -> list[dict[str, Any]]:
-        """Return the records of the one document of etcdctl or Consul."""
-        try:
-            document = orjson.loads(self._file.read().removeprefix(codecs.BOM_UTF8))
-        except orjson.JSONDecodeError as error:
-            raise BadRequest(f"line {error.lineno}, column {error.colno}: {error.msg}; {_EXPECTED}, whole") from None
-        try:
-            if isinstance(document, list):
-                return self._of_consul(document)
-            if "header" in document and _ETCD_FIELDS.issuperset(document):
-                return self._of_etcd(document, allow_empty)
-        except (ValueError, LookupError, TypeError, AttributeError):
-            raise BadRequest(f"the input has JSON records of another format; {_EXPECTED}") from None
-        if "kvs" in document:
-            raise BadRequest(f"the input looks like {_PAGE}")
-        raise BadRequest(f"the input is a plain JSON map; {_EXPECTED}")
 
-    def _of_etcd(self, document: dict[str, Any], allow_empty: bool) -> list[dict[str, Any]]:
-        records, count = document.get("kvs") or (), int(document.get("count", 0))
-        if count and not records:
+class _Document:
+    """One pass over the single JSON document that etcdctl or Consul writes.
+
+    :param may_have_kvs: whether a map with unknown fields is probably a page of the HTTP API.
+    """
+
+    def __init__(self, reader: JsonReader, *, may_have_kvs: bool) -> None:
+        self._reader = reader
+        self._may_have_kvs = may_have_kvs
+        self._has_values = self._is_partial = False
+        self._records = self._stated_count = self._flagged = 0
+
+    def lines(self) -> Iterator[bytes]:
+        """Yield the records as lines of an export.
+
+        :raises BadRequest: the document is malformed, or of another format.
+        """
+        try:
+            yield from map(json_line, self._of_consul() if self._reader.peek() == "[" else self._of_etcd())
+            self._reader.end()
+        except MalformedJson as error:
+            raise BadRequest(f"{error}; {_EXPECTED}, whole") from None
+        except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
+            raise BadRequest(f"the input has JSON records of another format; {_EXPECTED}") from None
+
+    def verify(self, *, allow_empty: bool) -> list[str]:
+        """Return the warnings, after all lines were read.
+
+        :raises BadRequest: an option of etcdctl has left out the keys or the values.
+        """
+        if self._stated_count and not self._records:
             raise BadRequest("the input has no keys but their number, as from etcdctl get --count-only")
-        if records and not allow_empty and not any(each.get("value") for each in records):
+        if self._records and not allow_empty and not self._has_values:
             raise BadRequest(
                 "no key in the input has a value, as from etcdctl get --keys-only; "
                 "if the values really are empty, use --allow-empty"
             )
-        if document.get("more"):
-            self.warnings.append(f"the input has only {len(records):,} of {count:,} keys, as from etcdctl get --limit")
-        return [
-            {
-                "key_base64": each["key"],
-                "value_base64": each.get("value", ""),
-                "lease": each.get("lease", 0),
-            }
-            for each in records
-        ]
+        if self._is_partial:
+            return [f"the input has only {self._records:,} of {self._stated_count:,} keys, as from etcdctl get --limit"]
+        return [f"{counted(self._flagged, 'key')} had Consul's flags, which are not imported"] if self._flagged else []
 
-    def _of_consul(self, records: list[Any]) -> list[dict[str, Any]]:
-        # Only the field "flags" distinguishes it from a list whose values are not encoded.
-        if flagged := sum(bool(each["flags"]) for each in records):
-            self.warnings.append(f"{counted(flagged, 'key')} had Consul's flags, which are not imported")
-        return [{"key": each["key"], "value_base64": each["value"] or ""} for each in records]
+    def _of_etcd(self) -> Iterator[dict[str, Any]]:
+        fields: dict[str, Any] = {}
+        for name in self._reader.fields():
+            if name not in _ETCD_FIELDS:
+                fields.pop("header", None)
+                break
+            if name != "kvs" or self._reader.peek() != "[":
+                fields[name] = self._reader.value()
+                continue
+            self._may_have_kvs = True
+            for each in self._reader.items():
+                value = each.get("value", "")
+                self._records += 1
+                self._has_values = self._has_values or bool(value)
+                yield {"key_base64": each["key"], "value_base64": value, "lease": each.get("lease", 0)}
+        if "header" not in fields:
+            plain_map = f"the input is a plain JSON map; {_EXPECTED}"
+            raise BadRequest(f"the input looks like {_PAGE}" if self._may_have_kvs else plain_map)
+        if fields.get("kvs"):
+            raise TypeError("kvs is not a list")
+        self._stated_count, self._is_partial = int(fields.get("count", 0)), bool(fields.get("more"))
+
+    def _of_consul(self) -> Iterator[dict[str, Any]]:
+        for each in self._reader.items():
+            # Only the field "flags" distinguishes it from a list whose values are not encoded.
+            self._flagged += bool(each["flags"])
+            yield {"key": each["key"], "value_base64": each["value"] or ""}
 
 
 @contextmanager
@@ -180,6 +223,13 @@ def opened_dump(file: IO[bytes]) -> Iterator[Dump]:
 def has_lease(line: bytes) -> bool:
     """Return whether the key in a line of a dump had a lease. Quotation marks within a key or value are escaped."""
     return re.search(rb'[{,]\s*"lease"\s*:\s*"?-?[1-9]', line) is not None
+
+
+def _decoded(pieces: Iterable[bytes], encoding: str) -> Iterator[str]:
+    try:
+        yield from codecs.iterdecode(pieces, encoding)
+    except UnicodeDecodeError as error:
+        raise BadRequest(f"the input is not valid {error.encoding.upper()}: {error.reason}") from None
 
 
 def _is_base64_of_text(data: bytes) -> bool:

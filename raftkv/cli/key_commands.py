@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import click
 
-from raftkv.cli.argument_parsing import DashedArguments, Duration
+from raftkv.cli.argument_parsing import DashedArguments, Duration, read_standard_input
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure
@@ -152,6 +152,10 @@ def set_(
     document = {**fields_of_key(key), "revision": written.revision}
     if written.lease is not None:
         document["lease"] = written.lease
+    if not data and value is None and file in (None, "-"):  # as with an unset variable in a job of cron
+        warning = "standard input was empty, so the value is empty; if that is intended, give '' as VALUE"
+        calls.note(f"Warning: {warning}.")
+        document["warnings"] = [warning]
     calls.show(document, f"revision {written.revision}")
 
 
@@ -161,14 +165,15 @@ def _value(value: str | None, file: str | None) -> bytes:
     if value is not None:
         return os.fsencode(value)  # the bytes that the shell passed
     if file is not None and file != "-":
+        from raftkv.file_kinds import read_file
+
         try:
-            with open(file, "rb") as opened:
-                return opened.read()
+            return read_file(file)
         except OSError as error:
             raise click.ClickException(f"cannot read {file}: {error.strerror}") from None
     if sys.stdin.isatty():
         click.echo("Type the value, and end it with Ctrl-D at the beginning of a line.", err=True)
-    return sys.stdin.buffer.read()
+    return read_standard_input()
 
 
 @click.command(cls=DashedArguments)

@@ -10,7 +10,7 @@ from typing import IO, Any
 
 import click
 
-from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.argument_parsing import check_text, read_standard_input
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.failures import CONDITION_STATUS
 from raftkv.cli.printing import one_line, value_of
@@ -19,6 +19,7 @@ from raftkv.client.answers import fields_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers, fence_name
 from raftkv.client.sync.runtime import run
 from raftkv.client.validation import checked_fence
+from raftkv.file_kinds import read_input
 
 _QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
 _WORD = rf"""(?:{_QUOTED}|[^\s"']\S*)"""
@@ -76,7 +77,7 @@ def txn(
     elif file is None and sys.stdin.isatty():
         raise click.UsageError("Expected a transaction, such as: raftkv txn --if 'missing(a)' --then 'set a 1'")
     else:
-        document = parse_transaction((file or sys.stdin.buffer).read())
+        document = parse_transaction(read_input(file, file.name) if file else read_standard_input())
     # The node checks the document. The client's own method would need it as objects, and return no keys.
     fence = checked_fence(lock)
     operation = Operation(

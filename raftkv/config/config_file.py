@@ -11,7 +11,7 @@ from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
 from raftkv.config.yaml_document import YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import read_text_file
+from raftkv.file_kinds import read_yaml_file
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
@@ -64,7 +64,7 @@ def parse_config(text: bytes | str, name: str) -> NodeConfig:
 def check_file(path: str) -> CheckedFile:
     """Return the content of a configuration file with all its mistakes."""
     try:
-        text, found = read_text_file(path, "configuration")
+        text, found = read_yaml_file(path, "configuration")
     except OSError as error:
         mistake = ConfigurationError(f"{path}: the configuration file cannot be read: {error.strerror}")
         return CheckedFile(config=None, mistakes=(mistake,))

@@ -10,7 +10,7 @@ import yaml
 
 from raftkv.config.yaml_document import compose_mapping
 from raftkv.errors import BadRequest, ConfigurationError
-from raftkv.file_kinds import read_text_file
+from raftkv.file_kinds import read_yaml_file
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
 from raftkv.kvstore.account_documents import namespace_command, role_command, user_command
@@ -82,7 +82,7 @@ def initial_commands(path: str | Path) -> list[Command]:
 
 def _root(path: Path) -> yaml.Node | None:
     try:
-        data, found = read_text_file(path, "accounts")
+        data, found = read_yaml_file(path, "accounts")
     except OSError as error:
         raise ConfigurationError(f"{path}: the accounts file cannot be read: {error.strerror}") from None
     if found:

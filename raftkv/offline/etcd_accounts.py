@@ -11,12 +11,11 @@ from typing import Any, Final
 from raftkv.errors import ConfigurationError
 from raftkv.etcd.auth_service import ROOT
 from raftkv.etcd.etcd_permissions import permission_of
-from raftkv.file_kinds import MAX_TEXT_BYTES, TOO_LARGE
+from raftkv.file_kinds import read_file
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, LOCK, AccessRole
 from raftkv.offline.etcd_snapshot import STORED
-from raftkv.persistence.file_access import storage_errors
 
 _PASSWORD_LINE: Final = re.compile(r"(.+):(\$2[aby]\$(?:0[4-9]|[12][0-9]|3[01])\$[./A-Za-z0-9]{53})")
 
@@ -50,10 +49,10 @@ class EtcdAccounts:
 
 def read_passwords(path: str) -> dict[str, str]:
     """Return the bcrypt hashes in a file of ``htpasswd`` by user."""
-    with storage_errors("read", path), open(path, "rb") as file:
-        data = file.read(MAX_TEXT_BYTES + 1)
-    if len(data) > MAX_TEXT_BYTES:
-        raise ConfigurationError(f"{path}: it {TOO_LARGE}")
+    try:
+        data = read_file(path)
+    except OSError as error:
+        raise ConfigurationError(f"{path}: cannot be read: {error.strerror}") from None
     lines = data.decode("utf-8-sig", "replace").splitlines()
     hashes = {}
     for number, line in enumerate(map(str.strip, lines), 1):

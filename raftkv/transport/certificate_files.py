@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from raftkv.errors import ConfigurationError
+from raftkv.file_kinds import read_file
 
 AUTHORITY_FILE: Final = "ca.crt"
 NODE_FILE: Final = "tls.crt"  #: the key of each certificate is beside it, with the suffix ``.key``
@@ -118,6 +119,6 @@ def date_text(moment: datetime) -> str:
 
 def _read(path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        return read_file(path)
     except OSError as error:
         raise ConfigurationError(f"{path}: cannot be read: {error.strerror}") from None

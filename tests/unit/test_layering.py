@@ -83,7 +83,7 @@ class LayeringTests(SynchronousTestCase):
         "dialing": set(),
         "discovery": {"tls", "dialing"},
         "config": {"errors", "discovery", "file_kinds"},
-        "transport": {"errors", "config", "tls", "private_files"},
+        "transport": {"file_kinds", "errors", "config", "tls", "private_files"},
         "raft": {"errors"},
         "kvstore": {"key_text", "errors", "checksums"},
         "interfaces": {"errors", "raft"},

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 
-from click import BadParameter
+from click import BadParameter, UsageError
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
 from raftkv.cli.argument_parsing import Duration
-from raftkv.cli.client_calls import DEFAULT_ADDRESSES
+from raftkv.cli.client_calls import DEFAULT_ADDRESSES, ClusterCalls, node_urls
 from raftkv.config import load_config
+from raftkv.testing.memory_store import MemoryStore
 
 CONF = Path(__file__).parents[3] / "conf"
 
@@ -23,6 +25,26 @@ class AddressTests(SynchronousTestCase):
         """Without an address, all nodes of the example cluster are tried."""
         nodes = [load_config(str(CONF / f"node{number}.yaml")) for number in (1, 2, 3)]
         self.assertEqual([f"http://{node.http_advertised_addr}" for node in nodes], list(DEFAULT_ADDRESSES))
+
+    def test_brackets(self) -> None:
+        """Brackets around anything but an IPv6 address are a usage error."""
+        for address in ("[127.0.0.1:8080]", "[:::::]:1", "127.0.0.1:0"):
+            self.assertIn("is not the address of a node", str(self.assertRaises(UsageError, node_urls, [address])))
+        self.assertEqual(node_urls(["[::1]:1,[fd00::2]"]), ("http://[::1]:1", "http://[fd00::2]:8080"))
+
+
+class EmptyValueTests(SynchronousTestCase):
+    def test_warning(self) -> None:
+        """Empty standard input is stored as a value, with a warning; an empty VALUE needs none."""
+        client = self.enterContext(MemoryStore().client())
+        self.patch(ClusterCalls, "client", lambda calls: nullcontext(client))
+        for arguments, is_warned in (([], True), ([""], False)):
+            client.set("a", "old")
+            done = CliRunner().invoke(main, ["set", "a", *arguments], input="")
+            self.assertEqual((done.exit_code, client.get("a"), "Warning" in done.stderr), (0, "", is_warned))
+            self.assertEqual(
+                "warnings" in CliRunner().invoke(main, ["set", "a", "--json", *arguments]).stdout, is_warned
+            )
 
 
 class NameTests(SynchronousTestCase):
