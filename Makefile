@@ -103,6 +103,8 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 	@for version in $(PYTHONS); do tests/find_python.sh $$version >/dev/null || exit 1; done
 	@test -x .components/etcd-clients/bin/vault || micromamba create -qy -p "$(CURDIR)/.components/etcd-clients" \
 		--override-channels -c conda-forge traefik=3.7 coredns=1.8 vault=2.0
+	@test -x .components/nginx-newest/sbin/nginx || micromamba create -qy -p "$(CURDIR)/.components/nginx-newest" \
+		--override-channels -c conda-forge "nginx>=1.29.7"
 	@test -x .components/actionlint/bin/actionlint || micromamba create -qy -p "$(CURDIR)/.components/actionlint" \
 		--override-channels -c conda-forge actionlint
 	@$(BIN)/python -m tests.acceptance_queue -j $$(($(JOBS) + 1)) $(FLAGS)

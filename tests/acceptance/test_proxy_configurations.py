@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import http.client
 import shutil
 import signal
+import ssl
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -18,9 +20,9 @@ from raftkv.client.sync import KVClient
 from tests.acceptance.host_networks import make_network
 from tests.functional.commands import run_here
 from tests.functional.manual_commands import blocks
-from tests.functional.processes import PATIENCE_SECONDS, RAFTKV, FunctionalTestCase, Node, etcd_program
+from tests.functional.processes import PATIENCE_SECONDS, RAFTKV, ROOT, FunctionalTestCase, Node, etcd_program
 
-FILES = Path(__file__).resolve().parents[2] / "deploy/proxies"
+FILES = ROOT / "deploy/proxies"
 NODES = ("node1", "node2", "node3")
 _OUTAGE_SECONDS = 40  # four times the TTL of a lock
 
@@ -100,7 +102,8 @@ class ProxyScenarios:
         for settings in FILES.glob(f"{Path(name).stem}-sysctl.conf"):
             self.network.run("kv", "sysctl", "-p", str(settings))
         mounts = f"mount --bind etc {target}; for d in /run /var/log; do mount -t tmpfs none $d; done"
-        proxy = self.start_on("kv", self.make_node("kv"), *self.command, mounts=f"{mounts}; mkdir /var/log/nginx")
+        mounts += "; mkdir -p /var/log/nginx /run/var/log/nginx /run/var/run/nginx /run/var/tmp/nginx"
+        proxy = self.start_on("kv", self.make_node("kv"), *self.command, mounts=mounts)
         self.addCleanup(proxy.stop)  # SIGKILL would leave its workers
 
     def new_client(self, **options: float) -> KVClient:
@@ -117,6 +120,11 @@ class ProxyScenarios:
         self.wait_for_queue(length + 1)
         return waiter
 
+    def silence(self, role: str) -> None:
+        """Let the machine of a node drop all packets."""
+        failed = next(node for node in self.members if node.control("GET", "/v1/status").json["role"] == role)
+        self.network.silence(failed.name)
+
     def check_silent(self, role: str) -> None:
         holders = [self.new_client() for _ in range(10)]
         locks = [client.lock(f"lock{number}").acquire() for number, client in enumerate(holders)]
@@ -124,8 +132,7 @@ class ProxyScenarios:
             # With so many, the proxy sends some to the machine that fails.
             waiters = [self.threads.submit(_take_turn, self.new_client()) for _ in range(9)]
             self.wait_for_queue(len(waiters))
-            failed = next(node for node in self.members if node.control("GET", "/v1/status").json["role"] == role)
-            self.network.silence(failed.name)
+            self.silence(role)
             errors = []
             end = time.monotonic() + _OUTAGE_SECONDS
 
@@ -149,6 +156,24 @@ class ProxyScenarios:
     def test_silent_leader(self) -> None:
         """The same holds for the leader's machine."""
         self.check_silent("leader")
+
+    def test_request_without_a_retry(self) -> None:
+        """A client that does not repeat its requests gets all responses while a follower's machine is off."""
+        context = ssl.create_default_context(cafile=self.ca)
+
+        def read(_: int) -> object:
+            address = self.url.removeprefix("https://")
+            with contextlib.closing(http.client.HTTPSConnection(address, timeout=40, context=context)) as connection:
+                try:
+                    connection.request("GET", "/v1/kv/k")
+                    return connection.getresponse().status
+                except OSError as error:
+                    return repr(error)
+
+        # These would leave idle connections to every node, if the proxy kept any.
+        self.assertEqual([*self.threads.map(read, range(30))], [200] * 30)
+        self.silence("follower")
+        self.assertEqual([*self.threads.map(read, range(30))], [200] * 30)
 
     def test_queue(self) -> None:
         """A waiter leaves the queue with its process or machine. The others keep their order for over a minute."""
@@ -187,3 +212,13 @@ class HaproxyTests(ProxyScenarios, FunctionalTestCase):
 
 class NginxTests(ProxyScenarios, FunctionalTestCase):
     configuration, command = "nginx.conf", ("nginx", "-g", "daemon off;")
+
+
+class NewestNginxTests(ProxyScenarios, FunctionalTestCase):
+    """conda-forge's build, which keeps its files below a prefix."""
+
+    configuration = "nginx.conf"
+    command = (
+        str(ROOT / ".components/nginx-newest/sbin/nginx"),
+        *("-p", "/run", "-c", "/etc/nginx/nginx.conf", "-g", "daemon off;"),
+    )
