@@ -13,6 +13,7 @@ from raftkv.log_lines.line_backlog import LineBacklog
 
 _MAX_UNWRITTEN_BYTES: Final = 4 * 1024 * 1024
 _WAIT_SECONDS: Final = 0.02  # in each second, for all lines together
+_GATHER_SECONDS: Final = 0.01
 _FINISH_SECONDS: Final = 3.0
 
 
@@ -44,7 +45,7 @@ class LogWriter:
         self._thread: threading.Thread | None = None
         self._is_finished = False
         self._is_idle = False
-        self._allowance_seconds = 0.0
+        self._allowance_seconds = _WAIT_SECONDS
         self._renewed_at = float("-inf")
 
     def add(self, level: object, line: object, size_bytes: int) -> None:
@@ -109,6 +110,8 @@ class LogWriter:
                 action()
             if lines and self._write(lines):
                 self._report_dropped()
+            if self._allowance_seconds <= 0:  # many lines, as in the access log: a switch of threads for each is costly
+                time.sleep(_GATHER_SECONDS)
 
     def _write(self, lines: list[object]) -> bool:
         """Return whether the lines were written."""

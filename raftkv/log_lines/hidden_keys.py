@@ -63,7 +63,7 @@ def _field_without_keys(name: str, value: object) -> object:
 
 
 def _message_without_keys(error: object) -> str:
-    if isinstance(error, MissingRight) and "namespace" in error.needs:
+    if isinstance(error, MissingRight) and error.needs and "namespace" in error.needs:
         return f"the request needs the right {error.needs['right']} in the namespace {error.needs['namespace']}"
     if isinstance(error, (OSError, ConfigurationError)):  # these quote paths and settings
         return without_keys(safe_str(error))
