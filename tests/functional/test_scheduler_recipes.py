@@ -97,3 +97,4 @@ class SchedulerTests(FunctionalTestCase):
         self.assertEqual(ended, [])
         client.close()
         self.wait_until(lambda: len(ended) == 2, "both threads to end")
+        self.assertEqual([each for each in schedulers if each.running], [])
