@@ -152,20 +152,18 @@ class SemaphoreProgram(LockProgram):
         """
         prefix, limit = self._prefix, str(self._limit)
         join = (Put(key, limit, lease), Range(prefix=prefix, count_only=True))
-        if_empty = Transaction(
-            compare=[Compare(None, "version", "=", 0, prefix)], success=join, failure=[Range(prefix=prefix)]
-        )
+        if_empty = Transaction(compare=[Compare(None, "version", "=", 0, prefix)], success=join)
         whole = Transaction(compare=[Compare(None, "value", "=", limit, prefix)], success=join, failure=[if_empty])
         while True:
             result = await self._engine.call(operations.transaction(whole, None), timeout_seconds=self._timeout)
             if isinstance(nested := result.results[0], TransactionResult):
                 result = nested
-            page = result.results[-1]
-            assert isinstance(page, Page)  # for mypy
             if result.succeeded:
+                page = result.results[-1]
+                assert isinstance(page, Page)  # for mypy
                 return page.count
-            others = [record for record in page.records if record.value != limit.encode()]
-            if not await self._delete_abandoned(others):
+            queue, _ = await self._read_queue()
+            if others := [record for record in queue if record.value != limit.encode()]:
                 theirs = others[0].value[:20].decode(errors="replace")
                 problem = f"the semaphore {self._name!r} is in use with the limit {theirs}"
                 raise Conflict(f"limit: found {limit}, but {problem}")
@@ -182,7 +180,8 @@ class SemaphoreProgram(LockProgram):
         call, timeout = self._engine.call, self._timeout
         deleted = set()
         for record in records:
-            if record.lease or not _is_limit(record.value):  # any other value is the data of an application
+            # A key with another name or value than those of a place is the data of an application.
+            if record.lease or semaphore_of(record.key) != self._name or not _is_limit(record.value):
                 continue
             if not (await call(operations.lock_info(record.key_bytes), timeout_seconds=timeout)).is_held:
                 await call(operations.delete(record.key_bytes, None, None), timeout_seconds=timeout)

@@ -50,4 +50,11 @@ MUTANTS = (
         edits=(Edit("raftkv/client/programs/semaphore_program.py", ")).is_held:", ")).waiting:"),),
         hints=("tests.unit.client.test_semaphores",),
     ),
+    Mutant(
+        name="semaphore-deletes-other-key",
+        rule="A semaphore deletes only keys that have the name of a place in its queue.",
+        reference="our design",
+        edits=(Edit("raftkv/client/programs/semaphore_program.py", " or semaphore_of(record.key) != self._name", ""),),
+        hints=("tests.unit.client.test_semaphores",),
+    ),
 )

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import Any
 
 from raftkv import errors
 from raftkv.client import ClientClosed, SemaphoreFull
+from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
@@ -125,10 +127,18 @@ class SemaphoreTests(FlavouredTestCase):
         waiting.result(GUARD_SECONDS)
 
     def test_other_data_stays(self) -> None:
-        """A key among the queue whose value is not a limit is not deleted."""
-        self.run_call(lambda: self.client.set("s.semaphore/note", "mine"))
-        self.fails(errors.Conflict, self.client.semaphore("s", 1).acquire)
-        self.assertEqual(self.run_call(lambda: self.client.get("s.semaphore/note")), "mine")
+        """A key among the queue is deleted only if both its name and its value are those of a place."""
+        for key, value in ("s.semaphore/count", "5"), ("s.semaphore/" + "0" * 16, "mine"):
+            self.run_call(partial(self.client.set, key, value))
+            self.fails(errors.Conflict, self.client.semaphore("s", 1).acquire)
+            self.assertEqual(self.run_call(partial(self.client.get, key)), value)
+            self.run_call(partial(self.client.delete, key))
+
+    def test_other_limit_in_long_queue(self) -> None:
+        """Another limit is found after more keys than the range of a transaction returns."""
+        queue = {f"s.semaphore/{number}": "1" for number in range(MAX_RANGE_RECORDS)}
+        self.run_call(lambda: self.client.put_many({**queue, "s.semaphore/last": "2"}))
+        self.assertIn("with the limit 2", str(self.fails(errors.Conflict, self.client.semaphore("s", 1).acquire)))
 
     def test_info(self) -> None:
         """The state has the limit, the holders in order, and the number of waiters."""
