@@ -20,9 +20,10 @@ PAUSE_SECONDS: Final = 0.2  #: between two readings
 PATIENCE_SECONDS: Final = 3.0  #: in which a voter has to reach the goal
 TOLERANT_VOTERS: Final = 3  #: the fewest of which one can fail
 STUCK_ADVICE: Final = (
-    "check its disk, its connections and its log. If it was started from an old copy of its data directory, start it "
-    "with an empty one"
+    "check its disk, its connections, its log and the leader's. If it was started from an old copy of its data "
+    "directory, start it with an empty one"
 )
+_EXCUSED_SNAPSHOTS: Final = 2  # failures in a row; an interrupted transfer continues where it has ended
 
 #: A voter with one of these may have every entry, but could not elect a leader or take the next writes.
 DISABLING_ALARMS: Final = frozenset(
@@ -78,6 +79,7 @@ class ToleranceCheck:
         self._began: float | None = None
         self._goal: _Goal | None = None
         self._positions: dict[str, tuple[int, float]] = {}  # of each voter's log, and when it was first seen there
+        self._failed_snapshots: dict[str, int] = {}  # of each voter, when it was first seen to need one
 
     def answer(self, cluster: Document, statuses: Statuses, seconds: float) -> FaultTolerance | None:
         """Return the answer, or ``None`` if it needs another reading after :data:`PAUSE_SECONDS`.
@@ -97,13 +99,15 @@ class ToleranceCheck:
                 return None
             return FaultTolerance(can_lose_node=False, reason=f"{name} does not confirm that it leads", voters={})
         if self._goal is None or self._goal.term != leader["term"]:
-            self._goal, self._positions = (
-                _Goal(leader["term"], leader["last_index"], leader["applied_index"], seconds),
-                {},
-            )
+            self._goal = _Goal(leader["term"], leader["last_index"], leader["applied_index"], seconds)
+            self._positions, self._failed_snapshots = {}, {}
         goal = self._goal
         voters = {each: self._judge(members[each], statuses.get(each), leader, goal, seconds) for each in members}
         voters |= _without_connections([each for each in voters if voters[each].state == "current"], name, statuses)
+        if leader["commit_index"] < goal.last_index and _conclusion(voters, name).can_lose_node:
+            # The documents do not show the two sides of a joint configuration. It ends as soon as it is committed.
+            reason = f"has committed {leader['commit_index']} of {goal.last_index} entries"
+            voters[name] = Voter(state="behind", reason=reason)
         has_time = seconds - goal.seconds < PATIENCE_SECONDS and waited_seconds < 2 * PATIENCE_SECONDS
         if has_time and any(voter.state in ("behind", "disconnected") for voter in voters.values()):
             return None
@@ -121,7 +125,7 @@ class ToleranceCheck:
         position = min(match_index, status["last_index"])
         if position < goal.last_index:
             if member["healthy"] and max(match_index, status["commit_index"]) + 1 < leader["first_index"]:
-                return Voter(state="behind", reason="needs a snapshot")  # its log stands still until that has arrived
+                return self._judge_snapshots(member)
             if self._positions.get(member["id"], (-1, 0.0))[0] != position:
                 self._positions[member["id"]] = position, seconds
             where = f"at entry {position} of {leader['last_index']}"
@@ -138,6 +142,13 @@ class ToleranceCheck:
         if member.get("promoting"):
             return Voter(state="behind", reason="is being promoted")
         return Voter(state="current")
+
+    def _judge_snapshots(self, member: Document) -> Voter:
+        """Judge a voter whose log stands still until a snapshot has arrived. A transfer that stalls fails."""
+        failures = member.get("failed_snapshots", 0)
+        if failures > max(self._failed_snapshots.setdefault(member["id"], failures), _EXCUSED_SNAPSHOTS):
+            return Voter(state="stuck", reason=f"makes no progress, since its snapshots fail ({failures} in a row)")
+        return Voter(state="behind", reason="needs a snapshot")
 
 
 def _without_connections(names: list[str], leader: str, statuses: Statuses) -> dict[str, Voter]:

@@ -37,6 +37,7 @@ class ProgressView:
     :ivar room: how much space its disk has, according to its last report; ``None`` before the first one.
     :ivar priority: its priority as leader; ``None`` if unknown.
     :ivar round_trip_seconds: how long it takes to respond to a heartbeat, smoothed; ``None`` if unknown.
+    :ivar failed_snapshots: how many transfers of a snapshot have failed in a row.
     """
 
     match_index: int
@@ -48,6 +49,7 @@ class ProgressView:
     priority: int | None = None
     round_trip_seconds: float | None = None
     memory: Memory = Memory.AMPLE
+    failed_snapshots: int = 0
 
     def answers_within(self, ticks: int) -> bool:
         """Return whether the peer has acknowledged entries in this term, and has been silent for fewer ticks."""
@@ -131,6 +133,7 @@ class PeerProgress:
         self.is_reachable = self.is_approved = True
         self.healthy_ticks = 0
         self._due_index = 0
+        self._failed_snapshots = 0
         self._round_trip_seconds: float | None = None
         self._probe_sent = False
         self._probe_has_entries = False
@@ -274,6 +277,7 @@ class PeerProgress:
         """
         if self.state is not ProgressState.SNAPSHOT:
             return
+        self._failed_snapshots = 0 if delivered else self._failed_snapshots + 1
         self.next_index = max(self.match_index, index if delivered else self.pending_snapshot) + 1
         self._enter(ProgressState.PROBE)
         self._probe_sent = True
@@ -290,6 +294,7 @@ class PeerProgress:
             memory=self.memory,
             priority=self.priority,
             round_trip_seconds=self._round_trip_seconds,
+            failed_snapshots=self._failed_snapshots,
         )
 
     def _enter(self, state: ProgressState) -> None:

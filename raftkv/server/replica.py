@@ -574,6 +574,7 @@ class Replica(Service):
             "disk": progress.room.name.lower() if progress.room is not None else None,
             "leader_priority": progress.priority,
             "round_trip": progress.round_trip_seconds and round(progress.round_trip_seconds, 6),
+            **({"failed_snapshots": progress.failed_snapshots} if progress.failed_snapshots else {}),
         }
 
     def lower_feature_level(self, level: int) -> Deferred[dict[str, Any]]:

@@ -7,16 +7,18 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import ensureDeferred
+from twisted.internet.defer import ensureDeferred, fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import NodeConfig
+from raftkv.errors import Conflict
 from raftkv.fault_tolerance import FaultTolerance
 from raftkv.kvstore.commands import put
 from raftkv.raft.state import ServerState
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
+from raftkv.server.snapshots.snapshot_transfers import SnapshotSink
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.corruption import put_stray_key
 from raftkv.simulation.faults import Faults, FaultSettings
@@ -168,6 +170,16 @@ class QuietFaultTests(ExperimentTestCase):
         cluster.revert_disk(name, copy)
         cluster.start(name)
         self.assert_no(experiment, f"{name} makes no progress", needs=other)
+
+    def test_refused_snapshots(self) -> None:
+        """A voter that refuses each snapshot has contact and no alarm, but no progress."""
+        self.patch(SnapshotSink, "begin", lambda *_: fail(Conflict("refused by the test")))
+        experiment = Experiment(3, snapshot_interval_seconds=0.1)
+        cluster, (name, other) = experiment.cluster, experiment.followers()
+        cluster.crash(name, power_loss=False)
+        cluster.clock.advance(15)
+        cluster.start(name)
+        self.assert_no(experiment, f"{name} makes no progress, since its snapshots fail", needs=other)
 
     def test_full_memory(self) -> None:
         """A voter without memory follows the log, but does not count for a write that needs space."""

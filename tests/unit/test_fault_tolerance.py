@@ -86,6 +86,17 @@ class ToleranceTests(SynchronousTestCase):
             self.assertEqual(answer.voters["b"].reason, "makes no progress at entry 7 of 100")
             self.assertEqual(self.results(answer), ["ok", "problem"])
 
+    def test_failing_snapshots(self) -> None:
+        """A voter makes no progress while its snapshots keep failing, but does after one failure or earlier ones."""
+        for failures, state in (([3, 4, 5, 6], "stuck"), ([0, 0, 1, 1], "behind"), ([9, 9, 9, 9], "behind")):
+            readings = [reading(b={"index": 5, "failed_snapshots": each}) for each in failures]
+            self.assertEqual(self.ask(readings.__getitem__).voters["b"].state, state)
+
+    def test_uncommitted(self) -> None:
+        """Five of seven are not enough if the other two are the majority of the new side of a joint configuration."""
+        answer = self.ask(lambda _: reading("abcdefg", a={"commit_index": 99}, b=None, c=None))
+        self.assertRegex(str(answer), "^no, .*a has committed 99 of 100 entries")
+
     def test_alarms(self) -> None:
         """Only some alarms keep a voter from counting. On the leader, they decide alone."""
         self.assertLessEqual(DISABLING_ALARMS, {alarm.name for alarm in ALARMS})
