@@ -96,6 +96,8 @@ class SafetyChecker:
         self._elections.hard_state_grows(name, watched.queued.hard_state, write)
         if write.entries:
             self._logs.append_is_lawful(name, watched, view, write)
+        if write.lost_term and not watched.former:
+            raise Violation("needless loss", f"{name} gives up its vote in term {write.lost_term}, on its first disk")
         watched.lost_term = max(watched.lost_term, write.lost_term)
         watched.queued.take(write)
         watched.pending.append(write)

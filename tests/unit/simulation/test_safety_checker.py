@@ -458,6 +458,14 @@ class LostEntriesTests(SafetyCheckerTestCase):
         violation = self.assertRaises(Violation, self.come_back, term=1)
         self.assertEqual("loss without a new term", violation.rule)
 
+    def test_needless_loss(self) -> None:
+        """Only a node whose disk was replaced may find that it is an old copy."""
+        loss = Write(write_id=9, hard_state=HardState(term=2), lost_term=2)
+        self.assert_breach("needless loss", self.checker.written, "b", loss)
+        self.checker.wiped("c", incarnation="same")
+        self.start("c", nothing())
+        self.checker.written("c", loss)
+
     def test_vote(self) -> None:
         """B42: it must not vote before it has caught up."""
         self.come_back(term=2)
