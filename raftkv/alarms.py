@@ -130,7 +130,8 @@ ALARMS: Final = (
     Alarm(
         name="log_incomplete",
         meaning="the node lost log entries and does not vote until it has caught up",
-        advice="start the other nodes, if any are down; otherwise nothing",
+        advice="start the other nodes, if any are down. If the voters without this alarm are no majority even then, no "
+        "leader can be elected: run raftkv recover on the node with the newest log, which can lose writes",
         page="troubleshooting.md#damaged-log",
     ),
     Alarm(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftkv.alarms import ALARMS
 from raftkv.errors import RaftKVError
 from raftkv.server import driver
 from raftkv.simulation.checked_cluster import CheckedCluster
@@ -56,3 +57,25 @@ class OldCopyTests(ClusterTestCase):
         self.assertEqual((self.cluster.leader(), self.alarms()), (None, ["log_incomplete"]))
         self.cluster.start(self.first)
         self.wait(lambda: self.value() == b"6" and not self.alarms())
+
+
+class MajorityTests(ClusterTestCase):
+    """Both followers start from old copies at the same time."""
+
+    def test_advice(self) -> None:
+        """No leader is elected although all nodes run, so the alarm that stays says how to recover."""
+        cluster = self.cluster = CheckedCluster(settings=ClusterSettings(), network_settings=NetworkSettings(), seed=1)
+        self.written = 0
+        cluster.start_all()
+        self.wait(lambda: cluster.leader() is not None)
+        self.write(self.leader(), 3)
+        copies = {name: cluster.nodes[name].disk.copy() for name in self.followers()}
+        self.write(self.leader(), 3)
+        for name, copy in copies.items():
+            cluster.revert_disk(name, copy)
+            cluster.start(name)
+        cluster.clock.advance(10)
+        self.assertIsNone(cluster.leader())
+        for name in copies:
+            self.assertIn("log_incomplete", self.replica(name).status()["alarms"])
+        self.assertIn("raftkv recover", next(alarm.advice for alarm in ALARMS if alarm.name == "log_incomplete"))
