@@ -58,7 +58,7 @@ def run_stalled(number: int, tests: list[str], rounds: int) -> int:
         output = b"".join(_stalled_output(trial, {})).decode(errors="replace")
     failures, _ = run.parse_problems(output)
     if trial.returncode and not failures:
-        failures.append(output[-3000:])
+        failures.append(f"{output[-1000:]}\ntrial ended with status {trial.returncode}")
     print(*failures, f"process {number}: {len(tests) * rounds} tests, {len(failures)} failures", sep="\n", flush=True)
     return len(failures)
 
