@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
 from raftkv.raft.disk_condition import Memory, Room
+from raftkv.raft.messages import quick_value
 from raftkv.raft.ready import EntriesWanted
 
 # A probe is repeated after each heartbeat, and heartbeats overtake entries. A larger one is repeated without its
@@ -29,7 +29,7 @@ class ProgressState(Enum):
     SNAPSHOT = "snapshot"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class ProgressView:
     """A copy of a peer's progress, for the status of the node.
 

@@ -12,10 +12,9 @@ or sees a later term. And the follower determines its duration, so that nodes wi
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from raftkv.raft.messages import HeartbeatResponse
+from raftkv.raft.messages import HeartbeatResponse, quick_value
 
 #: The most rounds, or requests of a follower, that are unanswered at once.
 MAX_UNDER_WAY: Final = 256
@@ -23,7 +22,7 @@ MAX_UNDER_WAY: Final = 256
 _Read = TypeVar("_Read")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class ReadRequest:
     """A request for a read index.
 

@@ -46,7 +46,7 @@ class Write:
         return self.hard_state is None and self.snapshot is None and bool(self.entries)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@quick_value
 class ReadState:
     """The result of a request for a read index.
 

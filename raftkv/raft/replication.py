@@ -118,8 +118,8 @@ class Replication:
                 progress.promised_until = max(progress.promised_until, until)
             if message.sent_at and self._state.now is not None and message.sent_at <= self._state.now:
                 progress.note_round_trip(self._state.now - message.sent_at)
-            progress.room, progress.memory = Room(message.room), Memory(message.memory)
-            if message.room or message.memory or self._may_have_full_peer:
+            if (message.room, message.memory) != (progress.room, progress.memory):
+                progress.room, progress.memory = Room(message.room), Memory(message.memory)
                 self._may_have_full_peer = Room.NONE in map(_room_of, self.peers.values())
             progress.priority, progress.is_fit = message.priority, message.is_fit
             progress.has_listeners = message.has_listeners
