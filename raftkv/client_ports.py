@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory, IReactorTime, IStreamServerEndpoint
 from zope.interface import implementer
 
-from raftkv.access.access_journal import append_to_file
+from raftkv.access.access_journal import Append, append_to_file
 from raftkv.access.authorizer import Authorizer
 from raftkv.access.passwords import RunBlocking
 from raftkv.config import NodeConfig
@@ -48,7 +48,7 @@ class PortEnvironment:
     :ivar wall_seconds: returns Unix time.
     :ivar random: for the secrets of tokens and for lease ids; only tests and simulations pass a seeded one.
     :ivar run_blocking: calls a function in a thread; by default it blocks the caller.
-    :ivar append: appends to the audit file.
+    :ivar append: appends to the audit file; by default it blocks the caller.
     :ivar rpc_endpoint: where the RPC port listens when it is started.
     :ivar quota: of the connections to all ports.
     :ivar collectors: additional metrics, such as those of the process.
@@ -58,7 +58,7 @@ class PortEnvironment:
     wall_seconds: Callable[[], float]
     random: Random = field(default_factory=SystemRandom)
     run_blocking: RunBlocking = execute
-    append: Callable[[str, bytes], None] = append_to_file
+    append: Append = append_to_file
     rpc_endpoint: IStreamServerEndpoint = field(default_factory=_NoEndpoint)
     quota: ConnectionQuota = field(default_factory=ConnectionQuota)
     collectors: tuple[Collector, ...] = ()

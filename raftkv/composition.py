@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 import secrets
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,11 +18,12 @@ from typing import Any, Final
 
 from prometheus_client import ProcessCollector
 from twisted.application.service import IService
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, execute
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from raftkv import checksums
+from raftkv.access.access_journal import append_to_file
 from raftkv.access.authorizer import Authorizer
 from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
@@ -311,6 +313,7 @@ class _NodeServices:
             clock=self._reactor,
             wall_seconds=time.time,
             run_blocking=self._run_blocking,
+            append=self._append_to_audit_file,
             rpc_endpoint=self._rpc_port,
             quota=self._quota,
             collectors=(ProcessCollector(registry=None), self._log_writes, self._workers, dropped_lines),
@@ -365,6 +368,16 @@ class _NodeServices:
 
     def _run_blocking(self, work: Callable[[], Any]) -> Deferred[Any]:
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), work)
+
+    def _append_to_audit_file(self, path: str, data: bytes) -> Deferred[None]:
+        """Append in a daemon thread. The reactor would wait for a thread of its pool at the exit, also if it hangs."""
+        appended: Deferred[None] = Deferred()
+
+        def append() -> None:
+            self._reactor.callFromThread(execute(append_to_file, path, data).chainDeferred, appended)
+
+        threading.Thread(target=append, name="raftkv-audit-file", daemon=True).start()
+        return appended
 
 
 @contextmanager

@@ -13,10 +13,10 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 import orjson
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from raftkv.access.passwords import RunBlocking
 from raftkv.errors import RaftKVError
 from raftkv.log_lines.hidden_keys import hiding_keys
 from raftkv.log_lines.line_backlog import LineBacklog
@@ -29,7 +29,10 @@ _SHORTENED_CHARACTERS: Final = 200  # of each text in a line that is too long; J
 _MAX_UNWRITTEN_BYTES: Final = 32 * 1024 * 1024
 _WARNING_SECONDS: Final = 60.0
 _MAX_WARNED: Final = 50  # callers of one user in that time
+_FINISH_SECONDS: Final = 5.0
 
+#: Appends to the file with a path. It blocks, or returns a ``Deferred``.
+Append = Callable[[str, bytes], Deferred[None] | None]
 #: A user and a result. With the result, wrong passwords for a user do not count against the user's own requests.
 _Source = tuple[str | None, str]
 
@@ -70,7 +73,6 @@ def append_to_file(path: str, data: bytes) -> None:
 class AccessJournal:
     """The records of one node. Requests never wait for the audit file.
 
-    :param append: appends to the file with this path.
     :ivar records_writes: whether permitted writes belong in the audit file; likewise ``records_reads``.
     :ivar has_failed: whether the audit file cannot be written.
     :ivar is_encrypted: whether the names of keys must stay out of the log; the audit file has them anyway.
@@ -78,11 +80,8 @@ class AccessJournal:
 
     _log = Logger()
 
-    def __init__(
-        self, run: RunBlocking, append: Callable[[str, bytes], None], wall_seconds: Callable[[], float]
-    ) -> None:
+    def __init__(self, append: Append, wall_seconds: Callable[[], float]) -> None:
         self.records_writes = self.records_reads = self.has_failed = self.is_encrypted = False
-        self._run = run
         self._append = append
         self._wall_seconds = wall_seconds
         self._tallies: dict[str | None, dict[tuple[str, str], CallerTally]] = {}  # by user, the most recent last
@@ -168,7 +167,7 @@ class AccessJournal:
     def tick(self) -> None:
         """Write the new records, and log the sums of repeated refusals."""
         if not self._writing.locked:
-            self.flush()
+            self._writing.run(self._write)
         now = self._wall_seconds()
         if abs(now - self._reported_at) >= _WARNING_SECONDS:
             self._reported_at = now
@@ -180,9 +179,11 @@ class AccessJournal:
                     "refused {user} at {peer} {count} more times", user=_shown(tally), peer=tally.address, count=count
                 )
 
-    def flush(self) -> Deferred[None]:
-        """Write the new records; fires afterwards, also if that has failed."""
-        return self._writing.run(self._write)
+    def finish(self, clock: IReactorTime) -> Deferred[None]:
+        """Write the last records; fires afterwards, also if that has failed, or after a few seconds."""
+        return self._writing.run(self._write).addTimeout(
+            _FINISH_SECONDS, clock, lambda *_: self._fail("it is too slow for the stop")
+        )
 
     async def _write(self) -> None:
         lines, dropped = self._unwritten.take()
@@ -194,7 +195,7 @@ class AccessJournal:
             return
         self._is_path_new = False
         try:
-            await self._run(lambda: self._append(path, data))
+            await maybeDeferred(self._append, path, data)
         except OSError as error:
             self._fail(error.strerror or str(error))
             self._is_path_new = not data

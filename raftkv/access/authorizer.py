@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.access.access_journal import AccessJournal, append_to_file
+from raftkv.access.access_journal import AccessJournal, Append, append_to_file
 from raftkv.access.account_management import AccountManagement
 from raftkv.access.caller_access import Access
 from raftkv.access.caller_rights import CallerRights, tls_refusal
@@ -77,7 +77,7 @@ class Authorizer(Service):
     """Admits the requests of all ports of one node.
 
     :param wall_seconds: returns Unix time, by which tokens expire.
-    :param run_blocking: for password hashes and the audit file; by default they block the caller.
+    :param run_blocking: for password hashes; by default they block the caller.
     :param append: appends to the audit file.
     :ivar management: shows and changes the accounts.
     :ivar overload: the ports ask it before they spend time on a request.
@@ -95,9 +95,9 @@ class Authorizer(Service):
         config: NodeConfig = _DEFAULTS,
         run_blocking: RunBlocking = execute,
         random_bytes: Callable[[int], bytes] = secrets.token_bytes,
-        append: Callable[[str, bytes], None] = append_to_file,
+        append: Append = append_to_file,
     ) -> None:
-        self._journal = AccessJournal(run_blocking, append, wall_seconds)
+        self._journal = AccessJournal(append, wall_seconds)
         self._local = LocalAccounts(key_value, node, config, self._journal, clock, wall_seconds)
         self._passwords = PasswordChecks(run_blocking, clock.seconds, random_bytes(32))
         self._known: dict[tuple[object, ...], Access] = {}
@@ -124,13 +124,13 @@ class Authorizer(Service):
         self._tick()
 
     def stopService(self) -> Deferred[None]:
-        """Fire when the audit file is complete."""
+        """Fire when the audit file is complete, or has taken too long."""
         super().stopService()
         self._local.renewals.stop()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        return self._journal.flush()
+        return self._journal.finish(self._local.clock)
 
     def _tick(self) -> None:
         self._timer = self._local.clock.callLater(_TICK_SECONDS, self._tick)

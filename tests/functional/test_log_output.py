@@ -16,6 +16,16 @@ from tests.functional.processes import PATIENCE_SECONDS, Node
 from tests.functional.raw_connections import frame, hello
 
 _REQUESTS = 400  # whose lines exceed the 4 MiB that a node keeps
+_HANGING_AUDIT_FILE = """
+import os, threading
+
+def hanging_open(path, *arguments, real_open=os.open, **options):
+    if os.path.basename(path) == "audit":
+        threading.Event().wait()
+    return real_open(path, *arguments, **options)
+
+os.open = hanging_open
+"""
 
 
 class UnreadLogTests(CommandTestCase):
@@ -70,6 +80,18 @@ class UnreadLogTests(CommandTestCase):
         self.assertEqual(numbers, [*range(len(numbers))])
         (reported,) = map(int, re.findall(rb"(\d+) lines of this log were dropped", received))
         self.assertTrue(0 < _REQUESTS - len(numbers) <= dropped <= reported, (len(numbers), dropped, reported))
+
+
+class HangingAuditFileTests(CommandTestCase):
+    def test_stop(self) -> None:
+        """A node whose audit file hangs serves, stops with status 0, and logs that records are lost."""
+        (self.folder / "sitecustomize.py").write_text(_HANGING_AUDIT_FILE)
+        node = self.make_node(audit={"file": "audit", "level": "all"})
+        node.start(first_path=str(self.folder.absolute()))
+        self.wait_ready(node)
+        self.assertEqual(node.set("k", "v").status, 200)
+        self.assertEqual(node.stop(), 0)
+        self.assertIn("(audit.file), so records are lost: it is too slow for the stop", node.log())
 
 
 class EncryptedLogTests(CommandTestCase):

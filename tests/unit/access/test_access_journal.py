@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from twisted.internet.defer import execute
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -109,7 +110,7 @@ class AuditFileTests(SynchronousTestCase):
     def test_failure_and_rotation(self) -> None:
         """An unwritable file is reported until it can be written; a rotated one is created again, for its owner."""
         path = Path(self.mktemp()) / "audit"
-        journal = AccessJournal(execute, append_to_file, lambda: 1.0)
+        journal = AccessJournal(append_to_file, lambda: 1.0)
         journal.configure(str(path), "all")
         journal.tick()
         self.assertTrue(journal.has_failed)
@@ -121,13 +122,30 @@ class AuditFileTests(SynchronousTestCase):
         journal.tick()
         self.assertEqual((json.loads(path.read_text())["key"], path.stat().st_mode & 0o777), ("a\nb", 0o600))
 
+    def test_stop(self) -> None:
+        """A stop waits for the write in progress and for the last records, but only for five seconds in all."""
+        for completed in range(3):
+            clock, writes = Clock(), [Deferred(), Deferred()]
+            journal = AccessJournal(lambda path, data, pending=[*writes]: pending.pop(0), lambda: 1.0)
+            journal.configure("audit", "all")
+            journal.tick()
+            journal.record(journal.tally("ann", "token", "::1"), "allowed", {})
+            finished = journal.finish(clock)
+            clock.advance(4)
+            for write in writes[:completed]:
+                self.assertNoResult(finished)
+                write.callback(None)
+            clock.advance(1)
+            self.successResultOf(finished)
+            self.assertEqual((journal.has_failed, clock.getDelayedCalls()), (completed < 2, []))
+
 
 class FloodTests(SynchronousTestCase):
     """What one caller does never removes the records of another."""
 
     def setUp(self) -> None:
         self.file = bytearray()
-        self.journal = AccessJournal(execute, lambda path, data: self.file.extend(data), lambda: 1.0)
+        self.journal = AccessJournal(lambda path, data: self.file.extend(data), lambda: 1.0)
         self.journal.configure("audit", "all")
 
     def test_dropped_lines(self) -> None:
