@@ -19,7 +19,7 @@ from raftkv.errors import ConfigurationError, MissingRight
 
 _HIDDEN: Final = "-"
 _QUOTED: Final = r"""(['"])(?:\\.|(?!\1).)*\1?"""  # a shortened text has no closing quote
-_BYTES_LITERAL: Final = re.compile(rf"\bb{_QUOTED}")
+_BYTES_LITERAL: Final = re.compile(rf"(?<!\w[./-])\bb{_QUOTED}")  # not the end of a name such as 'kv-b'
 _ANY_LITERAL: Final = re.compile(rf"(?<!\w)b?{_QUOTED}")
 
 

@@ -53,6 +53,14 @@ class KeyHidingTests(SynchronousTestCase):
             self.is_encrypted = False
             self.assertEqual([text for text in self.log_in_every_way(name) if "planted" not in text], [])
 
+    def test_names_that_end_in_b(self) -> None:
+        """The end of a quoted path or node id is not taken for the beginning of bytes."""
+        for text in ("'kv-b' is not a member", "cannot open '/data/b': it is full", "'node.b' and 'a' differ"):
+            self.log.warn("{reason}", reason=text)
+            self.assertEqual(self.texts(), [text])
+        self.log.warn("{reason}", reason=f"the range {b'a'!r}-{b'z'!r}")
+        self.assertEqual(self.texts(), ["the range ---"])
+
     def test_rest_of_the_line(self) -> None:
         """Rights, frames, settings, paths and the access log stay readable."""
         self.log.warn("{reason}", reason=missing_right("write", "blue", b"a", b"b"))
