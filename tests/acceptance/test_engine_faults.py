@@ -163,7 +163,7 @@ class LmdbFaultTests(EngineFaultTests):
         node.start()
         self.wait_ready(node)
         self.assertEqual(node.get("key"), "value")
-        self.assertIn("has killed a process; the state is rebuilt", node.log())
+        self.wait_logged(node, "has killed a process; the state is rebuilt")
 
 
 class ReleasedDataTests(test_released.ReleasedTests):

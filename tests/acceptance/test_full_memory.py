@@ -158,7 +158,7 @@ class SupervisedTests(MixedClusterTestCase):
         self.report("snapshots and a backup")
         absent.start()
         self.wait_ready(absent)
-        self.assertIn("n3: restored the snapshot up to", absent.log())
+        self.wait_logged(absent, "n3: restored the snapshot up to")
         self.fill(write, self.nodes)
         self.restart(restarted)
         self.fill(write, self.nodes)

@@ -44,7 +44,7 @@ class HistoryTests(MixedClusterTestCase, CommandTestCase):
         """A released founder refuses a later member of a second history, and so it does after its upgrade."""
         # A node that asks the others only after their first election is no founder.
         kept, *lost = self.make_mixed_cluster(released=1, foundingNeedsAllPeers=True, electionTimeout=5)
-        self.assertIn("n1 founds cluster", kept.log())
+        self.wait_logged(kept, "n1 founds cluster")
         self.assertEqual(kept.set("k", "old").status, 200)
         kept.kill()
         for node in lost:

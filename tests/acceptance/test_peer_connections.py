@@ -38,7 +38,7 @@ class ReleaseTests(PeerConnectionTestCase):
             follower.start(first_path=released_program(self.release) if follower is old else None)
             self.wait_ready(follower)
             time.sleep(4)  # longer than the limit of silence
-            self.assertIn(f"{follower.name} has installed the snapshot", leader.log())
+            self.wait_logged(leader, f"{follower.name} has installed the snapshot")
             self.assertEqual(follower.set("k", leader.name).status, 200)
             self.assertEqual([node.get("k") for node in nodes], [leader.name] * 3)
         self.assert_same_state(nodes)

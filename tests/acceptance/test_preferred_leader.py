@@ -63,7 +63,7 @@ class PreferredLeaderTests(MixedClusterTestCase):
         self.restart_with(old, self.release)
         self.wait_until(lambda: old.status()["uptime"] > 10, "twice the usual wait")
         self.assertIsNot(self.leader(nodes), old)
-        self.assertIn("cannot reach its RPC port", self.leader(nodes).log())
+        self.wait_logged(self.leader(nodes), "cannot reach its RPC port")
         self.assertIn("n1 follows, but its RPC port", str(self.leader(nodes).status()["unreachable"]))
         self.make_leader(old)
         old.configure(raft={**raft, "leaderPriority": 0})

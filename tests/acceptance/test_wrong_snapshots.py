@@ -62,6 +62,6 @@ class WrongSnapshotTests(MixedClusterTestCase):
         other.configure(raft={**other.settings["raft"], "engine": "lmdb"})
         other.start()
         self.assert_repaired(other, "fetched from the leader")
-        self.assertIn("another is taken", new.log())
+        self.wait_logged(new, "another is taken")
         self.restart_with(new, self.release)
         self.assert_same_state(nodes)

@@ -372,6 +372,10 @@ class FunctionalTestCase(TestCase):
                 self.fail(f"waited {limit_seconds} s for {what}\n{self.logs()}")
             time.sleep(0.05)
 
+    def wait_logged(self, node: Node, text: str) -> None:
+        """Wait until the log of a running node has a text. A thread writes it, possibly after the response."""
+        self.wait_until(lambda: text in node.log(), f"{text!r} in the log of {node.name}")
+
     def leader(self, nodes: Sequence[Node]) -> Node:
         """Wait for a leader, and return the one of the latest term."""
 

@@ -42,7 +42,10 @@ class EngineTests(SealedTestCase):
         self.wait_until(has_finished, "the end of the encryption")
         self.assertEqual(self.readable(node.data_dir), set())
         self.assert_has_values(node)
-        self.assertIn("names of keys stay readable", node.log().rpartition("not reloaded")[2].partition("\n")[2])
+        self.wait_until(
+            lambda: "names of keys stay readable" in node.log().rpartition("not reloaded")[2].partition("\n")[2],
+            "the warning after the reload",
+        )
 
     def test_downgrade(self) -> None:
         """Encryption prevents a downgrade only if the older release cannot read the files."""
@@ -135,7 +138,7 @@ class EncryptionTests(LoadTestCase):
             file.write(b"damage")
         self.assertIn("DAMAGED", self.call(f"wal check {last.data_dir} {option}", status=1))
         await self.step(self.assert_starts_with_canaries, last)
-        self.assertIn("the log is whole again", last.log())
+        self.wait_logged(last, "the log is whole again")
         await self.finish()
         revision = first.status()["revision"]
         first.request("POST", "/v1/archive")

@@ -38,7 +38,7 @@ class EngineTests(EngineNodesTestCase):
         restored.start()
         self.wait_ready(node, restored)
         self.wait_until(lambda: node.request("GET", "/v1/kv/a").status == 200, "the repair")
-        self.assertIn("rebuilt from snapshot and log", node.log())
+        self.wait_logged(node, "rebuilt from snapshot and log")
         for each, values in ((node, [b"committed", b"logged"]), (restored, [b"committed"])):
             found = each.request("POST", "/v3/kv/range", {"key": "AA==", "range_end": "AA=="}).json
             self.assertEqual([base64.b64decode(record["value"]) for record in found["kvs"]], values)

@@ -41,7 +41,7 @@ class IdleClientTests(FunctionalTestCase):
             node.wrapper = ("sh", "-c", 'ulimit -n 256; exec "$0" "$@"')
             node.start()
         self.wait_ready(*nodes)
-        self.assertIn("less than limits.maxConnections (12000)", nodes[0].log())
+        self.wait_logged(nodes[0], "less than limits.maxConnections (12000)")
         hello = msgpack.packb((0, "raftkv", 1, 1, "client", "", "", "", "", "", "")) + b"\n"
         for node in nodes:
             ports = ((node.rpc_port, hello, 150), (node.http_port, b"", 260), (node.raft_port, b"", 50))

@@ -39,7 +39,7 @@ class OldCopyTests(MixedClusterTestCase):
         leader, other, node = nodes = self.make_mixed_cluster(released=2, **STEADY)
         self.revert(node, leader)
         self.wait_until(lambda: self.alarms(node) == ["log_reverted"], "the voter to catch up")
-        self.assertIn("its data directory is an old copy", node.log())
+        self.wait_logged(node, "its data directory is an old copy")
         self.wait_for_output("status", other, "can lose a node: yes", 0)
         self.restart_with(node, self.release)
         self.assert_same_state(nodes)

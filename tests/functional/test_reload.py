@@ -97,6 +97,7 @@ class ReloadTests(CommandTestCase):
         node.set("a", "")
         for headers in (BROWSER, {"Sec-Fetch-Site": "same-origin"}, {"Origin": "http://kv.example"}):
             self.assertEqual(statuses("kv.example", headers), [200, 403, 403, 403])
+        self.wait_logged(node, "httpHosts")
         self.assertEqual(node.log().count("httpHosts"), 1)
         node.configure(httpHosts="KV.example:8080, other.example")
         self.assertEqual(node.control("POST", "/v1/reload").json, {"applied": ["httpHosts"], "restart": []})

@@ -49,7 +49,7 @@ class WipedTests(WipedTestCase):
         print(f"\n      a voter again after {time.monotonic() - began:.1f} s ", end="")
         self.assertNotEqual(self.incarnation(victim), before)
         for line in (f"{victim.name} has an empty data directory, but", "it joins as a learner"):
-            self.assertIn(line, victim.log())
+            self.wait_logged(victim, line)
         for number in range(5):
             self.assertEqual(victim.get(f"before{number}", "stale"), str(number))
         self.assertEqual(victim.get("meanwhile"), "x")
@@ -119,7 +119,7 @@ class FirstStartTests(WipedTestCase):
         self.wait_ready(nodes[2])
         self.wait_voters(nodes[0], *peers)
         self.assertEqual(nodes[2].get("k"), "v")
-        self.assertIn("it joins as a learner", nodes[2].log())
+        self.wait_logged(nodes[2], "it joins as a learner")
 
     def test_alone_at_first(self) -> None:
         """A node that reaches no other waits, and reports for which nodes, in the log and over HTTP."""
@@ -128,7 +128,7 @@ class FirstStartTests(WipedTestCase):
         nodes[0].start()
         self.wait_until(lambda: "waiting for an answer of n2" in self.not_ready(nodes[0]), "it to say so")
         self.assertIn("2 are needed to found the cluster", self.not_ready(nodes[0]))
-        self.assertIn("n1 cannot start yet: waiting for an answer of n2", nodes[0].log())
+        self.wait_logged(nodes[0], "n1 cannot start yet: waiting for an answer of n2")
         self.assertEqual(nodes[0].status()["role"], "joining")
         answer = nodes[0].set("k", "v")
         self.assertEqual((answer.status, answer.json["error"]["code"]), (503, "no_leader"))

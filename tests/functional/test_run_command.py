@@ -90,7 +90,7 @@ class RunTests(FunctionalTestCase):
         node.start()
         self.wait_ready(node)
         self.assertEqual((node.get("k"), node.status()["node_id"]), ("v", "alone"))
-        self.assertIn(f"alone serves HTTP at {node.url}\n", node.log())
+        self.wait_logged(node, f"alone serves HTTP at {node.url}\n")
 
     def test_wrong_options(self) -> None:
         """Wrong options, a port in use and the data of a cluster's member are refused with the right value."""

@@ -203,7 +203,7 @@ class ForegroundTests(FunctionalTestCase):
         node.wrapper = ("env", f"KV_DATA={self.folder}/data")
         node.start()
         self.wait_ready(node)
-        self.assertIn(f"data directory: {node.data_dir}\n", node.log())
+        self.wait_logged(node, f"data directory: {node.data_dir}\n")
         self.assertTrue((node.data_dir / "meta").exists())
 
     def test_log_level(self) -> None:
@@ -223,6 +223,7 @@ class ForegroundTests(FunctionalTestCase):
         for node, count in ((closed, 0), (opened, 1)):
             node.start()
             self.wait_ready(node)
+            self.wait_logged(node, "has caught up")
             self.assertEqual(node.log().count("not encrypted"), count)
         self.wait_until(lambda: "no authentication" in opened.log(), "the warning")
         self.assertEqual([node.log().count("no authentication") for node in self.nodes], [0, 1])
@@ -363,9 +364,8 @@ class DaemonTests(FunctionalTestCase):
         node = self.make_node()
         self.daemonize(node)
         self.assertEqual(node.set("k", "v").status, 200)
-        self.assertIn("leader", (node.data_dir / "raftkv.log").read_text())
         self.end(node.data_dir / "raftkv.pid")
-        self.assertIn("Server Shut Down", (node.data_dir / "raftkv.log").read_text())
+        self.assertRegex((node.data_dir / "raftkv.log").read_text(), "(?s)leader.*Server Shut Down")
         self.assertFalse((self.folder / "twistd.pid").exists())
         self.assertFalse((self.folder / "twistd.log").exists())
 
@@ -396,9 +396,9 @@ class DaemonTests(FunctionalTestCase):
         """--pidfile and --logfile take precedence."""
         node = self.make_node()
         self.daemonize(node, "--pidfile=mine.pid", "--logfile=mine.log")
-        self.assertIn("leader", (self.folder / "mine.log").read_text())
         self.assertFalse((node.data_dir / "raftkv.pid").exists())
         self.end(self.folder / "mine.pid")
+        self.assertIn("leader", (self.folder / "mine.log").read_text())
 
     def test_standard_pid_file_when_named(self) -> None:
         """--pidfile is respected even if it is twistd's default."""
