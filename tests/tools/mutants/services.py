@@ -296,6 +296,13 @@ MUTANTS = (
         hints=("tests.unit.daemon.test_log_writer",),
     ),
     Mutant(
+        name="audit-file-holds-up-a-stop",
+        rule="A stop waits only briefly for the audit file.",
+        reference="our design",
+        edits=(Edit("raftkv/access/access_journal.py", "_FINISH_SECONDS, clock,", "3600, clock,"),),
+        hints=("tests.unit.access.test_access_journal",),
+    ),
+    Mutant(
         name="encrypted-node-logs-keys",
         rule="An encrypted node logs no names of keys.",
         reference="our design",
