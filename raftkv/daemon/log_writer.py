@@ -14,6 +14,7 @@ from raftkv.log_lines.line_backlog import LineBacklog
 _MAX_UNWRITTEN_BYTES: Final = 4 * 1024 * 1024
 _WAIT_SECONDS: Final = 0.02  # in each second, for all lines together
 _GATHER_SECONDS: Final = 0.01
+_BLOCKED_SECONDS: Final = 0.1  # a destination that takes longer for one write may lose lines
 _FINISH_SECONDS: Final = 3.0
 
 
@@ -21,7 +22,8 @@ class LogWriter:
     """Passes lines from any thread to a destination, in order.
 
     A thread that logs waits briefly for its line, so that a crash right afterwards does not lose it. It does not wait
-    if earlier lines are pending, or if the allowance of this second is used up.
+    if earlier lines are pending, or if the allowance of this second is used up. If the backlog is full, it waits for
+    room unless the destination is blocked, so that a mere burst loses nothing.
 
     Lines are only collected until :meth:`start`: twistd logs before it forks, and a thread does not survive a fork.
 
@@ -47,10 +49,13 @@ class LogWriter:
         self._is_idle = False
         self._allowance_seconds = _WAIT_SECONDS
         self._renewed_at = float("-inf")
+        self._busy_since = float("-inf")  # when the thread was woken, or took its present lines
 
     def add(self, level: object, line: object, size_bytes: int) -> None:
-        """Write a line, or drop it if too many lines of its level are pending."""
+        """Write a line, or drop it if too many lines of its level wait for a blocked destination."""
         with self._changed:
+            if self._backlog.is_full() and (left_seconds := self._busy_since + _BLOCKED_SECONDS - self._seconds()) > 0:
+                self._changed.wait_for(lambda: not self._backlog.is_full(), left_seconds)
             if not self._backlog.add(level, line, size_bytes):
                 self.dropped += 1
             elif self._wake():
@@ -66,6 +71,7 @@ class LogWriter:
         """Start the thread, if there is a destination."""
         if self.write is not None and self._thread is None:
             self._thread = threading.Thread(target=self._run, name="raftkv-log-output", daemon=True)
+            self._busy_since = self._seconds()
             self._thread.start()
             with self._changed:
                 self._wait_briefly()
@@ -84,6 +90,7 @@ class LogWriter:
         """Notify the thread of new work; return whether it had none."""
         was_idle, self._is_idle = self._is_idle, False
         if was_idle:
+            self._busy_since = self._seconds()
             self._changed.notify_all()
         return was_idle
 
@@ -106,6 +113,8 @@ class LogWriter:
                     self._changed.wait_for(lambda: not self._is_idle)
                 action, self._action = self._action, None
                 lines, _ = self._backlog.take()
+                self._busy_since = self._seconds()
+                self._changed.notify_all()
             if action is not None:
                 action()
             if lines and self._write(lines):

@@ -28,9 +28,13 @@ class LineBacklog(Generic[Source, Line]):
     def __bool__(self) -> bool:
         return bool(self._lines)
 
+    def is_full(self) -> bool:
+        """Return whether only the reserves are left."""
+        return self._size_bytes > self._max_bytes
+
     def add(self, source: Source, line: Line, size_bytes: int) -> bool:
         """Append a line; return ``False`` if it was dropped."""
-        if self._size_bytes > self._max_bytes and self._bytes_by_source[source] > _RESERVE_BYTES:
+        if self.is_full() and self._bytes_by_source[source] > _RESERVE_BYTES:
             self._dropped[source] += 1
             return False
         self._lines.append(line)

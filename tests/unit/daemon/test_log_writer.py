@@ -51,6 +51,16 @@ class LogWriterTests(SynchronousTestCase):
         self.writer.finish(PATIENCE_SECONDS)
         self.assertEqual(sorted(self.lines, key=lambda line: line[0]), [(a, n) for a in "abc" for n in range(2000)])
 
+    def test_burst(self) -> None:
+        """A working destination loses nothing of a burst that fills the backlog before the thread gets its turn."""
+        self.patch(log_writer, "_WAIT_SECONDS", 0)
+        self.patch(log_writer, "_BLOCKED_SECONDS", PATIENCE_SECONDS)
+        self.writer.start()
+        for number in range(30):
+            self.writer.add("info", number, 1_000_000)
+        self.writer.finish(PATIENCE_SECONDS)
+        self.assertEqual(self.lines, [*range(30)])
+
     def test_written_at_once(self) -> None:
         """Within the allowance, a line is written when the call returns, so that a crash cannot lose it."""
         self.patch(log_writer, "_WAIT_SECONDS", PATIENCE_SECONDS)
