@@ -301,5 +301,6 @@ class PeerProgress:
         self.state = state
         self.pending_snapshot = 0
         self.contact_wanted = state is ProgressState.PROBE
+        self.commit_wanted = state is ProgressState.REPLICATE  # a commit during a probe was not announced
         self._probe_sent = self._probe_has_entries = self._large_probe_pending = False
         self._window.clear()

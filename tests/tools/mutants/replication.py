@@ -438,6 +438,13 @@ MUTANTS = (
         hints=ANNOUNCEMENTS,
     ),
     Mutant(
+        name="commit-during-probe-withheld",
+        rule="That also holds for a commit while the follower is probed.",
+        reference="our design",
+        edits=(Edit(PROGRESS, "self.commit_wanted = state is ProgressState.REPLICATE", "pass"),),
+        hints=ANNOUNCEMENTS,
+    ),
+    Mutant(
         name="idle-report-to-older-leader",
         rule="A leader with an earlier protocol gets no message that it cannot decode.",
         reference="our design",

@@ -70,3 +70,15 @@ class CommitListenerTests(SteadyClusterTestCase):
         self.assertEqual(self.informed_after(0), [])
         self.node.replica.barrier("stale", lambda error: None)
         self.assertEqual(self.informed_after(NETWORK_SECONDS, writes=0), [self.node])
+
+    def test_commit_during_probe(self):
+        """After a lost connection, a follower gets the commit that it missed as soon as it has answered the probe."""
+        (listening,) = set(self.nodes.values()) - {self.leader, self.node}
+        listening.replica.barrier("stale", lambda error: None)
+        self.advance(0.1)
+        name = self.node.replica.identity.node_id
+        self.cluster.nodes[name].stall_disk()
+        self.leader.replica.driver.peer_unreachable(name)
+        self.assertEqual(self.informed_after(5 * ANNOUNCEMENT_SECONDS), [listening])
+        self.cluster.nodes[name].disk_recovers()
+        self.assertEqual(len(self.informed_after(2 * ANNOUNCEMENT_SECONDS, writes=0)), 2)
