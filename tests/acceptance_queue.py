@@ -25,7 +25,7 @@ _LONGEST = 10
 class Record(TypedDict):
     """The last run of a module.
 
-    :ivar inputs: their digest at its start.
+    :ivar inputs: their digest; empty if they changed during the run.
     :ivar counts: as trial reported them.
     """
 
@@ -59,7 +59,9 @@ def run_queue(due: dict[str, str], records: dict[str, Record], jobs: int) -> Non
             result = finished.result()
             name, counts = result.tier, result.counts
             line, status = run.summarize(counts, counts["skips"])
-            records[name] = Record(inputs=due[name], passed=not status, seconds=result.seconds, counts=dict(counts))
+            is_unchanged = ModuleInputs(run.ROOT).digest(run.ROOT / f"tests/acceptance/{name}.py") == due[name]
+            inputs = due[name] if is_unchanged else ""
+            records[name] = Record(inputs=inputs, passed=not status, seconds=result.seconds, counts=dict(counts))
             written = run.ROOT / f"{RESULTS}.tmp"
             written.write_text(json.dumps(records, indent=1, sort_keys=True))
             written.replace(run.ROOT / RESULTS)

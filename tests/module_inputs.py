@@ -1,26 +1,28 @@
 """Computes a digest of everything that the result of a test module depends on.
 
-That is the product, the installed packages, the test code that the module imports or names, and the files and folders
-that this code names. In doubt a file counts: one too many repeats a test, and one too few would keep a wrong result.
+That is the product, the installed packages, the variables ``RAFTKV_*``, the test code that the module imports or names,
+and the files and folders that this code names. In doubt a file counts: one too many repeats a test, and one too few
+would keep a wrong result. The system's own programs do not count.
 """
 
 from __future__ import annotations
 
 import ast
 import hashlib
+import os
 import re
 import sys
 from collections.abc import Iterator
 from importlib.metadata import distributions
 from pathlib import Path
 
-_PRODUCT = ("raftkv", "twisted", "setup.cfg", "setup.py", "pyproject.toml", "constraints.txt")
+_PRODUCT = ("raftkv", "twisted", "setup.cfg", "setup.py", "pyproject.toml", "constraints.txt", "MANIFEST.in", "LICENSE")
 _CODE = ("tests", "benchmarks")
 #: Inputs of the tests whose code has their name in a string.
-_NAMED = ("docs", "conf", "deploy", ".github", "README.md", "NEWS.rst", "CONTRIBUTING.md", "LICENSE", "Makefile")
+_NAMED = ("docs", "conf", "deploy", ".github", "README.md", "NEWS.rst", "CONTRIBUTING.md", "Makefile", ".dockerignore")
 _GENERATED = re.compile(r"__pycache__|_build|build|dist|dropin\.cache|.*\.egg-info|_trial_temp.*")
 _DOTTED = re.compile(r"\btests(?:\.\w+)+|\bbenchmarks\b")
-_COPIES_CHECKOUT = re.compile(r"copytree\(\s*ROOT,|symlink_to\(ROOT\)|else ROOT\b")
+_COPIES_CHECKOUT = re.compile(r"copytree\(\s*ROOT,|symlink_to\(ROOT\)|Dockerfile")
 
 
 class ModuleInputs:
@@ -31,6 +33,9 @@ class ModuleInputs:
         self._digests: dict[Path, bytes] = {}
         self._references: dict[Path, set[Path]] = {}
         self._environment = [sys.version, *sorted(f"{each.name} {each.version}" for each in distributions())]
+        self._environment += sorted(
+            f"{name}={value}" for name, value in os.environ.items() if name.startswith("RAFTKV_")
+        )
 
     def digest(self, module: Path) -> str:
         """Return a digest that changes if an input of a module changes."""

@@ -28,15 +28,15 @@ class RunningTime:
 
     def _tick(self) -> None:
         while not self._stopped.wait(_TICK_SECONDS):
-            now = real_seconds()
-            self._last_tick = now, self._at(now)
+            self._last_tick = self._now()
 
-    def _at(self, now: float) -> float:
+    def _now(self) -> tuple[float, float]:
         real, running = self._last_tick
-        return running + (now - real if self._stopped.is_set() else min(now - real, _LONGEST_GAP_SECONDS))
+        gap = real_seconds() - real
+        return real + gap, running + (gap if self._stopped.is_set() else min(gap, _LONGEST_GAP_SECONDS))
 
     def seconds(self) -> float:
-        return self._at(real_seconds())
+        return self._now()[1]
 
     def sleep(self, seconds: float) -> None:
         end = self.seconds() + seconds

@@ -63,6 +63,13 @@ class QueueTests(CheckoutTestCase):
         self.write("tests/acceptance/test_b.py", MODULE.format(MEETING.format(own="b", other="a")))
         self.assertEqual(self.accept(), (0, ["test_a", "test_b"]), self.output)
 
+    def test_change_during_the_run(self) -> None:
+        """A pass is not kept for inputs that the module may not have run with."""
+        self.write("tests/acceptance/test_a.py", MODULE.format("open('../../raftkv/node.py', 'w').write('a = 1')"))
+        self.assertEqual(self.accept(), (0, ["test_a"]))
+        self.write("raftkv/node.py", "")
+        self.assertEqual(self.accept(), (0, ["test_a"]))
+
     def test_unknown_module(self) -> None:
         """A mistyped name is an error, and no success without tests."""
         with redirect_stderr(io.StringIO()) as errors:
