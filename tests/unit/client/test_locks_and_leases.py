@@ -335,8 +335,7 @@ class LockTests(FlavouredTestCase):
         lock = self.client.lock("l", ttl=SHORT, wait=None)
         waiting = self.driver.start(lock.acquire)
         self.cluster.wait_for(lambda: self.cluster.store.ticket_count == 2)
-        with self.cluster.changed:  # let a time to live pass
-            self.cluster.changed.wait_for(lambda: False, SHORT)
+        time.sleep(SHORT)
         self.cluster.seen.clear()
         self.run_call(holder.release)
         waiting.result(10)

@@ -12,7 +12,7 @@ from raftkv.kvstore import commands, page_cache
 from raftkv.simulation.kubernetes.guarantees import merged_parts
 from raftkv.simulation.ports.grpc_client import ClientConnection
 from raftkv.web.http.http_server import FAREWELL_SECONDS, STOP_TIMEOUT_SECONDS
-from tests.unit.etcd.test_etcd_tenants import TenantTestCase
+from tests.unit.etcd.tenant_test_case import TenantTestCase
 from tests.unit.web.api_test_case import ApiServer
 from tests.unit.web.grpc_test_case import RANGE, H2Client
 
