@@ -79,7 +79,7 @@ class PackageTests(FunctionalTestCase):
         with zipfile.ZipFile(next((self.home / "dist").glob("*.whl"))) as wheel:
             metadata = next(name for name in wheel.namelist() if name.endswith("METADATA"))
             description = wheel.read(metadata).decode().partition("\n\n")[2]
-        self.assertIn("## Quick start", description)
+        self.assertIn("make cluster", description)
         self.assertEqual(LINK.findall(description), [])
         for target in LINK.findall((ROOT / "README.md").read_text()):
             self.assertTrue((ROOT / target.partition("#")[0]).exists(), target)
