@@ -147,10 +147,14 @@ def run_trial(name: str, command: list[str], take_line: Callable[[str], object])
 
 
 def run_step(tiers: tuple[str, ...], jobs: int, *, verbose: bool) -> list[TierResult]:
-    """Run tiers side by side. Seeds only compute, so they get the time in which other tests wait."""
+    """Run tiers side by side.
+
+    The long seeds only compute, so they get the time in which other tests wait. The quick ones keep their priority,
+    since on a busy machine they would get no time at all.
+    """
 
     def run_tier(tier: str) -> TierResult:
-        nice = ["nice", "-n19"] if tier.endswith("seeds") else []
+        nice = ["nice", "-n19"] if tier == "long-seeds" else []
         processes = jobs + _WAITING_JOBS.get(tier.removeprefix("long-"), 0)
         options = [f"--jobs={processes}", f"--temp-directory={TEMPORARY / tier}"]
         command = [*nice, sys.executable, "-m", "tests.tiers", tier, *options]
