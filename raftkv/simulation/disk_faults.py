@@ -59,7 +59,7 @@ def flip_bits(cluster: CheckedCluster, name: str, rng: random.Random) -> int:
     :return: the number of flipped bits; 0 if the node runs, or the quorum needs its data.
     """
     node = cluster.nodes[name]
-    if node.is_running or not cluster.allowed_failures.may_flip_bits(name, cluster.settings.nodes):
+    if node.is_running or not cluster.allowed_failures.may_flip_bits(name, cluster.voter_count()):
         return 0
     files = [
         f"{folder}/{file}"
@@ -87,7 +87,7 @@ def damage_entry(cluster: CheckedCluster, name: str, rng: random.Random) -> int:
 
     :return: 1; 0 if there is no such entry, or the node runs.
     """
-    if cluster.nodes[name].is_running or not cluster.allowed_failures.may_damage_entry(name, cluster.settings.nodes):
+    if cluster.nodes[name].is_running or not cluster.allowed_failures.may_damage_entry(name, cluster.voter_count()):
         return 0
     own, *others = (_readable(cluster, each) for each in sorted(cluster.names, key=lambda each: each != name))
     possible = [
@@ -106,7 +106,7 @@ def damage_entry_in_service(cluster: CheckedCluster, name: str, rng: random.Rand
     :param spared: entries that are damaged on another node: at least one copy of each has to stay intact.
     :return: 1; 0 if no other node has a suitable entry, or the node is not in service.
     """
-    if cluster.nodes[name].raft is None or not cluster.allowed_failures.may_damage_entry(name, cluster.settings.nodes):
+    if cluster.nodes[name].raft is None or not cluster.allowed_failures.may_damage_entry(name, cluster.voter_count()):
         return 0
     own, *others = (_readable(cluster, each) for each in sorted(cluster.names, key=lambda each: each != name))
     possible = [

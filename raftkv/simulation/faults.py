@@ -402,9 +402,9 @@ class Faults(WeightedFaultSchedule, ClusterObserver):
         # After the loss of a disk it is unknown which others the quorum needs, and which nodes still have an entry.
         if any(node.was_wiped or node.incarnation is None for node in cluster.nodes.values()):
             return
-        if cluster.allowed_failures.may_flip_bits(name, cluster.settings.nodes):
+        if cluster.allowed_failures.may_flip_bits(name, cluster.voter_count()):
             flip, what = flip_bits, "bits flipped"
-        elif keeps_all(cluster.settings) and cluster.allowed_failures.may_damage_entry(name, cluster.settings.nodes):
+        elif keeps_all(cluster.settings) and cluster.allowed_failures.may_damage_entry(name, cluster.voter_count()):
             flip, what = damage_entry, "entries damaged"
         else:
             return

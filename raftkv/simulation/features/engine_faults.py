@@ -60,7 +60,7 @@ class EngineFaults(FaultSchedule):
         else:
             kind = "damage_table"
             files = [file for table in disk.names(ENGINE_FOLDER) if disk.read(file := f"{ENGINE_FOLDER}/{table}")]
-            if not files or not allowed.may_flip_bits(name, cluster.settings.nodes):
+            if not files or not allowed.may_flip_bits(name, cluster.voter_count()):
                 return
             allowed.damaged.add(name)
             self._expected_alarms.add("engine_damaged")

@@ -60,7 +60,7 @@ class WrongSnapshots(Feature):
     def _start_node(self, config: NodeConfig, environment: Environment) -> Replica:
         cluster, name = self.cluster, config.node_id
         disk, allowed = cluster.nodes[name].disk, cluster.allowed_failures
-        if not self._is_over and disk.names(SNAPSHOT_FOLDER) and allowed.may_flip_bits(name, cluster.settings.nodes):
+        if not self._is_over and disk.names(SNAPSHOT_FOLDER) and allowed.may_flip_bits(name, cluster.voter_count()):
             copy = disk.copy()  # without the faults of the disk
             try:
                 is_plain = load_existing_meta(copy).format_version == FORMAT_VERSION  # neither engine nor encryption

@@ -470,6 +470,10 @@ class SimulatedCluster:
                     self._committed = (index, configuration)
         return self._committed[1]
 
+    def voter_count(self) -> int:
+        """Return how many of the founders vote. One that has started late is a learner until it has caught up."""
+        return min(self.settings.nodes, len(self.committed_configuration().voters) or self.settings.nodes)
+
     # -- notifications -------------------------------------------------------------------------------------------
 
     def _event_processed(self, clock: NodeClock) -> None:

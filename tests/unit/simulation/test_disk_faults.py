@@ -271,6 +271,14 @@ class BrokenDiskTests(ClusterTestCase):
             else:
                 self.assertIn(name, self.cluster.allowed_failures.out_of_service)
 
+    def test_two_voters(self) -> None:
+        """No bit flips while the third node does not vote, since the quorum then needs both other disks."""
+        leader, (voter, learner) = self.leader(), self.followers()
+        self.replica(leader).change_members({"demote": [learner]})
+        self.wait(lambda: learner not in self.cluster.committed_configuration().voters)
+        self.cluster.crash(voter, power_loss=False)
+        self.assertEqual(flip_bits(self.cluster, voter, random.Random(1)), 0)
+
     def test_faults_undo_themselves(self) -> None:
         """Disks work again after their faults have ended."""
         disk = MemoryDisk()
