@@ -14,7 +14,7 @@ from time import sleep as real_sleep
 from twisted.trial.unittest import SynchronousTestCase
 
 _TICK_SECONDS = 0.01
-_LONGEST_GAP_SECONDS = 0.03  # between two ticks; the rest of a longer one is a stall
+_LONGEST_GAP_SECONDS = 0.015  # between two ticks; the rest of a longer one is a stall
 
 
 class RunningTime:

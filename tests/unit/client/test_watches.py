@@ -165,7 +165,7 @@ class BrokenWatchTests(WatchingTestCase):
 
     def test_no_node(self) -> None:
         """B66: the watch fails if no node provides a stream for too long."""
-        watch = self.watch(max_outage=0.3)
+        watch = self.watch(max_outage=1.0)  # also the limit for the first stream
         self.cluster.close()
         self.fails(errors.RequestTimeout, self.step(watch))
 
