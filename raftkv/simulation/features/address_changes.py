@@ -110,7 +110,9 @@ class AddressChanges(WeightedFaultSchedule):
         super().end()
         cluster = self._cluster
         voters = sorted(cluster.committed_configuration().voters)
-        names = cluster.names if cluster.settings.spares else voters[:1]
+        # A node without data does not pass addresses on, so a node with data needs a current file, too.
+        with_data = next((place for place, name in enumerate(voters) if has_begun(cluster.nodes[name].disk)), 0)
+        names = cluster.names if cluster.settings.spares else voters[: with_data + 1]
         if set(voters).isdisjoint(cluster.founders):  # whose addresses are the only ones in the files
             self._join_names = voters
         for name in names:
