@@ -151,7 +151,7 @@ def open_directory(
 
 
 def make_snapshot_folder(disk: IDisk) -> None:
-    """Create the folder for snapshots. Once it contains one, the directory no longer counts as new."""
+    """Create the folder for snapshots. A directory with a snapshot does not count as new."""
     with storage_errors("create", f"{disk.root}/{SNAPSHOT_FOLDER}"):
         disk.make_folder(SNAPSHOT_FOLDER)
         disk.sync_folder("")
