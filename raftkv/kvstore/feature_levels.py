@@ -37,8 +37,9 @@ ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
 TENANCY_LEVEL: Final = 4  #: the commands and fields that revision ad3ab6f lacks, most of them for shared clusters
 NAMES_LEVEL: Final = 5  #: names of users and roles that are not a :data:`PLAIN_NAME`
 ETCD_NAMESPACE_LEVEL: Final = 6  #: the field ``etcd_namespace`` of a user
-HIGHEST_LEVEL: Final = 6  #: the highest level that this program implements
-ANNOUNCED_LEVEL: Final = 6  #: the highest level that nodes announce: one that is complete
+BOUNDS_LEVEL: Final = 7  #: a limit for the bytes of the answers that sessions keep
+HIGHEST_LEVEL: Final = 7  #: the highest level that this program implements
+ANNOUNCED_LEVEL: Final = 7  #: the highest level that nodes announce: one that is complete
 
 PLAIN_NAME: Final = re.compile(r"[a-z0-9._-]{1,64}")  #: of a namespace; below level 5, also of a user or role
 
