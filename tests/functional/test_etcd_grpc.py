@@ -30,6 +30,16 @@ async def main():
 
 asyncio.run(main())
 """
+RANGE_STREAM = """
+import sys, grpc
+from raftkv.etcd.etcd_messages import METHODS, RANGE_STREAM
+
+method = METHODS[RANGE_STREAM]
+with grpc.insecure_channel(f"127.0.0.1:{sys.argv[1]}", [("grpc.enable_http_proxy", 0)]) as channel:
+    read = channel.unary_stream(RANGE_STREAM, method.request.encode, method.response.decode)
+    parts = [each.range_response for each in read({"key": b"k", "range_end": b"l"})]
+print(sum(len(kv.value) for part in parts for kv in part.kvs), parts[-1].count, parts[-1].header.revision)
+"""
 
 
 class GrpcClientTests(EtcdctlTestCase):
@@ -87,6 +97,16 @@ class GrpcClientTests(EtcdctlTestCase):
         """aetcd has more calls at once than a connection has streams, and reads its watch late."""
         output = self.run_program(sys.executable, "-c", AETCD, str(self.start_node().http_port))
         self.assertEqual(output.split(), [b"1200", b"60", b"2400", b"False"])
+
+    def test_range_stream(self) -> None:
+        """grpcio gets a range that exceeds both its limit for a message and the node's memory for responses."""
+        node = self.make_node(limits={"maxUnreadBytes": "1MiB"})
+        node.start()
+        self.wait_ready(node)
+        for number in range(25):
+            node.set(f"k{number}", "v" * 200_000)
+        output = self.run_program(sys.executable, "-c", RANGE_STREAM, str(node.http_port))
+        self.assertEqual(output.split(), [b"5000000", b"25", b"25"])
 
     @skipUnless(shutil.which("nghttp"), "nghttp2's clients are not installed")
     def test_nghttp2(self) -> None:

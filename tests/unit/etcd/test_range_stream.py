@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -15,6 +16,7 @@ from raftkv.web.http.http_server import FAREWELL_SECONDS, STOP_TIMEOUT_SECONDS
 from tests.unit.etcd.tenant_test_case import TenantTestCase
 from tests.unit.web.api_test_case import ApiServer
 from tests.unit.web.grpc_test_case import RANGE, H2Client
+from tests.unit.workers.memory_worker import WorkerServer
 
 ALL = {"key": b"k", "range_end": b"l"}
 KEYS = [b"k%02d" % number for number in range(60)]
@@ -28,8 +30,10 @@ def keys_of(stream):
 class StreamTestCase(SynchronousTestCase):
     """No test may leave reserved memory or a timer."""
 
+    make_server = staticmethod(partial(ApiServer, uses_direct_path=True))
+
     def serve(self, **limits):
-        self.server = ApiServer(uses_direct_path=True, limits=Limits(**limits))
+        self.server = self.make_server(limits=Limits(**limits))
         self.server.hang_up()
         self.memory = self.server.api.etcd.memory
         self.addCleanup(self.check_that_nothing_is_left)
@@ -164,6 +168,12 @@ class SlowReaderTests(StreamTestCase):
         self.assertEqual((self.stream.status, self.client.transport.aborted), (None, True))
 
 
+class WorkerTests(SlowReaderTests):
+    """The same, with the client's socket in an HTTP worker."""
+
+    make_server = WorkerServer
+
+
 class RightsTests(TenantTestCase):
     """A tenant's stream at a follower, which waits for its reader after the first parts."""
 
@@ -204,3 +214,27 @@ class RightsTests(TenantTestCase):
         self.advance(1)
         self.control("PUT /v1/namespaces/a", {})
         self.assertEqual(self.outcome(), (KEYS[:2], "the namespace 'a' was removed during the read"))
+
+    def test_namespace_removed(self):
+        """Likewise if the namespace stays removed."""
+        self.change("a", roles=["all"])
+        self.control("DELETE /v1/namespaces/a?force=true")
+        self.assertEqual(self.outcome(), (KEYS[:2], "there is no namespace 'a'"))
+
+    def test_user_moved(self):
+        """The stream does not continue in the user's new namespace, even with the right to read that one."""
+        self.control("POST /ns/b/set", {"key": "k07", "value": "of b"})
+        self.change("a", roles=["a", "b"], etcd_namespace="b")
+        self.assertEqual(self.outcome(), (KEYS[:2], "the etcd_namespace of the user has changed"))
+
+    def test_user_removed(self):
+        """No further part is read after its token has become invalid."""
+        self.control("DELETE /v1/auth/users/a")
+        self.assertEqual(self.outcome(), (KEYS[:2], "invalid auth token"))
+
+    def test_leader_lost(self):
+        """Only the beginning needs a leader, so an election does not break a list of Kubernetes."""
+        self.isolate()
+        self.advance(5)
+        self.assertIsNone(self.node.replica.leadership().leader)
+        self.assertEqual(self.outcome(), (KEYS[:8], None))
