@@ -114,8 +114,8 @@ def _count(number: int, noun: str) -> str:
 def reload(calls: ClusterCalls) -> None:
     """Make one node read its configuration file, certificates and keys again: the first one that answers.
 
-    Changes of tls.*, limits.*, audit.*, encryption.*, httpHosts and raft.logLevel take effect at once; the others are
-    listed. An invalid file changes nothing.
+    Changes of tls.*, limits.*, audit.*, encryption.*, httpHosts, raft.leaderPriority and raft.logLevel take effect at
+    once; the others are listed. An invalid file changes nothing.
     """
     node = calls.connect()
     node.close()

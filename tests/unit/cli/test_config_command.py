@@ -52,6 +52,12 @@ class ConfigCommandTests(SynchronousTestCase):
         self.path.write_text(text, encoding="utf-8")
         return CliRunner().invoke(main, ["config", command, *options, str(self.path)])
 
+    def test_help_of_reload(self) -> None:
+        """The help of ``reload`` names each setting that a reload applies, or its section."""
+        words = CliRunner().invoke(main, ["reload", "--help"]).output.replace(",", " ").split()
+        keys = [each.key for each in SETTINGS if each.is_reloadable]
+        self.assertEqual([key for key in keys if key not in words and key.partition(".")[0] + ".*" not in words], [])
+
     def test_named_files(self) -> None:
         """Each file that a start would refuse is a warning with the line of its setting."""
         folder = Path(self.mktemp())
