@@ -314,13 +314,16 @@ def _restored_text(facts: dict[str, Any]) -> str:
     replayed = ""
     if facts["replayed_entries"]:
         replayed = f", {facts['replayed_entries']} entries replayed, the last of {facts['last_replayed']}"
+    next_step = "Run the command for the other members, check that the cluster id is the same, and start all nodes."
+    if len(facts["members"]) == 1:
+        next_step = "Start the node."
     return (
         f"{facts['data_dir']} is the data directory of {facts['node_id']} in the new cluster {facts['cluster_id']} "
         f"({', '.join(facts['members'])}).\n"
         f"  {counted(facts['keys'], 'key')} as of revision {facts['restored_revision']}{replayed}\n"
         f"  it continues at revision {facts['revision']}; earlier revisions are compacted\n"
-        "Run the command for the other members, check that the cluster id is the same, and start all nodes.\n"
-        "If this cluster is ever replaced by another restore of the same backup, use a larger --bump-revision then,\n"
+        f"{next_step}\n"
+        "If you later restore any backup that was saved before now, use a larger --bump-revision,\n"
         f"such as {facts['revision'] - facts['restored_revision'] + REVISION_MARGIN}; "
         "otherwise revisions, tokens and lease ids repeat."
     )

@@ -176,6 +176,15 @@ class RestoreTests(SnapshotCommandTestCase):
         done = self.run_command("restore", str(self.file), "--config", self.config("n1"), "--bump-revision", "50")
         for part in ("n1", "3 keys as of revision 3", "revision 53", "start all nodes", "use a larger --bump-revision"):
             self.assertIn(part, done.output)
+        self.assertIn("any backup that was saved before now", done.output)
+
+    def test_in_words_alone(self) -> None:
+        """The output for a cluster of one does not ask to restore other members."""
+        config = self.folder / "spare.yaml"
+        config.write_text(f"raft: {{nodeID: spare, dataDir: {self.folder}/spare}}")
+        done = self.run_command("restore", str(self.file), "--config", str(config))
+        self.assertIn("Start the node.", done.output)
+        self.assertNotIn("other members", done.output)
 
     def archive(self) -> str:
         """Archive two entries after the backup; return the directory."""
