@@ -139,7 +139,8 @@ ALARMS: Final = (
         meaning="within five minutes, the node has found that it lacks entries which it had acknowledged: its data "
         "directory is an old copy, or its disk has lost writes",
         advice="it catches up once a majority runs without it; in a cluster of two, run raftkv recover on the other "
-        "node. Next time, start it empty. If it was no copy, check that the disk keeps synced writes",
+        "node. Next time, start it empty. If the copy runs beside its original, stop the copy. If it was no copy, "
+        "check that the disk keeps synced writes",
         page="membership.md#mistakes-that-no-node-can-detect",
     ),
     Alarm(

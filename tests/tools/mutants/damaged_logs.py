@@ -207,6 +207,13 @@ MUTANTS = (
         hints=OLD_COPY_TESTS,
     ),
     Mutant(
+        name="old-copy-deposes-every-leader",
+        rule="A copy that runs beside its original causes few elections.",
+        reference="our design",
+        edits=(Edit("raftkv/raft/node.py", "if self._lost_term_wait_ticks:", "if False:"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
         name="old-copy-commits-replaced-entries",
         rule="A heartbeat commits nothing in a log that ends with entries of a former leader.",
         reference="our design, B42",

@@ -50,6 +50,20 @@ class ShortLogTests(SynchronousTestCase):
         node.tick()
         self.assertEqual((node.current_term, node.may_lack_entries), (4, True))
 
+    def test_second_loss(self) -> None:
+        """If its original still runs and acknowledges entries, it lets the next leader lead for a long time."""
+
+        def term_after(ticks: int) -> int:
+            for _ in range(ticks):
+                persisted(self.node)
+                self.node.tick()
+            return self.node.current_term
+
+        self.assertEqual(term_after(1), 4)
+        self.node.step(heartbeat(5, 9))
+        self.assertEqual((term_after(1000), self.node.lost_term), (5, 5))
+        self.assertEqual(term_after(1000), 6)
+
     def test_filled(self) -> None:
         """It votes again once it has an entry of the next leader."""
         self.node.step(append_entries(5, entry(3, 3), entry(4, 3), entry(5, 3), prev=(2, 3)))
