@@ -100,6 +100,7 @@ def client_ports(
         node=node,
         backups=node.backups,
         limits=config.limits,
+        account=node.account,
         clock=clock,
         random=environment.random,
         version=config.etcd_version,
@@ -110,6 +111,7 @@ def client_ports(
         authorizer=authorizer,
         node=node,
         limits=config.limits,
+        account=node.account,
         access_log=config.http_access_log,
         clock=clock,
         wall_seconds=environment.wall_seconds,
@@ -128,6 +130,7 @@ def client_ports(
         authorizer=authorizer,
         calls={**node_calls(node), **node.calls()},
         settings=rpc_settings(live),
+        account=node.account,
         quota=environment.quota,
     )
     live.subscribe(authorizer.configure)

@@ -75,6 +75,9 @@ class StorageEngine(Protocol):
     def disk(self) -> IDisk:
         """The data directory."""
 
+    def limit_cache(self, size_bytes: int) -> None:
+        """Change the size of the cache, if the engine has its own."""
+
     def open(self, name: str, *, for_long: bool = False) -> EngineTable:
         """Open a table; that takes no more disk space.
 

@@ -131,6 +131,9 @@ class RocksEngine(TableFolders):
         self._cache = rocksdict.Cache(cache_bytes)
         self._open_files = open_files
 
+    def limit_cache(self, size_bytes: int) -> None:
+        self._cache.set_capacity(size_bytes)
+
     def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         return run_in_child(__name__, self.disk.root, job, is_cancelled)
 

@@ -100,6 +100,9 @@ class SealedEngine:
             changes = ((key, None if record is None else cipher.seal(record, key)) for key, record in changes)
         self._engine.write(name, previous, changes, defragment=defragment)
 
+    def limit_cache(self, size_bytes: int) -> None:
+        self._engine.limit_cache(size_bytes)
+
     def space(self, name: str) -> TableSpace:
         return self._engine.space(name)
 

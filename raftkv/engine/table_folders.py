@@ -33,6 +33,9 @@ class TableFolders:
     def __init__(self, root: str) -> None:
         self.disk = LocalDisk(root)
 
+    def limit_cache(self, size_bytes: int) -> None:
+        """Do nothing: the operating system caches the files."""
+
     def remove(self, name: str) -> None:
         with storage_errors("remove", self._path(name)), contextlib.suppress(FileNotFoundError):
             shutil.rmtree(self._path(name))

@@ -42,6 +42,7 @@ from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.snapshot_service import send_snapshot
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore import commands
+from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
 
 #: By method: the right that admits a caller, and the handler. With ``keys``, the store checks each read and write.
@@ -138,6 +139,7 @@ class EtcdApi:
         node: INode,
         backups: IBackups,
         limits: Limits,
+        account: MemoryAccount,
         clock: IReactorTime,
         random: Random,
         version: str,
@@ -149,6 +151,7 @@ class EtcdApi:
             node=node,
             backups=backups,
             limits=limits,
+            account=account,
             clock=clock,
             random=random,
             version=version,

@@ -30,6 +30,7 @@ from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
 
 if TYPE_CHECKING:
@@ -118,6 +119,7 @@ class EtcdMember:
         node: INode,
         backups: IBackups,
         limits: Limits,
+        account: MemoryAccount,
         clock: IReactorTime,
         random: Random,
         version: str,
@@ -127,15 +129,18 @@ class EtcdMember:
         self.node = node
         self.backups = backups
         self.limits = limits
+        self.account = account
         self.clock = clock
         self.call_soon = reactor_calls(clock).soon
         self.random = random
         self.queued_bytes = 0
         self.version = version
         self.guessed_http_addr = guessed_http_addr
-        self.memory = ResponseMemory(limits, clock)
+        self.memory = ResponseMemory(limits, account, clock)
         self.remaining_counts: dict[tuple[int | None, int, bytes, bytes], int] = {}
         self.encoded_event_bytes = 0
+        account.requests.count(lambda: self.queued_bytes)
+        account.responses.count(lambda: self.encoded_event_bytes)
         self.turns = TurnBudget(clock)
         self.checker = CommandChecker(limits)
 

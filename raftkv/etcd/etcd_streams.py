@@ -25,6 +25,7 @@ from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
+from raftkv.transport.memory_account import SHORTAGE, SMALL_BYTES
 
 _REQUEST_BYTES: Final = 512  # memory of a queued request besides its fields
 _GUARANTEED_BYTES: Final = 2048  # of a stream's queue, even if other streams have used up the node's limit
@@ -77,6 +78,10 @@ class EtcdStream:
         if self._queued_bytes > (_GUARANTEED_BYTES if is_node_full else member.limits.max_body_bytes):
             setting = "limits.maxBufferedBodyBytes" if is_node_full else "limits.maxBodyBytes"
             self.fail(Overloaded(member.memory.limit_log.noted(f"the waiting requests of the stream exceed {setting}")))
+        elif self._queued_bytes > SMALL_BYTES and not member.account.requests.admits(
+            self._queued_bytes, is_counted=True
+        ):
+            self.fail(Overloaded(member.memory.limit_log.noted(f"the waiting requests of streams exceed {SHORTAGE}")))
 
     def _count(self, added_bytes: int) -> None:
         self._queued_bytes += added_bytes

@@ -1,4 +1,4 @@
-"""Lets reads wait until their responses fit into ``limits.maxUnreadBytes``, so that they do not outrun their clients.
+"""Lets reads wait until their responses fit into ``limits.maxUnreadBytes`` and into the node's memory account.
 
 A read reserves memory while it collects records. Only one read, the first, waits with its records; so reads cannot wait
 for each other. Any other read that finds no room discards its records, and begins again when it is the first.
@@ -12,21 +12,28 @@ from typing import Any, Final, Literal, Protocol
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from raftkv.config import Limits
+from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import Overloaded
 from raftkv.kvstore.page_cache import PageCache
 from raftkv.transport.limit_log import LimitLog
+from raftkv.transport.memory_account import SHORTAGE, MemoryAccount
 
 FREE_BYTES: Final = 2048  #: a smaller response never waits; this is also about the memory of a waiting call
+DOCUMENT_BYTES: Final = 400  #: memory of a record in a response that is not encoded, without key and value
 
-# Shares of the limit. The rest is for watches, for the responses of writes, and for the other routes of the port.
+# Shares of a limit. The rest is for watches, for the responses of writes, and for the other routes of the port.
 LARGE_SHARE: Final = 3 / 4  #: up to which the first read may fill the memory beside other responses
 _SMALL_SHARE: Final = 7 / 8  # likewise any small read, which therefore passes a large one that waits
 _UNCONTENDED_SHARE: Final = 1 / 2  # likewise any read, while none waits
 _SMALL: Final = 1 / 128
 _NEGLIGIBLE: Final = 1 / 64
 
+# Of the account's share for responses, for a single one. Encoding takes a multiple of the size.
+_ENCODED_DIVISOR: Final = 2
+_DOCUMENT_DIVISOR: Final = 6
+
 _LOOK_SECONDS: Final = 0.005
+_SMALL_STALL_SECONDS: Final = 1.0  # for which clients that do not read may keep a small read out of the account
 
 _Response = dict[str, Any]
 _Resume = Callable[[Any], None]
@@ -75,13 +82,14 @@ class ResponseMemory:
     :ivar pages: of ranges, in the memory that both leave.
     """
 
-    def __init__(self, limits: Limits, clock: IReactorTime) -> None:
+    def __init__(self, limits: Limits, account: MemoryAccount, clock: IReactorTime) -> None:
         self._limits = limits
+        self._account = account
         self._clock = clock
         self.limit_log = LimitLog(clock.seconds)
         self.reserved_bytes = 0
         self.unread_bytes: Callable[[], int] = lambda: 0
-        self.pages = PageCache(lambda: limits.max_unread_bytes, lambda: self._others_bytes(None))
+        self.pages = PageCache(self._limit_bytes, lambda: self._others_bytes(None))
         self._first: Reservation | None = None
         # Connections take turns, so that one with thousands of reads does not hold up the others.
         self._queues: OrderedDict[int, OrderedDict[Reservation, _Resume]] = OrderedDict()
@@ -89,6 +97,24 @@ class ResponseMemory:
         self._timer: IDelayedCall | None = None  # resumes the first read
         self._progress_seconds: float | None = None  # when clients last freed memory for which reads wait
         self._peak_bytes = 0  # since then
+        account.responses.count(lambda: self.reserved_bytes)
+        account.responses.count(lambda: self.pages.size_bytes, self.pages.clear, is_cache=True)
+        account.requests.count(lambda: self._queued_bytes)
+
+    def _limit_bytes(self) -> int:
+        return min(self._limits.max_unread_bytes, self._account.responses.size_bytes)
+
+    def largest(self, *, is_encoded: bool) -> tuple[int, str]:
+        """Return the size that no single response may exceed, and the name of that limit. Any single record fits.
+
+        :param is_encoded: whether the records are encoded while they are collected.
+        """
+        limits = self._limits
+        size_bytes = self._account.responses.size_bytes // (_ENCODED_DIVISOR if is_encoded else _DOCUMENT_DIVISOR)
+        size_bytes = max(size_bytes, limits.max_key_bytes + limits.max_value_bytes + FREE_BYTES)
+        if size_bytes < limits.max_unread_bytes:
+            return size_bytes, SHORTAGE
+        return limits.max_unread_bytes, LIMIT_KEYS["max_unread_bytes"]
 
     async def read(
         self, call: WaitingCall, request: Any, read: Callable[[Reservation], Awaitable[_Response]]
@@ -120,15 +146,23 @@ class ResponseMemory:
         """Return whether a response may have a size now."""
         if size_bytes <= FREE_BYTES:
             return True
-        limit, others_bytes = self._limits.max_unread_bytes, self._others_bytes(reservation)
+        limit, responses = self._limits.max_unread_bytes, self._account.responses
         is_first = reservation is not None and reservation is self._first
-        if is_first and others_bytes <= _NEGLIGIBLE * limit:
-            return True
-        if size_bytes <= _SMALL * limit:
+        if self._is_small(size_bytes):
             share = _SMALL_SHARE
         else:
             share = LARGE_SHARE if is_first else 0 if self._first else _UNCONTENDED_SHARE
-        return others_bytes + size_bytes <= share * limit
+        for limit_bytes, others_bytes in (
+            (limit, self._others_bytes(reservation)),
+            (responses.size_bytes, responses.used_bytes() - (reservation.size_bytes if reservation else 0)),
+        ):
+            is_alone = is_first and others_bytes <= _NEGLIGIBLE * limit_bytes
+            if not is_alone and others_bytes + size_bytes > share * limit_bytes:
+                return False
+        return True
+
+    def _is_small(self, size_bytes: int) -> bool:
+        return size_bytes <= _SMALL * self._limits.max_unread_bytes
 
     def _others_bytes(self, reservation: Reservation | None) -> int:
         return self.reserved_bytes + self.unread_bytes() - (reservation.size_bytes if reservation else 0)
@@ -140,11 +174,18 @@ class ResponseMemory:
         self._first = reservation
         if reservation.waits_until is None:  # smaller reads may keep passing it
             reservation.waits_until = self._clock.seconds() + self._limits.idle_timeout_seconds
+        responses, patience_seconds = self._account.responses, self._limits.request_timeout_seconds
+        if self._is_small(size_bytes) and responses.size_bytes < self._limits.max_unread_bytes:
+            patience_seconds = min(patience_seconds, _SMALL_STALL_SECONDS)
         while not self.has_room(size_bytes, reservation):
-            if self._clock.seconds() >= reservation.waits_until:
+            others_bytes = responses.used_bytes() - reservation.size_bytes
+            if (
+                self._are_clients_stalled(others_bytes, patience_seconds)
+                or self._clock.seconds() >= reservation.waits_until
+            ):
+                # The account drops the output that has not been read for longest, as the server does at its limit.
+                responses.make_room(size_bytes - reservation.size_bytes + int((1 - LARGE_SHARE) * responses.size_bytes))
                 return
-            if self._are_clients_stalled(self._others_bytes(reservation)):
-                return  # at the limit, the server drops the output that has not been read for longest
             await reservation.call.interruptible(self._look_later)
             await reservation.call.barrier("stale")
         self._progress_seconds = None
@@ -152,16 +193,18 @@ class ResponseMemory:
     def _look_later(self, resume: _Resume) -> None:
         self._timer = self._clock.callLater(_LOOK_SECONDS, resume, None)
 
-    def _are_clients_stalled(self, others_bytes: int) -> bool:
-        now_seconds, limits = self._clock.seconds(), self._limits
+    def _are_clients_stalled(self, others_bytes: int, patience_seconds: float) -> bool:
+        now_seconds = self._clock.seconds()
         self._peak_bytes = max(self._peak_bytes, others_bytes)
-        if self._progress_seconds is None or others_bytes <= self._peak_bytes - _NEGLIGIBLE * limits.max_unread_bytes:
+        if self._progress_seconds is None or others_bytes <= self._peak_bytes - _NEGLIGIBLE * self._limit_bytes():
             self._progress_seconds, self._peak_bytes = now_seconds, others_bytes
-        return now_seconds >= self._progress_seconds + limits.request_timeout_seconds
+        return now_seconds >= self._progress_seconds + patience_seconds
 
     async def _wait_in_queue(self, reservation: Reservation, request_bytes: int) -> None:
         if self._queued_bytes + request_bytes > self._limits.max_buffered_body_bytes:
             raise Overloaded(self.limit_log.noted("the waiting requests exceed limits.maxBufferedBodyBytes"))
+        if not self._account.requests.admits(request_bytes, is_counted=False):
+            raise Overloaded(self.limit_log.noted(f"the waiting requests exceed {SHORTAGE}"))
         connection = id(reservation.call.context.peer)
 
         def enter(resume: _Resume) -> None:

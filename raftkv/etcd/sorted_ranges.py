@@ -9,7 +9,6 @@ from functools import partial
 from itertools import accumulate, chain
 from typing import Final, TypeVar
 
-from raftkv.config import LIMIT_KEYS
 from raftkv.errors import NotFound
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, EtcdError, server_error
@@ -17,7 +16,7 @@ from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_translation import CONVERTED_RANGE, key_value
 from raftkv.etcd.protobuf_schema import varint
-from raftkv.etcd.response_memory import LARGE_SHARE, EncodedResponse, Reservation
+from raftkv.etcd.response_memory import DOCUMENT_BYTES, LARGE_SHARE, EncodedResponse, Reservation
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.commands import (
     BY_KEY,
@@ -35,6 +34,7 @@ from raftkv.kvstore.page_cache import PAGE_BYTES, Encoding
 from raftkv.kvstore.ranges import Item, RecordSorter, Selection
 from raftkv.kvstore.work_steps import Pauses
 from raftkv.reading.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
+from raftkv.transport.memory_account import SHORTAGE
 
 _T = TypeVar("_T")
 
@@ -74,6 +74,7 @@ class SortedRange:
     :ivar request: the keys to read, and their order.
     :ivar revision: 0 for the current one.
     :ivar certain_bytes: of the collected records that will be in the result.
+    :ivar sorted_bytes: of those that it holds to sort them.
     """
 
     def __init__(self, operation: Operation) -> None:
@@ -82,7 +83,7 @@ class SortedRange:
         self._items: list[Item] = []  # if they are sorted by key
         wanted = min(self._limit or sys.maxsize, sys.maxsize)
         self._sorter = RecordSorter(self._selection.sort_by, wanted, reverse=bool(self._flags & REVERSE))
-        self._matches = self.certain_bytes = 0
+        self._matches = self.certain_bytes = self.sorted_bytes = 0
         is_reversed = bool(self._flags & REVERSE) and self._selection.sort_by == BY_KEY
         self.request = RangeRequest(start=start, end=end, reverse=is_reversed, keys_only=bool(self._flags & KEYS_ONLY))
         self.revision: int = rest[0] if rest else 0
@@ -110,6 +111,7 @@ class SortedRange:
         self._matches += len(matches)
         if self._selection.sort_by != BY_KEY:
             self._sorter.add(matches)
+            self.sorted_bytes += response_bytes(matches)
             return True
         self._items += matches
         del self._items[self.length :]
@@ -139,7 +141,10 @@ class SortedRange:
 
     def trim(self) -> Iterator[int]:
         """Discard records after the limit, if they are many; yields how many it has moved in each portion."""
-        return self._sorter.trim(_CONVERTED_IN_STEP)
+        kept_bytes = 0
+        for portion in self._sorter.trim(_CONVERTED_IN_STEP):
+            self.sorted_bytes = kept_bytes = kept_bytes + response_bytes(portion)
+            yield len(portion)
 
     def portions(self) -> Iterator[list[Item]]:
         """Yield the sorted records up to the limit, with or without values, as many at a time as a step converts."""
@@ -158,8 +163,8 @@ class RevisionReader:
     def __init__(self, call: EtcdCall, reservation: Reservation | None = None) -> None:
         self._call = call
         self._reservation = reservation
-        self._max_bytes = call.member.limits.max_unread_bytes
-        self._size_bytes = 0  # of the completed part of the response
+        self._max_bytes, self._limit_name = call.member.memory.largest(is_encoded=False)
+        self._size_bytes = self._converted = 0  # of the completed part of the response, and its records
         self._records_in_turn = 0
         self._namespace: int | None = None  # its number, when the current range began
         self.revision = call.store.revision()
@@ -183,7 +188,9 @@ class RevisionReader:
                 if self._reservation is not None:
                     self._reservation.resize(min(self._reservation.size_bytes, found.certain_bytes))
                 break
-            await self._reserve(found.certain_bytes, found.collected)
+            if found.sorted_bytes > self._call.member.account.responses.size_bytes // 2:
+                raise _too_large(SHORTAGE)  # with an engine, the values are copies
+            await self._reserve(found.certain_bytes, found.collected, found.sorted_bytes)
             if not goes_on:
                 break
             place = page.next
@@ -196,6 +203,7 @@ class RevisionReader:
             if kvs:
                 await self._pause()
             self._size_bytes += response_bytes(step)
+            self._converted += len(step)
             await self._reserve()
             kvs += [key_value(*item) for item in step]
         if found.has_more and found.wanted and not found.request.reverse:
@@ -206,6 +214,7 @@ class RevisionReader:
         """Answer a range that :func:`is_in_key_order`; like :meth:`range` with ``may_be_short``."""
         call, found, limit = self._call, SortedRange(operation), operation[4]
         steps, encoding = await self._begin_encoded(found)
+        self._max_bytes, self._limit_name = call.member.memory.largest(is_encoded=True)
         pieces = [bytearray(PREFIX_BYTES) + _RESPONSE.encode({"header": call.header(self.revision)})]
         count = await self._in_steps(steps.counted()) if limit else None  # otherwise the records are all
         max_bytes = min(self._max_bytes, _MAX_MESSAGE_BYTES)
@@ -231,7 +240,7 @@ class RevisionReader:
             total_bytes += page.size_bytes
             if total_bytes > max_bytes:
                 if not limit or short[2] > max_bytes:
-                    raise _too_large()
+                    raise _too_large(self._limit_name)
                 length, last, total_bytes = short
                 _truncate(pieces, total_bytes)
                 place = None
@@ -320,12 +329,14 @@ class RevisionReader:
         if len(counts) > _REMEMBERED_COUNTS:
             del counts[next(iter(counts))]
 
-    async def _reserve(self, more_bytes: int = 0, collected: int = 0) -> None:
+    async def _reserve(self, more_bytes: int = 0, collected: int = 0, sorted_bytes: int = 0) -> None:
         size_bytes = self._size_bytes + more_bytes
         if size_bytes > self._max_bytes:
-            raise _too_large()
+            raise _too_large(self._limit_name)
         if self._reservation is not None:
-            await self._reservation.grow(size_bytes + collected * _RECORD_BYTES)
+            await self._reservation.grow(
+                max(size_bytes, sorted_bytes) + collected * _RECORD_BYTES + self._converted * DOCUMENT_BYTES
+            )
 
     async def transaction(self, command: Command) -> Result:
         """Return the result of a transaction that only reads."""
@@ -372,9 +383,8 @@ def _truncate(pieces: list[bytearray], size_bytes: int) -> None:
     del pieces[-1][size_bytes - starts[len(pieces) - 1] :]
 
 
-def _too_large() -> EtcdError:
-    setting = LIMIT_KEYS["max_unread_bytes"]
-    return server_error(RESOURCE_EXHAUSTED, f"the response exceeds {setting}; read the range with a limit")
+def _too_large(limit_name: str) -> EtcdError:
+    return server_error(RESOURCE_EXHAUSTED, f"the response exceeds {limit_name}; read the range with a limit")
 
 
 def _counting(operation: Operation) -> Operation:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial
+from itertools import accumulate
 from typing import Final
 
 from raftkv.errors import Compacted, RaftKVError, Unauthenticated
@@ -14,6 +16,8 @@ from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import METHODS, EventType, FilterType
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_translation import key_range, key_value
+from raftkv.etcd.response_memory import LARGE_SHARE
+from raftkv.transport.memory_account import SHORTAGE
 from raftkv.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
 
 _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
@@ -22,6 +26,8 @@ _FRAGMENT_BYTES: Final = 1024 * 1024
 _MERGED_BYTES: Final = 64 * 1024  # of several revisions in one message
 _ENCODED_AT_ONCE: Final = 256  # events; a revision with more is encoded while it arrives
 _ENCODED_BYTES: Final = 4 * 1024 * 1024  # likewise of their values
+_PREVIOUS_SHARE: Final = 1 / 3  # of the room for large revisions, up to which events get their previous records
+_JSON_COPIES: Final = 3  # of a line, on its way to the socket
 _EVENT_BYTES: Final = 96  # besides keys and values
 _RESPONSE: Final = METHODS["/etcdserverpb.Watch/Watch"].response
 #: Errors that end only one watch, by the names that Go's client expects in the reason. Others end the stream.
@@ -196,13 +202,15 @@ class _Watcher:
                 self._add(part, is_whole=True)
         if stream.is_writable or not is_whole:
             return True
-        self._owner.paused[self._id] = None
+        if self._id in self._owner.by_id:  # a revision that does not fit has cancelled it
+            self._owner.paused[self._id] = None
         return False
 
     def _add(self, events: Sequence[WatchEvent], *, is_whole: bool) -> None:
         # Fragments wait for the whole revision too: Go's client drops other messages that arrive between them.
         self._events += events
-        is_large = not is_whole and sum([event.size_bytes for event in self._events]) > _ENCODED_BYTES
+        size_bytes = sum([event.size_bytes for event in self._events])
+        is_large = len(self._events) > 1 and size_bytes > min(_ENCODED_BYTES, _PREVIOUS_SHARE * self._room_bytes())
         if self._large or is_large or len(self._events) > _ENCODED_AT_ONCE:
             self._encode_events(is_whole=is_whole)
             return
@@ -227,26 +235,41 @@ class _Watcher:
             fields = {"header": self._call.header(events[0].revision), "watch_id": self._id}
             self._large, self._fragment_bytes = EncodedRevision(fields, is_binary=stream.is_binary), 0
         large = self._large
-        others_bytes = member.encoded_event_bytes - large.size_bytes
+        others_bytes, max_bytes = member.encoded_event_bytes - large.size_bytes, member.limits.max_unread_bytes
+        room_bytes = self._room_bytes()
+        # The values that a delete has replaced may exceed the memory. Most of the account is kept for the keys.
+        left_bytes = min(LARGE_SHARE * max_bytes, _PREVIOUS_SHARE * room_bytes - others_bytes) - large.size_bytes
         for number, part in enumerate(_fragments(events, self._fragment_bytes) if self._may_fragment else (events,)):
             if number:
                 large.end_message(is_fragment=True)
                 self._fragment_bytes = 0
             if part:
-                # The values that a delete has replaced may exceed the memory of a node with an engine.
-                with_previous = self._with_previous and large.size_bytes < member.limits.max_unread_bytes
-                large.add([_message(event, with_previous) for event in part])
-                self._fragment_bytes += sum(map(_size_of, part))
+                ends = [*accumulate(map(_size_of, part))]
+                with_previous = bisect_right(ends, left_bytes) if self._with_previous else 0
+                large.add([_message(event, position < with_previous) for position, event in enumerate(part)])
+                self._fragment_bytes += ends[-1]
+                left_bytes -= ends[-1]
         member.encoded_event_bytes = others_bytes + large.size_bytes
-        if is_whole:
+        if large.size_bytes > max(room_bytes, 2 * member.limits.max_transaction_bytes):
+            # Clients resume after the revision of their last event, so a part of the revision would skip the rest.
+            text = f"the events of revision {events[0].revision} exceed {SHORTAGE}; read the keys, and watch again"
+            error = etcd_errors.server_error(etcd_errors.RESOURCE_EXHAUSTED, member.memory.limit_log.noted(text))
+            self._owner.cancel(self._id, cancel_reason=_reason(error))
+        elif is_whole:
             large.end_message(is_fragment=False)
             self._release()
             self.flush()
             stream.send_framed(large.pieces)
-        elif others_bytes > member.limits.max_unread_bytes:
-            member.memory.limit_log.noted("the events of large revisions exceed limits.maxUnreadBytes")
+        elif others_bytes > min(max_bytes, max(room_bytes - large.size_bytes, 0)):
+            name = "limits.maxUnreadBytes" if others_bytes > max_bytes else SHORTAGE
+            member.memory.limit_log.noted(f"the events of large revisions exceed {name}")
             # After this code, clients watch again from their last revision.
             stream.end(EtcdError(etcd_errors.UNAVAILABLE, "too many watches receive a large revision at once"))
+
+    def _room_bytes(self) -> float:
+        """Return how much of the node's account the large revisions of all watches may take."""
+        copies = 1 if self._owner.stream.is_binary else _JSON_COPIES
+        return LARGE_SHARE * self._call.member.account.responses.size_bytes / copies
 
     def _release(self) -> None:
         if self._large is not None:

@@ -113,8 +113,8 @@ class PageCache:
         :param revision: one that can be read; 0 only for a store without any.
         """
         if records.history is not self._history:
-            self._history, self.size_bytes = records.history, 0
-            self._entries.clear()
+            self._history = records.history
+            self.clear()
         known = self._entries.pop((start, end, encoding), None)
         entry = known or _Entry()
         self.size_bytes -= entry.memory_bytes
@@ -144,6 +144,11 @@ class PageCache:
         self.size_bytes += entry.memory_bytes
         self.trim()
         return page.beginning(limit, max_bytes)
+
+    def clear(self) -> None:
+        """Discard all pages."""
+        self.size_bytes = 0
+        self._entries.clear()
 
     def trim(self) -> None:
         """Discard what exceeds the cache's room; to be called when responses have taken more memory."""

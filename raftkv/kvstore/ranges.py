@@ -169,13 +169,13 @@ class RecordSorter:
             self._runs.append(sorted(portion, key=self._key, reverse=self._reverse))
             self.count += len(portion)
 
-    def trim(self, size: int) -> Iterator[int]:
-        """Discard records if most are not needed. Yields the length of each portion of work, at most ``size``."""
+    def trim(self, size: int) -> Iterator[list[Item]]:
+        """Discard records if most are not needed. Yields those that it keeps, ``size`` at a time."""
         if self.count > 2 * self._wanted:
             kept: list[Item] = []
             for portion in self.portions(size):
                 kept += portion
-                yield len(portion)
+                yield portion
             self._runs, self.count = [kept], len(kept)
 
     def portions(self, size: int) -> Iterator[list[Item]]:

@@ -404,7 +404,7 @@ class TransactionExecution:
             sorter.add([(key, without_value(each, large_bytes)) for key, each in portion])
             yield from budget.spend(1)
             for moved in sorter.trim(budget.portion_keys):
-                yield from budget.spend(moved)
+                yield from budget.spend(len(moved))
         return sorter.portions(budget.portion_keys)
 
     def _complete_range(

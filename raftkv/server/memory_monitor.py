@@ -1,11 +1,12 @@
 """Compares the memory of a node with its limit, and reports the result to the core.
 
-It refuses no writes: the core treats a full memory like a full disk. It decides which of the entries and snapshots that
-the node has missed still fit. ``docs/decisions/full-memory.md`` has the reasons.
+It refuses no writes: the core treats a full memory like a full disk. It sizes the account of requests, and decides
+which of the entries and snapshots that the node has missed still fit. See ``docs/decisions/full-memory.md``.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
@@ -23,6 +24,7 @@ from raftkv.server.requests.write_batches import needs_room
 from raftkv.server.snapshots.state_store import StateStore
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.snapshot.snapshot_file import SnapshotReader
+from raftkv.transport.memory_account import MemoryAccount
 
 # Shares of the limit:
 _ALARM_SHARE: Final = 0.6
@@ -31,7 +33,11 @@ _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
 _OVERLAY_SHARE: Final = 1 / 16  # if commits are slow, a node and its child process each take three times the overlay
+_LEAST_CACHE_SHARE: Final = 1 / 8
+_LEAST_ACCOUNT_SHARE: Final = 1 / 16
 
+_LEAST_ACCOUNT_BYTES: Final = 32 * 1024 * 1024  # for a few of the largest requests and results of the default limits
+_BESIDE_CACHE_BYTES: Final = 1024**3  # below the alarm, for everything but an engine's cache
 _LEAST_OVERLAY_BYTES: Final = 8 * 1024 * 1024
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
 _KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and again after its delete
@@ -81,7 +87,9 @@ class MemoryMonitor:
     """A participant of the driver that measures at each tick, and more often while the log grows quickly.
 
     :param gauge: ``None`` if the memory cannot be measured.
+    :param limit_cache: sets the size of the engine's cache.
     :param seconds: a monotonic clock.
+    :ivar account: for the memory of requests.
     """
 
     _log = Logger()
@@ -95,12 +103,16 @@ class MemoryMonitor:
         state_machine: StateMachine,
         states: StateStore,
         storage: IStorage,
+        limit_cache: Callable[[int], None],
         seconds: Callable[[], float],
     ) -> None:
+        self.account = MemoryAccount()
         self._gauge = gauge
         self._limits = config.limits
         self._has_engine = config.engine != "memory"
         self._overlay_bytes = config.engine_overlay_bytes
+        self._most_cache_bytes = self._cache_bytes = config.engine_cache_bytes
+        self._limit_cache = limit_cache
         self._node = node
         self._state_machine = state_machine
         self._states = states
@@ -130,7 +142,8 @@ class MemoryMonitor:
             "memory_full_bytes": self._full_bytes,
             "memory_limit_bytes": self._lowest_limit_bytes,
         }
-        return {name: size_bytes for name, size_bytes in figures.items() if size_bytes}
+        known = {name: size_bytes for name, size_bytes in figures.items() if size_bytes}
+        return {**known, "memory_buffer_bytes": self.account.held_bytes()} if known else {}
 
     def status(self) -> dict[str, float]:
         """Return the counters, and the figures of a setting that exceeds the system's limit."""
@@ -160,6 +173,7 @@ class MemoryMonitor:
         if self._seconds() >= self._next_survey:
             self._survey(self._gauge)
         self._measure(self._gauge)
+        self.account.responses.make_room()
         is_endangered = self._node.memory is Memory.EXHAUSTED and self._state_machine.store.is_applying
         if is_endangered and self._states.is_busy and not self._has_engine:
             # The snapshot keeps each record that a large delete or its compaction replaces.
@@ -176,6 +190,7 @@ class MemoryMonitor:
                 self._system_limit_bytes, self._high_bytes = limit_bytes, gauge.high_bytes()
         self._set_limit(self._limits.max_memory_bytes, gauge)
         self._check_setting(self._limits.max_memory_bytes)
+        self._size_cache()
         self._children_bytes = gauge.children_bytes()
         if not 0 < (_ALARM_SHARE - _END_SHARE) * self._lowest_limit_bytes <= self._resident_bytes:
             self._reusable_bytes = 0
@@ -197,6 +212,17 @@ class MemoryMonitor:
         if is_default:
             # It needs no reserve, since the system kills no process for it.
             self._full_bytes = min(self._full_bytes, self._high_bytes or limit)
+
+    def _size_cache(self) -> None:
+        """Keep an engine's cache well below the limit, since no delete frees it."""
+        limit, size_bytes = self._lowest_limit_bytes, self._most_cache_bytes
+        if limit:
+            size_bytes = min(
+                size_bytes, int(max(_LEAST_CACHE_SHARE * limit, _ALARM_SHARE * limit - _BESIDE_CACHE_BYTES))
+            )
+        if size_bytes != self._cache_bytes:
+            self._cache_bytes = size_bytes
+            self._limit_cache(size_bytes)
 
     def _check_setting(self, setting_bytes: int) -> None:
         system_bytes = min(self._system_limit_bytes, self._high_bytes or self._system_limit_bytes)
@@ -225,7 +251,10 @@ class MemoryMonitor:
         def reaches(size_bytes: float, threshold_bytes: float, has_reached: bool) -> bool:
             return threshold_bytes > 0 and size_bytes >= threshold_bytes - has_reached * _END_SHARE * limit
 
-        used_bytes = resident_bytes - self._reusable_bytes
+        held_bytes = self.account.held_bytes()
+        self._size_account(resident_bytes - held_bytes)
+        # Responses give way to data, so that slow readers make no cluster read-only. Pending writes become data.
+        used_bytes = resident_bytes - self._reusable_bytes - held_bytes + self.account.writes.held_bytes()
         # Freed memory is no help near the limit, since objects of another size may not fit into it.
         is_nearly_exhausted = reaches(resident_bytes, self._exhausted_bytes, True)
         refused = self._refused
@@ -243,6 +272,16 @@ class MemoryMonitor:
             self._is_nearly_full = is_nearly_full
             self._node.note_memory(level)
             self._report(level)
+
+    def _size_account(self, other_bytes: int) -> None:
+        """Give requests the memory up to the level at which the node would lag.
+
+        :param other_bytes: the use without what the account counts; so it includes the copies that requests make.
+        """
+        limit = self._limit_bytes
+        left_bytes = self._exhausted_bytes - _END_SHARE * limit - other_bytes
+        least_bytes = min(_LEAST_ACCOUNT_BYTES, _LEAST_ACCOUNT_SHARE * limit)
+        self.account.resize(int(max(left_bytes, least_bytes)) if limit else sys.maxsize)
 
     def _unapplied_bytes(self) -> int:
         return self._storage.log_bytes_behind(max(self._state_machine.store.applied_index, self._node.snapshot_index))

@@ -72,6 +72,7 @@ from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.server.state.token_cleanup import TokenCleanup
 from raftkv.server.watching import Watches
+from raftkv.transport.memory_account import MemoryAccount
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _HEALTH_FIELDS: Final = ("match_index", "healthy", "last_contact", "disk", "leader_priority", "round_trip")
@@ -111,6 +112,7 @@ class NodeParts:
     snapshotter: Snapshotter
     archiver: Archiver | None
     backups: IBackups
+    account: MemoryAccount
     reserve: DiskReserve
     keyring: NodeKeyring
     proposals: Proposals
@@ -173,6 +175,7 @@ class Replica(Service):
         self.snapshotter = parts.snapshotter
         self.archiver = parts.archiver
         self.backups = parts.backups
+        self.account = parts.account
         self.reserve = parts.reserve
         self.quarantine = parts.quarantine
         self.resync = parts.resync

@@ -30,6 +30,7 @@ from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.encryption_check import EXPECT_ENCRYPTION
 from raftkv.server.state.resync import SEND_STATE
 from raftkv.server.state.token_cleanup import TOKEN_USES
+from raftkv.transport.memory_account import MemoryAccount
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _CALLS: Final = (
@@ -113,6 +114,7 @@ class UnavailableNode:
         self._began = seconds()
         self._nothing = Store()
         self.backups = NoBackups(self._refusal)
+        self.account = MemoryAccount()
 
     def _refusal(self) -> NodeUnavailable:
         return NodeUnavailable("see its log" if self._may_have_accounts else self._reason())

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from raftkv.transport.memory_account import Share
+
 ConnectionT = TypeVar("ConnectionT")
 
 
@@ -16,20 +18,29 @@ class BufferLimit(Generic[ConnectionT]):
 
     :param limit_bytes: returns the limit for all connections together.
     :param evict: releases the buffers of a connection, which is not counted any more when this is called.
+    :param share: of the node's account, if that evicts too.
     :ivar total_bytes: of all connections; above the limit only during an eviction.
     :ivar make_room: called when a connection buffers more, so that a cache can give up its part of the limit.
     """
 
-    def __init__(self, limit_bytes: Callable[[], int], evict: Callable[[ConnectionT], None]) -> None:
+    def __init__(
+        self, limit_bytes: Callable[[], int], evict: Callable[[ConnectionT], None], share: Share | None = None
+    ) -> None:
         self.limit_bytes = limit_bytes
         self.total_bytes = 0
         self.make_room: Callable[[], None] = lambda: None
         self._evict = evict
         self._buffered_bytes: dict[ConnectionT, int] = {}  # in the order in which the connections began to buffer
+        self._share = share or Share()
+        self._share.count(lambda: self.total_bytes, self._evict_oldest)
+
+    def bytes_of(self, connection: ConnectionT) -> int:
+        """Return what a connection buffers; 0 after its eviction."""
+        return self._buffered_bytes.get(connection, 0)
 
     def add(self, connection: ConnectionT, size_bytes: int) -> None:
         """Count more bytes of a connection."""
-        self.update(connection, self._buffered_bytes.get(connection, 0) + size_bytes)
+        self.update(connection, self.bytes_of(connection) + size_bytes)
 
     def update(self, connection: ConnectionT, size_bytes: int) -> None:
         """Set the number of bytes that a connection buffers; 0 removes it from the order of eviction."""
@@ -42,7 +53,11 @@ class BufferLimit(Generic[ConnectionT]):
         self.total_bytes += size_bytes - before
         if size_bytes > before:
             self.make_room()
+            self._share.make_room()
         while self.total_bytes > self.limit_bytes():
-            oldest = next(iter(buffered_bytes))
-            self.total_bytes -= buffered_bytes.pop(oldest)
-            self._evict(oldest)
+            self._evict_oldest()
+
+    def _evict_oldest(self) -> None:
+        oldest = next(iter(self._buffered_bytes))
+        self.total_bytes -= self._buffered_bytes.pop(oldest)
+        self._evict(oldest)

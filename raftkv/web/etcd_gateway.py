@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from http import HTTPStatus
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any, Final
 
 import orjson
@@ -20,7 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.overload import overload_error
 from raftkv.config import Limits
-from raftkv.errors import ShuttingDown, TooLarge
+from raftkv.errors import Overloaded, ShuttingDown, TooLarge
 from raftkv.etcd import etcd_errors
 from raftkv.etcd.cluster_service import minor_version
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi, passes_overload
@@ -28,8 +29,11 @@ from raftkv.etcd.etcd_calls import CallContext, Request, RequestStream, Response
 from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, MESSAGES, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.etcd_releases import is_release
+from raftkv.etcd.response_memory import DOCUMENT_BYTES, SizedResponse
 from raftkv.reading.range_reads import STEP_RECORDS
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.transport.bufferlimit import BufferLimit
+from raftkv.transport.memory_account import SHORTAGE, MemoryAccount
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.response_body import BodySource, ChunkedSource, OpenBodies, ResponseBody, StreamedResponse
@@ -85,6 +89,7 @@ class EtcdGateway:
         self,
         api: EtcdApi,
         limits: Limits,
+        account: MemoryAccount,
         clock: IReactorTime,
         open_bodies: OpenBodies,
         refuses: Callable[[Callable[[], bool]], bool],
@@ -94,6 +99,10 @@ class EtcdGateway:
         self._api = api
         self._limits = limits
         self._turns = TurnBudget(clock)
+        self._responses = account.responses
+        self._unsent: BufferLimit[_LongResponse] = BufferLimit(
+            lambda: sys.maxsize, _LongResponse.drop, account.responses
+        )
 
     @app.route("/version", methods=["GET"])
     @Operation("The version of etcd's API", right="public")
@@ -179,17 +188,22 @@ class EtcdGateway:
             long_ranges = _take_long_ranges(outcome)
             body = orjson.dumps(method.response.to_json(outcome), None, LINE)
             if long_ranges:
-                source = ChunkedSource(partial(self._next_piece, _pieces(body, long_ranges)))
+                size_bytes = (
+                    outcome.size_bytes if isinstance(outcome, SizedResponse) else sum(map(_memory_bytes, long_ranges))
+                )
+                long = _LongResponse(_pieces(body, long_ranges), self._unsent)
+                self._unsent.update(long, min(size_bytes, self._responses.size_bytes // 2))  # alone, it has to fit
+                source = ChunkedSource(partial(self._next_piece, long), long.drop)
                 exchange.stream(StreamedResponse(200, JSON, source))
             else:
                 exchange.answer(HttpResponse(200, JSON, body))
         except Exception as error:
             fail(exchange, error)  # the caller serves other requests too
 
-    def _next_piece(self, pieces: Iterator[bytes]) -> Deferred[bytes | None]:
+    def _next_piece(self, long: _LongResponse) -> Deferred[bytes | None]:
         turn: Deferred[None] = Deferred()
         self._turns.later(partial(turn.callback, None))
-        return turn.addCallback(lambda _: next(pieces, None))
+        return turn.addCallback(lambda _: long.next_piece())
 
 
 def context_of(exchange: Exchange) -> CallContext:
@@ -271,14 +285,48 @@ def _take_long_ranges(response: Response) -> list[list[Response]]:
     return lists
 
 
-def _pieces(body: bytes, long_ranges: list[list[Response]]) -> Iterator[bytes]:
-    """Yield a body in pieces, with records instead of its placeholders."""
+def _memory_bytes(records: list[Response]) -> int:
+    return sum([len(record["key"]) + len(record["value"]) + DOCUMENT_BYTES for record in records])
+
+
+def _pieces(body: bytes, long_ranges: list[list[Response]]) -> Iterator[tuple[bytes, int]]:
+    """Yield a body in pieces, with records instead of its placeholders; each with the memory that it has freed."""
     to_json = MESSAGES["KeyValue"].to_json
     *befores, end = body.split(_ENCODED_PLACEHOLDER)
     for before, records in zip(befores, long_ranges, strict=True):
-        for number, step in enumerate(_steps(records)):
-            yield (b"," if number else before) + orjson.dumps([*map(to_json, step)])[1:-1]
-    yield end
+        records.reverse()
+        for number, step in enumerate(_steps(map(records.pop, repeat(-1, len(records))))):
+            yield (b"," if number else before) + orjson.dumps([*map(to_json, step)])[1:-1], _memory_bytes(step)
+    yield end, 0
+
+
+class _LongResponse:
+    """The pieces of a body that wait for the client.
+
+    :param unsent: counts their records, and drops them if the memory is needed.
+    """
+
+    def __init__(self, pieces: Iterator[tuple[bytes, int]], unsent: BufferLimit[_LongResponse]) -> None:
+        self._pieces: Iterator[tuple[bytes, int]] | None = pieces
+        self._unsent = unsent
+
+    def next_piece(self) -> bytes | None:
+        """Return the next piece; ``None`` after the last one.
+
+        :raises Overloaded: the rest was dropped.
+        """
+        if self._pieces is None:
+            raise Overloaded(f"unread responses exceed {SHORTAGE}")
+        piece, freed_bytes = next(self._pieces, (None, 0))
+        left_bytes = max(self._unsent.bytes_of(self) - freed_bytes, 0)
+        self._unsent.update(self, 0)  # to the end of the order of eviction
+        self._unsent.update(self, left_bytes)
+        return piece
+
+    def drop(self) -> None:
+        """Free the rest."""
+        self._pieces = None
+        self._unsent.update(self, 0)
 
 
 class _WaitingCall:

@@ -26,6 +26,7 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.request_queue import RequestQueue
 from raftkv.web.account_routes import AccountRoutes
@@ -63,6 +64,7 @@ class Api:
 
     :ivar app: the Klein application; ``app.resource()`` is the whole API as a resource of ``twisted.web``.
     :ivar routes: all its paths, with the right and the handler of each method.
+    :ivar account: for the memory of the node's requests.
     :ivar access_log: whether connections log each request.
     :ivar common_headers: headers of all responses.
     :ivar seconds: the reactor's clock.
@@ -78,6 +80,7 @@ class Api:
         authorizer: Authorizer,
         node: INode,
         limits: Limits,
+        account: MemoryAccount,
         clock: IReactorTime,
         wall_seconds: Callable[[], float],
         access_log: bool = False,
@@ -102,6 +105,7 @@ class Api:
         self.overload = authorizer.overload
         self.queue = RequestQueue(clock, lambda: limits.max_queue_delay_seconds)
         self.limits = limits
+        self.account = account
         self.access_log = access_log
         self.seconds = clock.seconds
         self.metrics = RequestMetrics()
@@ -134,7 +138,7 @@ class Api:
         )
         description.described = routes
         if etcd is not None:
-            gateway = EtcdGateway(etcd, limits, clock, self.open_bodies, self.refuses)
+            gateway = EtcdGateway(etcd, limits, account, clock, self.open_bodies, self.refuses)
             routes += app.routes_of(gateway, EtcdHealthRoutes(node))
         self.probes = {route.template.encode(): route for route in routes if route.template in _PROBES}
         self.routes = routes + app.routes_of(EmptyKeyRoutes(keys, ranges))

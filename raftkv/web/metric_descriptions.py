@@ -61,6 +61,7 @@ _TABLE: Final = (
         "gauge",
         "Memory of the node and its child processes, without the page cache and mapped files.",
     ),
+    Metric("raftkv_memory_buffer_bytes", "gauge", "Memory that requests, responses, events and cached pages hold."),
     Metric("raftkv_memory_full_bytes", "gauge", "Use at which the memory of the node counts as full."),
     Metric("raftkv_memory_limit_bytes", "gauge", "Memory limit of the node; absent without one."),
     # -- the log

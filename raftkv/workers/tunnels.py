@@ -21,6 +21,7 @@ from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, OUTPUT_WINDOW_BYTES, 
 
 _DRAINS_PER_BUFFER: Final = 4  # asks early, so that a client that keeps up is not paused
 _SHARED_WINDOWS: Final = 4  # of the largest size, that the tunnels of a link may fill together
+_RELAYED_DIVISOR: Final = 8  # of the account's share for responses, for those of all links
 
 
 class Tunnel:
@@ -127,9 +128,14 @@ class Tunnel:
             self._producer.pauseProducing()
 
     def _borrow(self, size_bytes: int) -> None:
-        spare_bytes = self._link.spare_bytes + self._borrowed_bytes
-        self._borrowed_bytes = max(0, min(size_bytes, spare_bytes))
-        self._link.spare_bytes = spare_bytes - self._borrowed_bytes
+        link, site = self._link, self.site
+        allowed_bytes = site.api.account.responses.size_bytes // _RELAYED_DIVISOR - site.relayed_bytes
+        added_bytes = max(
+            -self._borrowed_bytes, min(size_bytes - self._borrowed_bytes, link.spare_bytes, allowed_bytes)
+        )
+        self._borrowed_bytes += added_bytes
+        site.relayed_bytes += added_bytes
+        link.spare_bytes -= added_bytes
 
     def on_drained(self) -> None:
         self._drained_bytes += self._draining_bytes

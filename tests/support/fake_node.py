@@ -31,6 +31,7 @@ from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.commands import OK, expire, innermost, pack_batch
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.requests.lock_waiters import LockWaiters
+from raftkv.transport.memory_account import MemoryAccount
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 
@@ -87,6 +88,7 @@ class FakeNode:
         self.watches: Any = None
         self.endings: list[Callable[[], None]] | None = None
         self.backups = FakeBackups()
+        self.account = MemoryAccount()
         self.identity = Identity(
             cluster_id="c0ffee", node_id="node1", incarnation="i", raft_addr="h:1", rpc_addr="h:2", http_addr="h:3"
         )

@@ -51,7 +51,6 @@ from raftkv.protocols.rpc_port.rpc_errors import RemoteError, encode_error
 from raftkv.protocols.rpc_port.rpc_limits import (
     PARTIAL_SETTING,
     UNREAD_SECONDS_SETTING,
-    UNREAD_SETTING,
     RpcPortTotals,
     RpcSettings,
 )
@@ -78,6 +77,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     request_id_of,
 )
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.memory_account import SHORTAGE
 from raftkv.transport.sending import limit_silence
 
 _WRITE_TYPES: Final = ((int, int, tuple, int), (int, int, tuple, int, tuple))
@@ -695,6 +695,11 @@ class RpcServerProtocol(HandshakeProtocol):
             self._discard_partial(TooLarge(f"unpacked, a request exceeds {limit_bytes} bytes ({PARTIAL_SETTING})"))
         else:
             self._totals.partial.update(self, size_bytes + object_bytes)
+            own_bytes = min(self._totals.partial.bytes_of(self), self._settings.limits.max_body_bytes)
+            if self._from_node or not own_bytes:
+                return  # the account of another node has admitted its writes
+            if not self._totals.account.requests.admits(own_bytes, is_counted=True):
+                self._discard_partial(Overloaded(f"incomplete requests exceed {SHORTAGE}"))
 
     def evict_partial(self) -> None:
         """Called if all incomplete requests exceed their limit and this one is the oldest."""
@@ -718,8 +723,8 @@ class RpcServerProtocol(HandshakeProtocol):
 
         Called if all unread responses exceed their limit and this client has not read for the longest time.
         """
-        limit_bytes = self._totals.unread.limit_bytes()
-        self._close_unread(f"unread responses exceed {limit_bytes} bytes in total ({UNREAD_SETTING})")
+        limit_bytes, name = self._totals.unread_bound()
+        self._close_unread(f"unread responses exceed {limit_bytes} bytes in total ({name})")
 
     def _unread_timed_out(self) -> None:
         self._unread_timer = None

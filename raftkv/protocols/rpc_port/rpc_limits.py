@@ -13,6 +13,7 @@ from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_messages import RPC_LIMITS
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.descriptors import ConnectionQuota
+from raftkv.transport.memory_account import SHORTAGE, SMALL_BYTES, MemoryAccount
 
 # The names of the limits in the configuration, for messages.
 PARTIAL_SETTING: Final = "limits.maxBufferedBodyBytes"
@@ -70,14 +71,18 @@ class RpcPortTotals:
     """What all connections of the port use together.
 
     :param quota: of the connections to all ports.
-    :ivar unfinished: bytes of incomplete requests.
+    :ivar account: of the node; it has all these bytes.
+    :ivar partial: bytes of incomplete requests.
     :ivar unread: bytes of responses that clients do not read, and of requests that wait for these.
     :ivar pages: of ranges, in the memory that unread responses leave.
     :ivar waiting_bytes: keys of reads that wait for their barrier.
     :ivar clients: number of connections of clients.
     """
 
-    def __init__(self, limits: Limits, quota: ConnectionQuota | None = None) -> None:
+    def __init__(
+        self, limits: Limits, quota: ConnectionQuota | None = None, account: MemoryAccount | None = None
+    ) -> None:
+        self.account = account = account or MemoryAccount()
         self._limits = limits
         self._quota = quota or ConnectionQuota()
         self.clients = 0
@@ -85,11 +90,17 @@ class RpcPortTotals:
             lambda: limits.max_buffered_body_bytes, lambda connection: connection.evict_partial()
         )
         self.unread: BufferLimit[_Evictable] = BufferLimit(
-            lambda: limits.max_unread_bytes, lambda connection: connection.evict_unread()
+            lambda: limits.max_unread_bytes, lambda connection: connection.evict_unread(), account.responses
         )
-        self.pages = PageCache(self.unread.limit_bytes, lambda: self.unread.total_bytes)
+        self.pages = PageCache(lambda: self.unread_bound()[0], lambda: self.unread.total_bytes)
         self.unread.make_room = self.pages.trim
         self.waiting_bytes = 0
+        account.responses.count(lambda: self.pages.size_bytes, self.pages.clear, is_cache=True)
+        account.requests.count(lambda: self.partial.total_bytes + self.waiting_bytes)
+
+    def unread_bound(self) -> tuple[int, str]:
+        """Return the present limit of unread responses, and its name."""
+        return self.account.responses.bound(self._limits.max_unread_bytes, UNREAD_SETTING)
 
     def reason_to_refuse_client(self) -> str:
         """Return why another client cannot be served; empty if it can."""
@@ -107,4 +118,6 @@ class RpcPortTotals:
         limit = self._limits.max_buffered_body_bytes
         if self.waiting_bytes + size_bytes > limit:
             raise Overloaded(f"pending reads exceed {limit} bytes in total ({PARTIAL_SETTING})")
+        if size_bytes > SMALL_BYTES and not self.account.requests.admits(size_bytes, is_counted=False):
+            raise Overloaded(f"pending reads exceed {SHORTAGE}")
         self.waiting_bytes += size_bytes

@@ -20,6 +20,7 @@ from raftkv.protocols.rpc_port.rpc_calls import Call, StoreCalls
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
 from raftkv.transport.descriptors import ConnectionQuota
+from raftkv.transport.memory_account import MemoryAccount
 
 _NOT_CLIENTS: Final = 64  # connections of other nodes, and those before the handshake
 
@@ -39,12 +40,14 @@ class RpcService(Service):
         calls: Mapping[str, Call],
         settings: RpcSettings,
         quota: ConnectionQuota | None = None,
+        account: MemoryAccount | None = None,
     ) -> None:
         """Create the service; :meth:`startService` listens.
 
         :param endpoint: listens on ``rpcAddr``.
         :param calls: functions for CALL requests, by name; see :func:`node_calls`. Those that read the store are added.
         :param quota: of the connections to all ports.
+        :param account: for the memory of the node's requests.
         """
         self._identity = identity
         self._clock = clock
@@ -53,7 +56,7 @@ class RpcService(Service):
         self._settings = settings
         self._warnings = RateLimitedLog(self._log, clock=clock)
         self._quota = quota or ConnectionQuota()
-        self._totals = RpcPortTotals(settings.limits, self._quota)
+        self._totals = RpcPortTotals(settings.limits, self._quota, account)
         self._reads = StoreCalls(
             cluster_id=identity.cluster_id, rules=settings.rules, clock=clock, pages=self._totals.pages
         ).table()

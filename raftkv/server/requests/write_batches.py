@@ -62,6 +62,7 @@ class PendingWrite:
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
     :ivar counted: the rates that its commands have counted against.
     :ivar is_repeated: whether it was forwarded before, with an unknown outcome.
+    :ivar result_bytes: the largest size of the records in its results; only known while memory is short.
     """
 
     commands: Sequence[Command]
@@ -79,6 +80,7 @@ class PendingWrite:
     has_passed_barrier: bool = False
     counted: Sequence[Counted] = ()
     is_repeated: bool = False
+    result_bytes: int = 0
 
 
 def batches(writes: Sequence[PendingWrite], *, max_bytes: int, max_commands: int) -> Iterator[list[PendingWrite]]:

@@ -38,7 +38,7 @@ from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
 MANY_CHANGES: Final = 256  #: changes of one revision; with more, its watches read them from the history
-_READ_BYTES: Final = 4 * TURN_BYTES  # likewise of values from the disk for pending events
+_READ_BYTES: Final = 4 * TURN_BYTES  # likewise of pending values that are from the disk, or share a revision
 _FEW_EVENTS: Final = 16  # they delay the responses of their turn less than a turn of their own would delay the next
 # Writes earn further steps of delivery: one for so many revisions or bytes, which is about half of what a step sends.
 _REVISIONS_PER_STEP: Final = 64
@@ -212,7 +212,7 @@ class Watches:
                 return False
             event = WatchEvent(revision, sub_revision, whole := read_values(store, change, groups))
             self._new_events.add(groups, event)
-            if whole is not change:
+            if sub_revision or whole is not change:
                 self._read_bytes += event.size_bytes
         return True
 

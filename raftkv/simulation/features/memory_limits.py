@@ -25,7 +25,7 @@ class SimulatedMemory:
     """The :class:`~raftkv.server.memory_monitor.MemoryGauge` of a simulated node. It takes all values as small.
 
     :ivar throttled_bytes: as ``memory.high``; 0 for none.
-    :ivar buffer_bytes: used besides the state.
+    :ivar buffer_bytes: used besides the state and the requests.
     :ivar freed_bytes: kept for reuse.
     """
 
@@ -54,7 +54,8 @@ class SimulatedMemory:
             return _PROGRAM_BYTES
         records = self.replica.state().records
         state_bytes = RECORD_BYTES * (len(records) + records.tombstones.size)
-        return _PROGRAM_BYTES + self.buffer_bytes + self.freed_bytes + state_bytes
+        request_bytes = self.replica.account.held_bytes()
+        return _PROGRAM_BYTES + self.buffer_bytes + self.freed_bytes + state_bytes + request_bytes
 
     def children_bytes(self) -> int:
         return self.child_bytes

@@ -60,6 +60,9 @@ class SimulatedEngine:
     def __init__(self, disk: MemoryDisk) -> None:
         self.disk = disk
 
+    def limit_cache(self, size_bytes: int) -> None:
+        """Do nothing: it has none."""
+
     def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         return job(self)
 

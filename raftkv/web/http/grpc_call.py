@@ -32,7 +32,7 @@ from raftkv.etcd.etcd_messages import (
     EtcdMethod,
 )
 from raftkv.etcd.etcd_releases import is_release
-from raftkv.etcd.response_memory import EncodedResponse, SizedResponse
+from raftkv.etcd.response_memory import DOCUMENT_BYTES, EncodedResponse, SizedResponse
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
 from raftkv.http2.http2_session import PIECE_BYTES, Http2Session, Http2Stream
@@ -57,6 +57,8 @@ _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
 _MEMBER_LIST: Final = METHODS["/etcdserverpb.Cluster/MemberList"]
 _STREAMING_METHODS: Final = {path for path, method in METHODS.items() if method.streams_responses}
 _ENDLESS_METHODS: Final = WAITING_METHODS | (_STREAMING_METHODS - {RANGE_STREAM})
+#: Those with long responses. Their reads are refused before they are encoded.
+_WRITING_METHODS: Final = ("/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Txn")
 _MAX_HOST_BYTES: Final = 260  # a name of DNS with a port
 #: An unknown method with one request, whose clients use another method if they get the status ``Unimplemented``.
 _WITH_FALLBACK: Final = b"/grpc.health.v1.Health/Watch"
@@ -429,9 +431,9 @@ class GrpcCall(Http2Stream):
             self._end_with(outcome.message, outcome.rest)
         elif isinstance(outcome, EtcdError):
             self.end(outcome)
-        elif _count_records(outcome) > self._connection.records_at_once:
-            if isinstance(outcome, SizedResponse) and not self._is_over:
-                self._reserve(outcome.size_bytes)
+        elif (records := _count_records(outcome)) > self._connection.records_at_once:
+            if not self._is_over:
+                self._reserve(outcome.size_bytes if isinstance(outcome, SizedResponse) else records * DOCUMENT_BYTES)
             output = bytearray(PREFIX_BYTES)
             steps = self._method.response.encode_in_steps(outcome, output)
             self._connection.turns.soon(partial(self._encode_step, steps, output))
@@ -450,7 +452,7 @@ class GrpcCall(Http2Stream):
             self._cannot_encode()
             return
         limit = min(connection.limits.max_unread_bytes, MAX_31_BITS)
-        if len(output) > limit:
+        if len(output) > limit and self.route not in _WRITING_METHODS:  # a refusal would say that nothing was applied
             text = f"the response exceeds {limit} bytes ({LIMIT_KEYS['max_unread_bytes']}); read the range in pages"
             self.end(server_error(codes.RESOURCE_EXHAUSTED, text))
         elif has_more:

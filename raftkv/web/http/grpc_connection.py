@@ -289,18 +289,16 @@ class GrpcConnection(Protocol):
         self._dequeued_bytes = self.session.dequeued_bytes
         self._site.unread.update(self, 0)
 
-    def _count_input(self) -> bool:
-        """Count the buffered input in the total of the site, and return whether the limit allows it."""
-        size_bytes = self.incomplete_bytes + self.session.input_bytes
-        added, self._counted_bytes = size_bytes - self._counted_bytes, size_bytes
-        return self._site.add_buffered(added)
+    def _count_input(self) -> str:
+        """Count the buffered input in the total of the site, and return the limit that it exceeds, if any."""
+        before_bytes, self._counted_bytes = self._counted_bytes, self.incomplete_bytes + self.session.input_bytes
+        return self._site.count_buffered(before_bytes, self._counted_bytes)
 
     def _limit_input(self) -> None:
-        if self._count_input():
+        if not (limit := self._count_input()):
             return
-        limit = self.limits.max_buffered_body_bytes
-        reason = f"incomplete requests exceed {LIMIT_KEYS['max_buffered_body_bytes']} ({limit} bytes)"
-        if self._counted_bytes > limit // 2 or not self.incomplete_bytes:
+        reason = f"incomplete requests exceed {limit}"
+        if self._counted_bytes > self.limits.max_buffered_body_bytes // 2 or not self.incomplete_bytes:
             raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, reason)
         # Others use most of the memory, so this client keeps its connection with its watches.
         for call in [*self._calls.values()]:

@@ -140,11 +140,11 @@ class ConnectionSite(typing.Protocol):
     def remove_connection(self, connection: SiteConnection) -> None:
         """Stop counting a connection, which has closed."""
 
-    def add_buffered(self, added_bytes: int) -> bool:
+    def count_buffered(self, before_bytes: int, size_bytes: int) -> str:
         """Count input that a connection buffers: incomplete requests, and those that wait for earlier ones.
 
-        :param added_bytes: change since the last call; negative for less.
-        :return: whether the limit allows it. The bytes are counted in any case, until the connection subtracts them.
+        :param before_bytes: the size of its last call.
+        :return: the limit that this exceeds; empty for none. The bytes are counted in any case, until the next call.
         """
 
     def call_next_turn(self, call: Callable[[], None]) -> IDelayedCall:
@@ -510,16 +510,15 @@ class HttpConnection(Protocol):
     def _count_input(self) -> None:
         """Count our buffered input in the total of all connections, and reject the request if that is too much."""
         buffered_bytes = len(self._buffer) + (len(self._body.data) if self._body is not None else 0)
-        added, self._counted_bytes = buffered_bytes - self._counted_bytes, buffered_bytes
-        if not added or self._site.add_buffered(added):
+        before_bytes, self._counted_bytes = self._counted_bytes, buffered_bytes
+        if before_bytes == buffered_bytes or not (limit := self._site.count_buffered(before_bytes, buffered_bytes)):
             return
         if self._read == self._await_response:
             # Only the requests after the present one are dropped; the connection ends with its response.
             self._announce_close()
             self._await_response()
         else:
-            setting, limit = LIMIT_KEYS["max_buffered_body_bytes"], self._limits.max_buffered_body_bytes
-            self._refuse(Overloaded(f"incomplete requests of all clients exceed {setting} ({limit} bytes)"))
+            self._refuse(Overloaded(f"incomplete requests of all clients exceed {limit}"))
             self._flush()
 
     def _drop_input(self) -> None:
@@ -527,7 +526,7 @@ class HttpConnection(Protocol):
         self._position = 0
         self._body = None
         if self._counted_bytes:
-            self._site.add_buffered(-self._counted_bytes)
+            self._site.count_buffered(self._counted_bytes, 0)
             self._counted_bytes = 0
 
     # -- serving ------------------------------------------------------------------------------------------------------

@@ -23,6 +23,7 @@ from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.descriptors import ConnectionQuota
 from raftkv.transport.limit_log import LimitLog
+from raftkv.transport.memory_account import SHORTAGE
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.wrongport import Protocol, SeldomLog
 from raftkv.web.http.grpc_connection import GrpcConnection
@@ -42,6 +43,8 @@ class ApiSite(Factory):
     """Creates the connections of one node's HTTP port.
 
     Implements :class:`~raftkv.web.http.http_connection.ConnectionSite`.
+
+    :ivar relayed_bytes: of output on its way through workers, beyond the buffers of the connections.
     """
 
     noisy = False
@@ -62,7 +65,12 @@ class ApiSite(Factory):
         self._closing_for_others: set[SiteConnection] = set()
         self._none_idle_until = 0.0  # before this time, no connection can be closed in favour of others
         self._buffered_bytes = 0
-        self.unread: BufferLimit[SiteConnection] = BufferLimit(lambda: api.limits.max_unread_bytes, self._drop_reader)
+        self.unread: BufferLimit[SiteConnection] = BufferLimit(
+            lambda: api.limits.max_unread_bytes, self._drop_reader, api.account.responses
+        )
+        self.relayed_bytes = 0
+        api.account.responses.count(lambda: self.relayed_bytes)
+        api.account.requests.count(lambda: self._buffered_bytes)
         if api.etcd is not None:
             api.etcd.memory.unread_bytes = lambda: self.unread.total_bytes
             self.unread.make_room = api.etcd.memory.pages.trim
@@ -126,12 +134,19 @@ class ApiSite(Factory):
             for waiter in drained:
                 waiter.callback(None)
 
-    def add_buffered(self, added_bytes: int) -> bool:
-        self._buffered_bytes += added_bytes
-        if added_bytes <= 0 or self._buffered_bytes <= self.api.limits.max_buffered_body_bytes:
-            return True
-        self._limit_log.noted(f"incomplete HTTP requests exceed {LIMIT_KEYS['max_buffered_body_bytes']}")
-        return False
+    def count_buffered(self, before_bytes: int, size_bytes: int) -> str:
+        self._buffered_bytes += size_bytes - before_bytes
+        limits, account = self.api.limits, self.api.account
+        if size_bytes <= before_bytes:
+            return ""
+        if self._buffered_bytes > limits.max_buffered_body_bytes:
+            limit = f"{LIMIT_KEYS['max_buffered_body_bytes']} ({limits.max_buffered_body_bytes} bytes)"
+        elif account.is_short and not account.requests.admits(min(size_bytes, limits.max_body_bytes), is_counted=True):
+            limit = SHORTAGE
+        else:
+            return ""
+        self._limit_log.noted(f"incomplete HTTP requests exceed {limit}")
+        return limit
 
     def call_next_turn(self, call: Callable[[], None]) -> IDelayedCall:
         return self._reactor.callLater(0, call)
@@ -186,10 +201,11 @@ class ApiSite(Factory):
             if deadline is not None and deadline <= now_seconds:
                 connection.expire()
         if self._dropped_readers:
+            api = self.api
             self._log.warn(
                 "dropped {count} HTTP connections or their unread calls: unread responses exceed {setting}",
                 count=self._dropped_readers,
-                setting=LIMIT_KEYS["max_unread_bytes"],
+                setting=api.account.responses.bound(api.limits.max_unread_bytes, LIMIT_KEYS["max_unread_bytes"])[1],
             )
             self._dropped_readers = 0
 

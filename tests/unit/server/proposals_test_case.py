@@ -14,6 +14,7 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.raft.messages import Entry
 from raftkv.server.requests.proposals import ClusterClock, Proposals
+from raftkv.transport.memory_account import MemoryAccount
 from tests.unit.server.fakes import FakeForwarder, FakeNode
 
 
@@ -51,6 +52,7 @@ class ProposalsTestCase(SynchronousTestCase):
             clock=self.clock,
             wake=self._wake,
             limits=self.limits,
+            account=MemoryAccount(),
         )
 
     def _wake(self) -> None:

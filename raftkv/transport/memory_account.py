@@ -1,0 +1,93 @@
+"""The one account for all memory that requests hold, on all ports and in workers.
+
+Its size follows the memory that the node has left. The holders keep their own counters and their limits from the
+configuration, and ask the account besides. ``docs/decisions/full-memory.md`` has the reasons.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+SHORTAGE: Final = "what is left of limits.maxMemoryBytes"  #: for messages
+PLENTY_BYTES: Final = 1024**3  #: of an account whose shares exceed the default limits of the ports
+SMALL_BYTES: Final = 4096  #: of a request that passes larger ones
+
+_SMALL_FACTOR: Final = 4  # by which small requests may exceed their share
+
+
+class _Holder(NamedTuple):
+    held_bytes: Callable[[], int]
+    release: Callable[[], None] | None
+    is_cache: bool
+
+
+class Share:
+    """The part of the account for one kind of memory, so that too much of it does not stop the other kinds."""
+
+    def __init__(self) -> None:
+        self.size_bytes = sys.maxsize
+        self._holders: list[_Holder] = []
+
+    def count(
+        self, held_bytes: Callable[[], int], release: Callable[[], None] | None = None, *, is_cache: bool = False
+    ) -> None:
+        """Add a holder of memory.
+
+        :param release: frees some of that memory at once; ``None`` if it has to end by itself.
+        """
+        self._holders.append(_Holder(held_bytes, release, is_cache))
+
+    def held_bytes(self) -> int:
+        """Return the total of all holders."""
+        return sum([holder.held_bytes() for holder in self._holders])
+
+    def used_bytes(self) -> int:
+        """Return the same without the caches, for which nothing has to wait."""
+        return sum([holder.held_bytes() for holder in self._holders if not holder.is_cache])
+
+    def bound(self, setting_bytes: int, setting: str) -> tuple[int, str]:
+        """Return the lower of this share and a setting, with its name for messages."""
+        return (setting_bytes, setting) if setting_bytes <= self.size_bytes else (self.size_bytes, SHORTAGE)
+
+    def admits(self, size_bytes: int, *, is_counted: bool) -> bool:
+        """Return whether the other requests leave room for one. So a request of any valid size passes alone.
+
+        :param is_counted: whether a holder has it in its total already.
+        """
+        others_bytes = self.held_bytes() - (size_bytes if is_counted else 0)
+        return others_bytes <= self.size_bytes * (_SMALL_FACTOR if size_bytes <= SMALL_BYTES else 1)
+
+    def make_room(self, size_bytes: int = 0) -> None:
+        """Release memory until a size fits: caches first, and then that of the largest holder."""
+        while self.held_bytes() + size_bytes > self.size_bytes:
+            holders = [holder for holder in self._holders if holder.release and holder.held_bytes()]
+            first = max(holders, key=lambda holder: (holder.is_cache, holder.held_bytes()), default=None)
+            if first is None or first.release is None:
+                return
+            first.release()
+
+
+class MemoryAccount:
+    """Has no limit until :meth:`resize` gives it one.
+
+    :ivar responses: those that are collected, encoded or unread; also events and cached pages.
+    :ivar requests: those that arrive, or wait for their turn.
+    :ivar writes: those that wait to be applied.
+    :ivar is_short: whether it has less than :data:`PLENTY_BYTES`.
+    """
+
+    def __init__(self) -> None:
+        self.responses, self.requests, self.writes = Share(), Share(), Share()
+        self.is_short = False
+
+    def held_bytes(self) -> int:
+        """Return the total of all shares."""
+        return self.responses.held_bytes() + self.requests.held_bytes() + self.writes.held_bytes()
+
+    def resize(self, size_bytes: int) -> None:
+        """Set how much requests may hold together, including what they hold now. It releases nothing."""
+        self.responses.size_bytes = size_bytes * 3 // 4
+        self.requests.size_bytes = self.writes.size_bytes = size_bytes // 8
+        self.is_short = size_bytes < PLENTY_BYTES
