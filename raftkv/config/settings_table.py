@@ -310,7 +310,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="engine_cache_bytes",
         kind=Size(MIB, 1024 * GIB),
         unit="bytes",
-        doc="Memory for RocksDB's cache.",
+        doc="Memory for RocksDB's cache; less with a small [memory limit](decisions/full-memory.md#the-account).",
     ),
     Setting(
         key="raft.engineOverlayBytes",
@@ -676,7 +676,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="bytes",
         derived="the limit of the cgroup, or the machine's memory",
         doc="Memory of the node with its child processes. Before a majority reaches it, writes that need space get "
-        "`507 disk_full`. 0: no [protection](sizing.md#memory-and-disk).",
+        "`507 disk_full`. Requests share what is left of it. 0: no [protection](sizing.md#memory-and-disk).",
     ),
     Setting(
         key="limits.maxSessions",

@@ -144,22 +144,24 @@ class ResponseMemory:
 
     def has_room(self, size_bytes: int, reservation: Reservation | None = None) -> bool:
         """Return whether a response may have a size now."""
-        if size_bytes <= FREE_BYTES:
-            return True
-        limit, responses = self._limits.max_unread_bytes, self._account.responses
+        return size_bytes <= FREE_BYTES or self._obstacle_bytes(size_bytes, reservation) is None
+
+    def _obstacle_bytes(self, size_bytes: int, reservation: Reservation | None) -> int | None:
+        """Return how much the others hold in the limit that has no room, the port's or the account's; else ``None``."""
+        responses = self._account.responses
         is_first = reservation is not None and reservation is self._first
         if self._is_small(size_bytes):
             share = _SMALL_SHARE
         else:
             share = LARGE_SHARE if is_first else 0 if self._first else _UNCONTENDED_SHARE
         for limit_bytes, others_bytes in (
-            (limit, self._others_bytes(reservation)),
+            (self._limits.max_unread_bytes, self._others_bytes(reservation)),
             (responses.size_bytes, responses.used_bytes() - (reservation.size_bytes if reservation else 0)),
         ):
             is_alone = is_first and others_bytes <= _NEGLIGIBLE * limit_bytes
             if not is_alone and others_bytes + size_bytes > share * limit_bytes:
-                return False
-        return True
+                return others_bytes
+        return None
 
     def _is_small(self, size_bytes: int) -> bool:
         return size_bytes <= _SMALL * self._limits.max_unread_bytes
@@ -177,12 +179,9 @@ class ResponseMemory:
         responses, patience_seconds = self._account.responses, self._limits.request_timeout_seconds
         if self._is_small(size_bytes) and responses.size_bytes < self._limits.max_unread_bytes:
             patience_seconds = min(patience_seconds, _SMALL_STALL_SECONDS)
-        while not self.has_room(size_bytes, reservation):
-            others_bytes = responses.used_bytes() - reservation.size_bytes
-            if (
-                self._are_clients_stalled(others_bytes, patience_seconds)
-                or self._clock.seconds() >= reservation.waits_until
-            ):
+        while (others_bytes := self._obstacle_bytes(size_bytes, reservation)) is not None:
+            is_late = self._clock.seconds() >= reservation.waits_until
+            if is_late or self._are_clients_stalled(others_bytes, patience_seconds):
                 # The account drops the output that has not been read for longest, as the server does at its limit.
                 responses.make_room(size_bytes - reservation.size_bytes + int((1 - LARGE_SHARE) * responses.size_bytes))
                 return

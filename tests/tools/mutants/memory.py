@@ -20,7 +20,41 @@ STATE_MACHINE = "raftkv/server/state/state_machine.py"
 READBACK = ("tests.unit.raft.test_readback",)
 READERS = ("tests.unit.persistence.test_log_index",)
 
+FULL_NODE = ("tests.unit.ports.test_full_node",)
+
 MUTANTS = (
+    Mutant(
+        name="range-beyond-the-account",
+        rule="A range is shortened or refused if it exceeds the memory that is left.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/etcd/response_memory.py", "if size_bytes < limits.max_unread_bytes:", "if False:"),),
+        hints=FULL_NODE,
+    ),
+    Mutant(
+        name="unread-beyond-the-account",
+        rule="Unread responses are dropped when the account shrinks.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(MONITOR, "        self.account.responses.make_room()\n", ""),),
+        hints=FULL_NODE,
+    ),
+    Mutant(
+        name="results-beyond-the-account",
+        rule="Writes wait until their results fit into the account.",
+        reference="docs/decisions/full-memory.md",
+        edits=(
+            Edit(
+                "raftkv/server/requests/proposals.py", "is_short and self._awaits_memory(write):", "is_short and False:"
+            ),
+        ),
+        hints=FULL_NODE,
+    ),
+    Mutant(
+        name="previous-values-beyond-the-account",
+        rule="The events of a large revision get previous values only as far as the account has room.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/etcd/watch_service.py", "bisect_right(ends, left_bytes)", "len(ends)"),),
+        hints=FULL_NODE,
+    ),
     Mutant(
         name="refuses-for-the-application",
         rule="By default, an embedded node refuses nothing for lack of memory.",

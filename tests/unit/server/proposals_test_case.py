@@ -41,6 +41,7 @@ class ProposalsTestCase(SynchronousTestCase):
         self.wakes = 0
         self.answers: dict[str, Any] = {}
         self.leader_address = "host:1"
+        self.account = MemoryAccount()
         self.proposals = Proposals(
             node=self.node,  # type: ignore[arg-type]
             store=lambda: self.store,
@@ -52,7 +53,7 @@ class ProposalsTestCase(SynchronousTestCase):
             clock=self.clock,
             wake=self._wake,
             limits=self.limits,
-            account=MemoryAccount(),
+            account=self.account,
         )
 
     def _wake(self) -> None:

@@ -17,6 +17,7 @@ from raftkv.raft.disk_condition import Memory
 from raftkv.server.state import leader_tasks
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings
+from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 LIMIT_BYTES = 400_000  # of which 50 keys take 3 %
@@ -347,6 +348,23 @@ class MemoryTests(MemoryTestCase):
         self.run_for(2)
         self.assert_all_serve()
         self.assertEqual(self.read(self.follower, b"0")[0], b"")
+
+
+class CacheTests(MemoryTestCase):
+    def _compose(self, config, world):
+        config = replace(config, engine="rocksdb", engine_cache_bytes=4 * GIB)
+        return super()._compose(config, world)
+
+    def test_follows_limit(self):
+        """An engine's cache keeps the node below its alarm, and never exceeds its setting."""
+        sizes = []
+        self.patch(SimulatedEngine, "limit_cache", lambda engine, size_bytes: sizes.append(size_bytes))
+        self.cluster.crash(self.follower, power_loss=False)
+        self.cluster.start(self.follower)
+        for limit_bytes in (GIB // 2, 5 * GIB, 16 * GIB):
+            self.memories[self.follower].size_bytes = limit_bytes
+            self.run_for(11)
+        self.assertEqual(sizes, [LIMIT_BYTES // 8, GIB // 16, 2 * GIB, 4 * GIB])
 
 
 class RightLimitTests(MemoryTestCase):

@@ -1,0 +1,63 @@
+"""Writes that return records wait for the memory of their results."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftkv.errors import LimitReached, Overloaded, ShuttingDown
+from raftkv.kvstore import commands
+from tests.unit.server.proposals_test_case import ProposalsTestCase
+
+READING = commands.transaction([], [commands.delete(b"k"), commands.range_of(b"a", b"z", 10, 0)])
+BY_VALUE = commands.transaction([], [commands.sorted_range(b"a", b"z", sort_by=commands.TARGET_VALUE)])
+
+
+class ResultMemoryTests(ProposalsTestCase):
+    """The account has room for the results of two writes."""
+
+    limits = replace(ProposalsTestCase.limits, max_pending_bytes=2**20)
+
+    def setUp(self):
+        super().setUp()
+        self.account.resize(2**20)
+        for name in "abc":
+            self.submit(name, READING)
+        self.proposals.gather()
+
+    def test_waits_for_earlier_results(self):
+        """The third write is proposed when the others are answered; a delete does not wait."""
+        self.submit("delete", commands.delete(b"k"))
+        self.proposals.gather()
+        for entry in [*self.node.log]:
+            self.commit(entry)
+        self.assertEqual([*self.answers], ["a", "b", "delete"])
+        self.proposals.gather()
+        self.commit(self.node.log[-1])
+        self.assertEqual(self.answers["c"][0][0], commands.OK)
+
+    def test_bounded_wait(self):
+        """A write that has waited for long is refused, and never proposed."""
+        self.clock.advance(self.limits.leader_wait_seconds)
+        self.proposals.tick()
+        self.assertEqual((type(self.answers["c"]), self.answers["c"].outcome), (Overloaded, "not_applied"))
+        self.commit(self.node.log[0])
+        self.proposals.gather()
+        self.assertEqual((len(self.node.log), self.proposals.pending_commands), (1, 0))
+
+    def test_stop(self):
+        """A stopping node refuses the writes that wait."""
+        stopped = self.proposals.refuse()
+        self.assertIsInstance(self.answers["c"], ShuttingDown)
+        self.commit(self.node.log[0])
+        self.successResultOf(stopped)
+
+    def test_abandon(self):
+        """After a failure, only the proposed writes have an unknown outcome."""
+        self.proposals.abandon()
+        self.assertEqual([self.answers[name].outcome for name in "abc"], ["unknown", "unknown", "not_applied"])
+
+    def test_sorting_by_value(self):
+        """With an engine, every node would hold all values of the range."""
+        self.store.records.large_bytes = 1024
+        self.submit("sorted", BY_VALUE)
+        self.assertIsInstance(self.answers["sorted"], LimitReached)
