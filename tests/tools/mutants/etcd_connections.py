@@ -52,13 +52,13 @@ MUTANTS = (
     _mutant(
         "reads-wait-for-stalled-clients",
         "A client that does not read delays large reads only for a while.",
-        Edit(MEMORY, "if self._are_clients_stalled(self._others_bytes(reservation)):", "if False:"),
+        Edit(MEMORY, "self._are_clients_stalled(others_bytes, patience_seconds)", "False"),
         LARGE_READS,
     ),
     _mutant(
         "encoding-is-not-reserved",
         "The memory of a response stays reserved until it is encoded.",
-        Edit(CALL, "self._reserve(outcome.size_bytes)", "pass"),
+        Edit(CALL, "outcome.size_bytes if isinstance(outcome, SizedResponse) else records", "0"),
         "tests.unit.web.test_grpc_connection",
     ),
     _mutant(
