@@ -625,7 +625,8 @@ class INode(Interface):
         """
 
     def lower_feature_level(level: int) -> Deferred[dict[str, Any]]:
-        """Lower the feature level of the cluster, before a downgrade; fires with ``{"feature_level"}``.
+        """Lower the feature level of the cluster, before a downgrade, or raise it to 7; fires with
+        ``{"feature_level"}``.
 
         :exc:`~raftkv.errors.Conflict` names the data that needs the present level.
         """

@@ -28,6 +28,7 @@ _SPACE_ADVICE = "free disk space, or use a larger disk"
 _GIB: Final = 1024**3
 _MAX_CLOCK_DIFFERENCE_SECONDS: Final = 2.0  # the statuses may arrive up to a second apart
 _SLOW_LOG_WRITE_SECONDS: Final = 0.1
+_MANY_SESSIONS_SHARE: Final = 0.15  # of the memory in use
 _MOST_OPEN_FILES: Final = 0.8  # share of the limit
 _LEAST_FREE_SPACE: Final = 0.1  # share of the disk, but not more than the next one
 _ENOUGH_FREE_BYTES: Final = 10 * _GIB
@@ -323,7 +324,11 @@ def _machines(statuses: Statuses) -> Iterator[Finding]:
         bad = [finding for finding in findings if finding.result != "ok"]
         yield from bad
         if findings and not bad:
-            yield ok(check, ", ".join(finding.message for finding in findings))
+            message = ", ".join(finding.message for finding in findings)
+            if judge is _memory:
+                fullest = max(machines, key=lambda name: machines[name].get("memory_used_bytes", 0))
+                message += _memory_holders(fullest, machines[fullest])
+            yield ok(check, message)
 
 
 def clocks(times: Mapping[str, float]) -> Finding:
@@ -380,7 +385,21 @@ def _memory(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None
     if not full:
         advice = "add memory, or let the application use less; the node refuses no writes without limits.maxMemoryBytes"
         return warning(check, f"{message}, together with the application that embeds it", advice)
-    return warning(check, f"{message}; full at {full:.0f} MiB", "delete keys and compact, or add memory")
+    advice = "delete keys and compact, or add memory"
+    if machine.get("memory_session_bytes", 0) > _MANY_SESSIONS_SHARE * machine["memory_used_bytes"]:
+        advice += "; sessions end after limits.sessionTTL, and keep fewer answers after 'raftkv feature-level 7'"
+    return warning(check, f"{message}; full at {full:.0f} MiB{_memory_holders(name, machine)}", advice)
+
+
+def _memory_holders(name: str, machine: Mapping[str, Any]) -> str:
+    """Return the end of a message that says what holds the memory of a node; nothing for an older node."""
+    labels = {"record": "records", "history": "history", "session": "sessions", "buffer": "buffers"}
+    sizes = {label: machine[field] for part, label in labels.items() if (field := f"memory_{part}_bytes") in machine}
+    if not sizes:
+        return ""
+    rest = "other" if "records" in sizes else "records and other"
+    sizes[rest] = max(0, machine["memory_used_bytes"] - sum(sizes.values()))
+    return f"; on {name}: {', '.join(f'{label} {size / 1024**2:.0f}' for label, size in sizes.items())} MiB"
 
 
 def _disk_space(check: str, name: str, machine: Mapping[str, Any]) -> Finding:

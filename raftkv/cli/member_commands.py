@@ -221,8 +221,10 @@ def feature_level(calls: ClusterCalls, level: int | None) -> None:
     """Show the version of the data format that the cluster uses, and the highest that each member supports.
 
     With LEVEL, prepare a downgrade: lower the level, and replace the log of every member by a snapshot, so that no
-    older program gets newer entries.
+    older program gets newer entries. Only level 7 is raised in this way: it bounds the answers that sessions keep.
     """
+    from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
+
     with calls.client() as client:
         cluster = client.cluster()
         if level is None:
@@ -233,6 +235,9 @@ def feature_level(calls: ClusterCalls, level: int | None) -> None:
                 print_table(("node", "supports"), supported.items(), right=["supports"])
             return
         client.request("POST", "/v1/cluster/feature-level", {"level": level})
+    if level == HIGHEST_LEVEL:  # no older release has it
+        calls.show({"feature_level": level, "snapshots": []}, f"the cluster uses feature level {level}")
+        return
     names = [each.id for each in cluster.members]
     problems = [f"{name}: {problem}" for name in names if (problem := _snapshot_at(calls, cluster, name, level))]
     if problems:

@@ -20,6 +20,7 @@ from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.namespaces import DEFAULT, ETCD_NAMESPACE, SHARE_FIELDS, Namespace
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.rights import ALL_ROLE, AccessRole
+from raftkv.kvstore.sessions import Sessions
 from raftkv.kvstore.work_steps import Steps
 
 # Part of the format.
@@ -235,12 +236,17 @@ class AccountExecution:
         accounts.namespace_table.set(name, None if new == DEFAULT else new)
         return self._changed("namespace", name, before, new and (new, accounts.shares(new.number)))
 
-    def free_namespace(self, limit: int, *, now_ms: int) -> Steps[Result]:
-        """Free a part of a removed namespace. Its tickets end first, since a waiting one may still set a key."""
+    def free_namespace(self, limit: int, sessions: Sessions | None, *, now_ms: int) -> Steps[Result]:
+        """Free a part of a removed namespace. Its tickets end before its keys, since a waiting one may still set a key.
+
+        :param sessions: ``None`` to leave those of the namespace until they expire.
+        """
         records, removed = self._records, self._accounts.removed_namespaces
         if not removed.rows:
             return (OK, False)
         number, name = min(removed.rows.values())
+        if sessions is not None and sessions.remove_in(number, limit):
+            return (OK, True)
         if (yield from self._leases_and_locks.end_tickets_in(number, limit, now_ms)):
             return (OK, True)
         runs = _first_keys(records.runs(*Namespace(name, number).range(b"", b"")), limit)

@@ -127,9 +127,12 @@ def remove_namespace(name: str, force: bool = False) -> Command:
     return _checked(commands.SET_NAMESPACE, name, None, force)
 
 
-def free_namespace(limit: int) -> Command:
-    """Return a command that frees up to ``limit`` keys, leases or locks of a removed namespace."""
-    return _checked(commands.FREE_NAMESPACE, limit)
+def free_namespace(limit: int, *, with_sessions: bool = False) -> Command:
+    """Return a command that frees up to ``limit`` keys, leases or locks of a removed namespace.
+
+    :param with_sessions: [7] whether to free its sessions, too.
+    """
+    return _checked(commands.FREE_NAMESPACE, limit, *([True] if with_sessions else []))
 
 
 def _frozen(value: Any) -> Any:
@@ -154,6 +157,8 @@ def check_account_command(command: Command) -> None:
     if command[0] in (commands.SET_ROLE, commands.SET_USER) and len(command) == length + 1:
         if command[-1] is not None:  # its elements are only compared
             _items(command[-1], "expected")
+        command = command[:-1]
+    elif command[0] == commands.FREE_NAMESPACE and len(command) == length + 1 and command[-1] is True:
         command = command[:-1]
     check(*_parts(command, length)[1:])
 

@@ -315,6 +315,11 @@ class Accounts:
         """Return a namespace by name."""
         return self._namespaces_by_number[0] if name == DEFAULT_NAMESPACE else self.namespace_table.rows.get(name)
 
+    @property
+    def namespace_count(self) -> int:
+        """Number of namespaces, with ``default``."""
+        return len(self._namespaces_by_number)
+
     def namespace_by_number(self, number: int) -> Namespace | None:
         """Return a namespace, unless it was removed."""
         return self._namespaces_by_number.get(number)

@@ -290,6 +290,7 @@ _ROWS: Final = {
     commands.COMPACT: _for_cluster("ns revision", use=Use.CLIENTS, level=0, right=OPERATE),
     commands.EXPIRE: _for_cluster("limit", use=Use.NODES, level=0, right=OPERATE),
     commands.EXPIRE_SESSIONS: _for_cluster("before_ms", use=Use.NODES, level=0, right=OPERATE),
+    commands.FORGET_ANSWERS: _for_cluster("client_id keep_bytes", use=Use.NODES, level=7, right=OPERATE),
     commands.SET_FEATURE_LEVEL: _for_cluster("level", use=Use.NODES, level=1, right=OPERATE),
     commands.SET_ALARM: _for_cluster("member type active", use=Use.NODES, level=1, right=OPERATE),
     commands.SET_ROLE: _for_cluster("name rights expected[4]", use=Use.ACCOUNTS, level=2, right=ADMIN),
@@ -301,7 +302,7 @@ _ROWS: Final = {
     commands.SET_OPEN: _for_cluster("is_open", use=Use.ACCOUNTS, level=2, right=ADMIN),
     commands.REVOKE_TOKEN: _for_cluster("id", use=Use.ACCOUNTS, level=2, right=ADMIN),
     commands.EXPIRE_TOKENS: _for_cluster("limit", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.FREE_NAMESPACE: _for_cluster("limit", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.FREE_NAMESPACE: _for_cluster("limit with_sessions[7]", use=Use.ACCOUNTS, level=2, right=ADMIN),
 }
 ROWS: Final = Table(commands.CODES, _ROWS)
 

@@ -70,6 +70,7 @@ UNLOCK: Final = _code(16)  # (UNLOCK, ns, name, token, ticket)        -> (OK, re
 FENCED: Final = _code(17)  # (FENCED, ns, name, token, command)       -> the result of the command
 SET_FEATURE_LEVEL: Final = _code(22)  # [1] (SET_FEATURE_LEVEL, level) -> (OK, level)
 SET_ALARM: Final = _code(23)  # [1] (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
+FORGET_ANSWERS: Final = _code(28)  # [7] (FORGET_ANSWERS, client_id, keep_bytes) -> (OK, number of answers)
 
 # [2] See :mod:`raftkv.kvstore.account_commands`. ``None`` removes the object; fields are pairs of name and value.
 SET_ROLE: Final = _code(18)  # (SET_ROLE, name, (grants, cluster rights) or None)
@@ -80,6 +81,7 @@ SET_OPEN: Final = _code(24)  # (SET_OPEN, whether the cluster is open)
 REVOKE_TOKEN: Final = _code(25)  # (REVOKE_TOKEN, id)
 EXPIRE_TOKENS: Final = _code(26)  # (EXPIRE_TOKENS, limit)            -> (OK, number of tokens)
 FREE_NAMESPACE: Final = _code(27)  # (FREE_NAMESPACE, limit)          -> (OK, whether more is left)
+# [7] (FREE_NAMESPACE, limit, True) also frees its sessions
 
 # ``expect``: a mod revision that the key must have, or one of these.
 ANY: Final = -1  # no condition
@@ -158,6 +160,7 @@ REFUSALS: Final = frozenset(range(UNAUTHENTICATED, QUOTA_EXCEEDED + 1))
 SESSION_WINDOW: Final = 1024  # results kept for each client; part of the format, since it must be equal on all nodes
 FINGERPRINT_BYTES: Final = 8  # size of the fingerprint of a command in a session; part of the format
 MAX_KEPT_ANSWER_BYTES: Final = 16 * 1024  # larger results are not kept for a repeat; part of the format
+SMALL_ANSWER_BYTES: Final = 64  # with the fingerprint; larger results can be forgotten; part of the format
 MAX_RANGE_BYTES: Final = 1024 * 1024  # of keys and values in one RANGE of a transaction, which ends early then
 MAX_READ_BYTES: Final = 4 * 1024 * 1024  # of keys and values that a transaction can read, to fit into a message
 RECORD_BYTES: Final = 32  # for each record of a complete range or a deleted one, in addition to key and value
@@ -424,6 +427,15 @@ def in_session(
 def expire_sessions(before_ms: int) -> Command:
     """Return a command that removes the sessions whose last write was before a cluster time."""
     return (EXPIRE_SESSIONS, before_ms)
+
+
+def forget_answers(client_id: bytes, keep_bytes: int) -> Command:
+    """Return a command that replaces the older large results of a session with ``ANSWER_NOT_KEPT`` [7].
+
+    :param client_id: as it is stored.
+    :param keep_bytes: the latest large results stay, as far as they have this size together.
+    """
+    return (FORGET_ANSWERS, client_id, keep_bytes)
 
 
 def pack_batch(cluster_time_ms: int, wall_time_ms: int, commands: Sequence[Command], authors: AuthorRuns = ()) -> bytes:

@@ -70,6 +70,9 @@ class OverlayRecords(Records):
         self._by_key = self._keys = cast(Any, self.overlay)
         self._usage = NamespaceUsage()
 
+    def memory_bytes(self, *, may_count: bool) -> int:
+        return self.overlay.size_bytes
+
     def with_value(self, key: bytes, record: Record) -> Record:
         return (self.overlay.base.value(key, record[2]), *record[1:]) if is_on_disk(record) else record
 

@@ -31,6 +31,7 @@ from raftkv.kvstore.commands import (
     FEATURES_IN_USE,
     FENCED,
     FINGERPRINT_BYTES,
+    FORGET_ANSWERS,
     FREE_NAMESPACE,
     FUTURE_REVISION,
     GRANT,
@@ -77,7 +78,7 @@ _FREED_AT_ONCE: Final = 64  # compacted changes that each entry frees, in additi
 _CHANGE_BYTES: Final = 32  # of a small change in a transaction
 _CACHED_AUTHORS: Final = 4096
 _MALFORMED: Final = (ValueError, TypeError, LookupError, OverflowError)
-_SETTING_CODES: Final = ACCOUNT_CODES | {SET_FEATURE_LEVEL, SET_ALARM}
+_SETTING_CODES: Final = ACCOUNT_CODES | {SET_FEATURE_LEVEL, SET_ALARM, FORGET_ANSWERS}
 
 _Sums = tuple[int, int, int, int, int, int, int]
 
@@ -400,6 +401,8 @@ class EntryExecution:
         self._digest_before = self._digest(self._digest_before)  # the sums lack what these commands change
         if code == SET_FEATURE_LEVEL:
             return _first_step(self._set_feature_level(command))
+        if code == FORGET_ANSWERS:
+            return self._forget_answers(command)
         return self._set_alarm(command) if code == SET_ALARM else self._change_accounts(command)
 
     def _write(self, command: Command) -> Result:
@@ -556,7 +559,9 @@ class EntryExecution:
             self.accounts, self._records, self._leases_and_locks, self._signature, self._wall_ms
         )
         if command[0] == FREE_NAMESPACE:
-            return _first_step(execution.free_namespace(*command[1:], now_ms=self.cluster_time_ms))
+            _, limit, *with_sessions = command
+            sessions = self._sessions if with_sessions else None
+            return _first_step(execution.free_namespace(limit, sessions, now_ms=self.cluster_time_ms))
         return execution.carry_out(command)
 
     def _drop_accounts(self) -> None:
@@ -589,6 +594,12 @@ class EntryExecution:
         if type(before_ms) is not int:
             raise ValueError(f"not a cluster time: {before_ms!r}")
         return (OK, self._sessions.expire(before_ms))
+
+    def _forget_answers(self, command: Command) -> Result:
+        _, client_id, keep_bytes = command
+        if type(client_id) is not bytes or type(keep_bytes) is not int:
+            raise ValueError(f"not a client id and a size: {command!r}")
+        return (OK, self._sessions.forget_answers(client_id, keep_bytes))
 
 
 def _cannot_apply(index: int, error: Exception) -> InvariantViolation:

@@ -39,6 +39,7 @@ from raftkv.kvstore.namespaces import NamespaceUsage, is_binary_key
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.record_tables import FIRST_TABLE_KEYS, RecordTable, ShardedRecordTable
 from raftkv.kvstore.revision_slots import (
+    RECORD_BYTES,
     LargeRevision,
     Previous,
     Slot,
@@ -192,6 +193,15 @@ class Records:
             size_bytes = sum(map(len, self._by_key)) + sum(map(len, map(itemgetter(0), self._by_key.values())))
             self._usage = NamespaceUsage(len(self._by_key), size_bytes)
         return self._usage
+
+    def memory_bytes(self, *, may_count: bool) -> int | None:
+        """Return the approximate memory of the current records; ``None`` if their usage is not counted.
+
+        :param may_count: whether to make the first call of :meth:`count_usage`.
+        """
+        if self._usage is None and not may_count:
+            return None
+        return sum(RECORD_BYTES * keys + size_bytes for _, keys, size_bytes in self.count_usage().rows())
 
     # -- commands ------------------------------------------------------------------------------------------------
 

@@ -5,14 +5,14 @@ the largest one; they may arrive in any order. Sessions have a last write time i
 command in the log, so that all nodes have the same ones (B34, B40).
 
 A result is stored as one bytes object, with its fingerprint. Tuples would make the garbage collector visit a thousand
-objects for each client.
+objects for each client. ``docs/decisions/full-memory.md`` says what bounds their memory.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Final
 
 import msgpack
@@ -27,16 +27,21 @@ from raftkv.kvstore.commands import (
     SEQUENCE_REUSED,
     SESSION,
     SESSION_WINDOW,
+    SMALL_ANSWER_BYTES,
     Command,
     Result,
+    prefix_range,
 )
-from raftkv.kvstore.namespaces import session_group
+from raftkv.kvstore.namespaces import OWNED_SESSION, session_group
 from raftkv.kvstore.ordered_keys import OrderedKeys
 
 _SEQUENCE_OFFSET = digest.SEQUENCE_OFFSET
 _TOKEN_OFFSET = digest.TOKEN_OFFSET
 _FREED_AT_ONCE: Final = 8 * SESSION_WINDOW  # results of removed sessions that each entry frees; takes about 0.5 ms
 _SESSION_COST: Final = 8  # freeing a session takes as long as freeing so many results
+_SESSION_BYTES: Final = 600  # memory of a session without its id and its results
+_ANSWER_BYTES: Final = 140  # memory of a small result, and of a large one without its bytes
+_HEAD_BYTES: Final = 11  # of a packed result up to its revision
 
 PackedSession = tuple[bytes, int, tuple[tuple[int, bytes], ...]]  #: client id, last write time, sequences and answers
 
@@ -49,19 +54,24 @@ class Session:
     :ivar highest: the largest sequence number so far; -1 at first.
     :ivar answers: fingerprint and packed result by sequence number; at most one window.
     :ivar weight: the sum of the session in the digest, before the multiplication with the token.
+    :ivar group: the number of its namespace as text.
+    :ivar large_bytes: the size of the answers above ``SMALL_ANSWER_BYTES``.
+    :ivar counted_bytes: the memory of the answers, as far as the sums of :class:`Sessions` include it.
     """
 
-    __slots__ = ("answers", "highest", "last_write_ms", "token", "weight")
+    __slots__ = ("answers", "counted_bytes", "group", "highest", "large_bytes", "last_write_ms", "token", "weight")
 
-    def __init__(self, token: int, last_write_ms: int) -> None:
+    def __init__(self, token: int, last_write_ms: int, group: bytes = b"0") -> None:
         self.token = token
+        self.group = group
+        self.large_bytes = self.counted_bytes = 0
         self.last_write_ms = last_write_ms
         self.highest = -1
         self.answers: dict[int, bytes] = {}
         self.weight = digest.LAST_WRITE * last_write_ms
 
     def copy(self) -> Session:
-        """Return an independent copy."""
+        """Return an independent copy for a snapshot."""
         twin = Session(self.token, self.last_write_ms)
         twin.highest = self.highest
         twin.answers = self.answers.copy()
@@ -87,6 +97,8 @@ class Session:
             kept = answers.pop(sequence, None)
             if kept is not None:
                 weight += digest.answer_weight(sequence, kept)
+                if len(kept) > SMALL_ANSWER_BYTES:
+                    self.large_bytes -= len(kept)
         return weight
 
 
@@ -94,15 +106,21 @@ class Sessions:
     """All sessions, their sum in the digest, and the old sessions that a snapshot still needs.
 
     :ivar weight: sum over the sessions of token times weight.
+    :ivar size_bytes: their approximate memory.
+    :ivar large_bytes: the part of it that :meth:`forget_answers` can free.
     """
 
-    __slots__ = ("_by_client", "_client_ids", "_counts", "_dropped", "_frontier", "_pack", "_preserved", "weight")
+    __slots__ = (
+        *("_by_client", "_client_ids", "_counts", "_dropped", "_frontier", "_pack", "_preserved", "_sizes"),
+        *("large_bytes", "size_bytes", "weight"),
+    )
 
     def __init__(self) -> None:
-        self.weight = 0
+        self.weight = self.size_bytes = self.large_bytes = 0
         self._by_client: dict[bytes, Session] = {}
         self._client_ids = OrderedKeys()  # sorting them for each snapshot could take 0.1 s
         self._counts: Counter[bytes] = Counter()  # by namespace
+        self._sizes: Counter[bytes] = Counter()  # likewise
         self._pack = msgpack.Packer().pack
         # During a snapshot: copies of the sessions that have changed since, and the last client id that it has read.
         self._preserved: dict[bytes, Session] | None = None
@@ -119,6 +137,18 @@ class Sessions:
         """Return the number of sessions in a namespace."""
         return self._counts[b"%d" % namespace]
 
+    def bytes_in(self, namespace: int) -> int:
+        """Return the approximate memory of the sessions in a namespace."""
+        return self._sizes[b"%d" % namespace]
+
+    def get(self, client_id: bytes) -> Session | None:
+        """Return the session of a client; only for reading."""
+        return self._by_client.get(client_id)
+
+    def with_large_answers(self) -> list[tuple[bytes, Session]]:
+        """Return the sessions that have large answers, with their client ids; only for reading."""
+        return [item for item in self._by_client.items() if item[1].large_bytes]
+
     def position(self, client_id: bytes) -> tuple[int, int]:
         """Return the largest sequence number and the last write time of a client; -1 and 0 without a session."""
         session = self._by_client.get(client_id)
@@ -134,11 +164,7 @@ class Sessions:
         """
         session = self._by_client.get(client_id)
         if session is None:
-            session = self._by_client[client_id] = Session(digest.token(client_id), now_ms)
-            self._client_ids.add(client_id)
-            self._counts[session_group(client_id)] += 1
-            self.weight += session.token * session.weight
-            return session
+            return self._begin(client_id, now_ms)
         preserved = self._preserved
         if preserved is not None and client_id >= self._frontier and client_id not in preserved:
             preserved[client_id] = session.copy()
@@ -147,6 +173,14 @@ class Sessions:
             session.last_write_ms = now_ms
             session.weight += grown
             self.weight += session.token * grown
+        return session
+
+    def _begin(self, client_id: bytes, now_ms: int) -> Session:
+        session = self._by_client[client_id] = Session(digest.token(client_id), now_ms, session_group(client_id))
+        self._client_ids.add(client_id)
+        self._counts[session.group] += 1
+        self._resize(session.group, _SESSION_BYTES + len(client_id))
+        self.weight += session.token * session.weight
         return session
 
     def remember(self, session: Session, sequence: int, fingerprint: bytes, result: Result) -> None:
@@ -159,13 +193,37 @@ class Sessions:
             answer = self._pack((ANSWER_NOT_KEPT, result[1]))  # only transactions have such results, with a revision
         kept = fingerprint + answer
         grown = digest.answer_weight(sequence, kept)
-        answers = session.answers
+        answers, large_before = session.answers, session.large_bytes
         if sequence > session.highest:
             if sequence >= SESSION_WINDOW and answers:
                 grown -= session._evict(sequence)
             session.highest = sequence
         answers[sequence] = kept
+        if len(kept) > SMALL_ANSWER_BYTES:
+            session.large_bytes += len(kept)
+        self.large_bytes += session.large_bytes - large_before
         self._add(session, grown)
+
+    def forget_answers(self, client_id: bytes, keep_bytes: int) -> int:
+        """Execute a ``FORGET_ANSWERS``, and return the number of replaced results.
+
+        Their sequence numbers and fingerprints stay, so no repeat is applied. The session is not renewed.
+        """
+        if (session := self._by_client.get(client_id)) is None:
+            return 0
+        self.touch(client_id, session.last_write_ms)
+        answers, count, grown = session.answers, 0, 0
+        for sequence in sorted(sequence for sequence, kept in answers.items() if len(kept) > SMALL_ANSWER_BYTES):
+            if session.large_bytes <= keep_bytes:
+                break
+            kept = answers[sequence]
+            answers[sequence] = kept[:FINGERPRINT_BYTES] + self._pack((ANSWER_NOT_KEPT, _revision_of(kept)))
+            grown += digest.answer_weight(sequence, answers[sequence]) - digest.answer_weight(sequence, kept)
+            session.large_bytes -= len(kept)
+            self.large_bytes -= len(kept)
+            count += 1
+        self._add(session, grown)
+        return count
 
     def carry_out(
         self,
@@ -207,6 +265,9 @@ class Sessions:
                     gone = answers.pop(left, None)
                     if gone is not None:
                         grown -= (left + _SEQUENCE_OFFSET) * (crc32c(gone) + _TOKEN_OFFSET)
+                        if len(gone) > SMALL_ANSWER_BYTES:
+                            session.large_bytes -= len(gone)
+                            self.large_bytes -= len(gone)
                     answers[sequence] = kept
                     session.highest = sequence
                     continue
@@ -216,10 +277,17 @@ class Sessions:
         self._add(session, grown)
 
     def _add(self, session: Session | None, grown: int) -> None:
-        """Add to the sum of a session in the digest."""
+        """Add to the sum of a session in the digest, and count the memory of its answers."""
         if session is not None:
             session.weight += grown
             self.weight += session.token * grown
+            if size_bytes := _ANSWER_BYTES * len(session.answers) + session.large_bytes - session.counted_bytes:
+                session.counted_bytes += size_bytes
+                self._resize(session.group, size_bytes)
+
+    def _resize(self, group: bytes, size_bytes: int) -> None:
+        self.size_bytes += size_bytes
+        self._sizes[group] += size_bytes
 
     def idle_before(self, before_ms: int, limit: int) -> int:
         """Return the argument for the next :meth:`expire`; 0 if no session is idle.
@@ -242,6 +310,11 @@ class Sessions:
         """Remove the sessions whose client ids have a prefix."""
         self._remove([item for item in self._by_client.items() if item[0].startswith(prefix)])
 
+    def remove_in(self, namespace: int, limit: int) -> int:
+        """Remove the first ``limit`` sessions of a namespace other than ``default``; return their number."""
+        runs = self._client_ids.runs(*prefix_range(b"%b%d," % (OWNED_SESSION, namespace)))
+        return self._remove([(each, self._by_client[each]) for each in islice(chain.from_iterable(runs), limit)])
+
     def _remove(self, idle: list[tuple[bytes, Session]]) -> int:
         preserved = self._preserved
         for client_id, session in idle:
@@ -250,8 +323,11 @@ class Sessions:
             del self._by_client[client_id]
             self._client_ids.remove(client_id)
             self.weight -= session.token * session.weight
+            self.large_bytes -= session.large_bytes
+            self._resize(session.group, -_SESSION_BYTES - len(client_id) - session.counted_bytes)
             self._dropped.append(session)
-        self._counts -= Counter(session_group(client_id) for client_id, _ in idle)
+        self._counts -= Counter(session.group for _, session in idle)
+        self._sizes = +self._sizes  # without the namespaces that have none left
         return len(idle)
 
     def reap(self) -> None:
@@ -274,17 +350,14 @@ class Sessions:
         client_id, last_write_ms, answers = packed
         if client_id in self._by_client:
             raise ValueError(f"client {client_id!r} has two sessions")
-        session = Session(digest.token(client_id), last_write_ms)
-        for sequence, kept in answers:
-            session.weight += digest.answer_weight(sequence, kept)
+        session = self._begin(client_id, last_write_ms)
         session.answers = dict(answers)
         session.highest = max(session.answers, default=-1)
         if len(session.answers) != len(answers) or any(s <= session.highest - SESSION_WINDOW for s in session.answers):
             raise ValueError(f"the answers of client {client_id!r} do not fit into a window")
-        self._by_client[client_id] = session
-        self._counts[session_group(client_id)] += 1
-        self._client_ids.add(client_id)
-        self.weight += session.token * session.weight
+        session.large_bytes = sum([len(kept) for _, kept in answers if len(kept) > SMALL_ANSWER_BYTES])
+        self.large_bytes += session.large_bytes
+        self._add(session, sum([digest.answer_weight(sequence, kept) for sequence, kept in answers]))
 
     def capture(self) -> Iterator[PackedSession]:
         """Yield all current sessions by client id, even if writes follow before they are read. There may be one capture
@@ -315,6 +388,16 @@ def _free(pop: Callable[[], Session], count: int, limit: int) -> None:
     while count and limit > 0:
         limit -= len(pop().answers) + _SESSION_COST
         count -= 1
+
+
+def _revision_of(kept: bytes) -> int:
+    """Return the revision in a large result, without unpacking its records."""
+    unpacker = msgpack.Unpacker(max_buffer_size=_HEAD_BYTES)
+    unpacker.feed(kept[FINGERPRINT_BYTES : FINGERPRINT_BYTES + _HEAD_BYTES])
+    unpacker.read_array_header()
+    unpacker.skip()
+    revision: int = unpacker.unpack()
+    return revision
 
 
 def recall(kept: bytes, fingerprint: bytes) -> Result:

@@ -142,10 +142,12 @@ class Store:
         return changed
 
     def tidy(self, limit: int) -> bool:
-        """Free the memory of about ``limit`` compacted revisions; return whether more are left.
+        """Free the memory of about ``limit`` compacted revisions and some removed sessions; return whether more
+        revisions are left.
 
         This does not change the state. Applying entries frees some, too.
         """
+        self._sessions.reap()
         # Not during an entry: a failing transaction could put back a tombstone that would then never be freed.
         return not self._is_discarded and (self.is_applying or self._records.tidy(limit))
 
@@ -213,6 +215,9 @@ class Store:
     def session_count(self) -> int:
         """Number of clients with a session."""
         return len(self._sessions)
+
+    #: The sessions with their sizes; only for reading.
+    sessions: Sessions = _read_only("_sessions")
 
     def has_session(self, client_id: bytes) -> bool:
         """Return whether a client has a session."""

@@ -146,8 +146,21 @@ class MemoryMonitor:
         return {**known, "memory_buffer_bytes": self.account.held_bytes()} if known else {}
 
     def status(self) -> dict[str, float]:
-        """Return the counters, and the figures of a setting that exceeds the system's limit."""
-        return {**self.counters(), **self._excess}
+        """Return the counters, what holds the memory, and the figures of a setting that exceeds the system's limit."""
+        counters, store = self.counters(), self._state_machine.store
+        if not counters:
+            return {}
+        holders = {
+            # Counting the records adds work to each later write, so an open cluster begins it only if memory is short.
+            "memory_record_bytes": store.records.memory_bytes(may_count=self._is_nearly_full),
+            "memory_history_bytes": store.history_bytes if self._has_engine else store.retained_bytes,
+            "memory_session_bytes": store.sessions.size_bytes,
+        }
+        return {**counters, **{name: size for name, size in holders.items() if size is not None}, **self._excess}
+
+    def limit_bytes(self) -> int:
+        """Return the limit from which refusals are derived; 0 if there are none."""
+        return self._limit_bytes
 
     def overlay_bytes(self) -> int:
         """Return ``raft.engineOverlayBytes``, or less if the limit is small: no refusal stops a running commit."""

@@ -42,7 +42,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
-from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
+from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ENCRYPTION_LEVEL
 from raftkv.membership import MemberDirectory, Membership, RemovalWatch
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.history_identity import HistoryIdentity
@@ -588,8 +588,8 @@ class Replica(Service):
             present_level = self.state_machine.store.feature_level
             if error is not None:
                 done.errback(error)
-            elif level > present_level:
-                done.errback(BadRequest(f"level: the cluster uses level {present_level}; expected a lower one"))
+            elif present_level < level != BOUNDS_LEVEL:  # the only level that no ordinary request raises
+                done.errback(BadRequest(f"level: expected {BOUNDS_LEVEL}, or at most {present_level}, which is in use"))
             elif level == present_level:
                 done.callback({"feature_level": level})
             elif level < ENCRYPTION_LEVEL <= present_level:

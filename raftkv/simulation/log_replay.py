@@ -27,6 +27,7 @@ from raftkv.kvstore.commands import (
     EXPIRE,
     EXPIRE_SESSIONS,
     FENCED,
+    FORGET_ANSWERS,
     GRANT,
     INCREMENT,
     KEEPALIVE,
@@ -193,7 +194,16 @@ def name_of(command: Command) -> Name:
 
 
 #: Commands that nodes propose themselves. Simulated clients send them only in sessions.
-_HOUSEKEEPING: Final = (EXPIRE, EXPIRE_SESSIONS, COMPACT, SET_FEATURE_LEVEL, SET_ALARM, KEEPALIVE, UNLOCK)
+_HOUSEKEEPING: Final = (
+    EXPIRE,
+    EXPIRE_SESSIONS,
+    FORGET_ANSWERS,
+    COMPACT,
+    SET_FEATURE_LEVEL,
+    SET_ALARM,
+    KEEPALIVE,
+    UNLOCK,
+)
 
 
 class AppliedWrites:

@@ -288,6 +288,8 @@ class ReferenceStore:
                 for client in idle:
                     del self.sessions[client]
                 return (commands.OK, len(idle))
+            case (commands.FORGET_ANSWERS, client, keep_bytes):
+                return self._forget_answers(client, keep_bytes)
             case (commands.EXPIRE, limit):
                 return self._expire(limit)
             case (commands.SET_FEATURE_LEVEL, level):
@@ -534,6 +536,16 @@ class ReferenceStore:
             return result
         known, answer = answers[sequence]
         return answer if known == fingerprint else (commands.SEQUENCE_REUSED,)
+
+    def _forget_answers(self, client: bytes, keep_bytes: int) -> Result:
+        _, answers = self.sessions.get(client, (0, {}))
+        later_bytes = count = 0
+        for sequence, (fingerprint, answer) in sorted(answers.items(), reverse=True):
+            size_bytes = len(fingerprint + msgpack.packb(answer))
+            if size_bytes > commands.SMALL_ANSWER_BYTES and (later_bytes := later_bytes + size_bytes) > keep_bytes:
+                answers[sequence] = (fingerprint, (commands.ANSWER_NOT_KEPT, answer[1]))
+                count += 1
+        return (commands.OK, count)
 
 
 def in_range(rows: Rows, start: bytes, end: bytes | None) -> list[tuple[bytes, Row]]:

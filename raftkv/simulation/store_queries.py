@@ -10,8 +10,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+import msgpack
+
 from raftkv.errors import Compacted, FutureRevision
 from raftkv.kvstore import Store
+from raftkv.kvstore.commands import SMALL_ANSWER_BYTES
 from raftkv.simulation.reference_store import ReferenceStore, Row, Rows, in_range
 
 
@@ -262,6 +265,11 @@ def _facts(store: Store, reference: ReferenceStore) -> Iterator[tuple[str, Any, 
     yield "records", list(store.scan(b"", None, _ALL)), reference.range(b"", None)
     yield "number of keys", (store.key_count, store.count(b"", None)), (len(reference.records),) * 2
     yield "number of sessions", store.session_count, len(reference.sessions)
+    sizes = [
+        len(mark + msgpack.packb(result)) for _, kept in reference.sessions.values() for mark, result in kept.values()
+    ]
+    large_bytes = sum(size for size in sizes if size > SMALL_ANSWER_BYTES)
+    yield "size of large answers", store.sessions.large_bytes, large_bytes
     leases = [
         (n, ttl_ms, end, len(reference.lease_keys(n))) for n, (ttl_ms, end, _) in sorted(reference.leases.items())
     ]

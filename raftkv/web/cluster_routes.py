@@ -180,7 +180,7 @@ class MemberRoutes:
 
     @app.route("/v1/cluster/feature-level", methods=["POST"])
     @Operation(
-        "Lower the feature level before a downgrade",
+        "Lower the feature level before a downgrade, or raise it to 7",
         right="operate",
         body="json",
         document="LowerFeatureLevel",

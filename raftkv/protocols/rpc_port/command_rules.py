@@ -19,6 +19,7 @@ from raftkv.kvstore.commands import (
     EXPIRE,
     EXPIRE_SESSIONS,
     FINGERPRINT_BYTES,
+    FORGET_ANSWERS,
     KEEPALIVE,
     PUT,
     SESSION,
@@ -32,6 +33,7 @@ _SESSION_TYPES: Final = (int, bytes, int, bytes, tuple)
 _NODES_TYPES: Final = {
     EXPIRE: (int, int),
     EXPIRE_SESSIONS: (int, int),
+    FORGET_ANSWERS: (int, bytes, int),
     SET_FEATURE_LEVEL: (int, int),
     SET_ALARM: (int, int, int, bool),
 }
@@ -161,6 +163,8 @@ def _check_nodes_command(command: tuple[Any, ...]) -> None:
         check_number(number, "limit", lowest=1)
     elif code == EXPIRE_SESSIONS:
         check_number(number, "before_ms", lowest=0)
+    elif code == FORGET_ANSWERS:
+        check_number(command[2], "keep_bytes", lowest=0)
     elif code == SET_FEATURE_LEVEL:
         check_number(number, "level", lowest=0)
         if number > HIGHEST_LEVEL:

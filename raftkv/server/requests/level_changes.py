@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftkv.errors import LevelNotSupported
+from raftkv.errors import Conflict, LevelNotSupported
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE
-from raftkv.kvstore.commands import SET_FEATURE_LEVEL, set_feature_level, without_label
+from raftkv.kvstore.commands import FORGET_ANSWERS, FREE_NAMESPACE, SET_FEATURE_LEVEL, set_feature_level, without_label
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL, level_of
 from raftkv.server.requests.write_batches import PendingWrite
 
@@ -66,10 +66,12 @@ class LevelChanges:
         if write.feature_level >= TENANCY_LEVEL and leader in self._members_without(TENANCY_LEVEL):
             _drop_labels(write)
 
-    def refusal(self, write: PendingWrite) -> LevelNotSupported | None:
-        """Return the error if a write needs a higher level that some members do not support."""
+    def refusal(self, write: PendingWrite) -> LevelNotSupported | Conflict | None:
+        """Return the error if a write needs a higher level that some members do not support, or must not raise it."""
         if write.feature_level <= self.level():
             return None
+        if write.commands[0][0] in (FORGET_ANSWERS, FREE_NAMESPACE):
+            return Conflict("the feature level was lowered before this cleanup")
         members = self._members_without(write.feature_level)
         return LevelNotSupported(write.feature_level, members) if members else None
 

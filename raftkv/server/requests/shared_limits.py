@@ -44,7 +44,7 @@ class SharedLimits:
         """Return the error for a write that exceeds a limit. A follower can ask what the leader will probably say."""
         store = self._store()
         try:
-            for namespace, command in _stored_commands(store, write):
+            for namespace, command in stored_commands(store, write):
                 if refusal := self._refusal(store, namespace, command):
                     return refusal
         except BaseUnreadable as error:
@@ -68,7 +68,7 @@ class SharedLimits:
         return refusal
 
 
-def _stored_commands(store: Store, write: PendingWrite) -> Iterator[tuple[Namespace, Command]]:
+def stored_commands(store: Store, write: PendingWrite) -> Iterator[tuple[Namespace, Command]]:
     """Yield each command of a write as the log would have it, with its namespace."""
     accounts = store.accounts
     if store.feature_level < ACCOUNTS_LEVEL:

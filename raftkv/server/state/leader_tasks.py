@@ -1,4 +1,4 @@
-"""Periodic cleanup that the leader proposes: idle sessions, expired leases, removed namespaces, and old revisions.
+"""Periodic cleanup that the leader proposes: idle sessions, large answers, leases, removed namespaces, old revisions.
 
 The cleanup is a command in the log, so that all nodes remove the same data at the same index. Only the time of the
 proposal is decided here, by cluster time. Each node frees the memory of removed revisions by itself.
@@ -6,7 +6,7 @@ proposal is decided here, by cluster time. Each node frees the memory of removed
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import ceil
@@ -19,7 +19,8 @@ from raftkv.etcd import client_compaction
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import free_namespace
-from raftkv.kvstore.commands import OK, compact, expire, expire_sessions
+from raftkv.kvstore.commands import OK, compact, expire, expire_sessions, forget_answers
+from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
 from raftkv.kvstore.history import WrongHistory
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
@@ -37,6 +38,11 @@ _TIDIED_AT_ONCE = 2_000  # compacted revisions that are freed in a tick: a milli
 _SMALL_REVISION_BYTES = 256 * 1024
 _SESSIONS_DROPPED_AT_ONCE = 5_000  # about 20 ms on each node
 _LOOKS_PER_TTL = 60  # so a session lasts at most 1/60 longer than its TTL
+_MOST_ANSWER_BYTES = 64 * 1024 * 1024  # of large answers in all sessions, and at most these shares of the memory limit:
+_ANSWER_SHARE = 1 / 16
+_FULL_ANSWER_SHARE = 1 / 256
+_ANSWERS_VISITED_AT_ONCE = 4_000  # about 20 ms on each node
+_ANSWERS_PER_COMMAND = 4  # a command takes as long as visiting so many
 
 
 class LeaderTask:
@@ -124,6 +130,57 @@ class SessionExpiry(LeaderTask):
             self._look()
 
 
+class AnswerCleanup(LeaderTask):
+    """Bounds the large answers of all sessions, from feature level 7 on.
+
+    The namespace with the most of them loses some. Repeats come within seconds, so the first to go are the older
+    answers of sessions that are large or idle.
+
+    :param memory_limit_bytes: returns the limit of this node; 0 for none.
+    """
+
+    POSTPONED = "large answers are forgotten later: {reason}"
+
+    def __init__(
+        self,
+        *,
+        node: RaftNode,
+        store: Callable[[], Store],
+        submit: Callable[..., None],
+        memory_limit_bytes: Callable[[], int],
+    ) -> None:
+        super().__init__(node=node, store=store, submit=submit)
+        self._memory_limit_bytes = memory_limit_bytes
+
+    def tick(self) -> None:
+        """Check the size of the answers."""
+        store = self._store()
+        if store.feature_level < BOUNDS_LEVEL or not self._may_propose:
+            return
+        share = _FULL_ANSWER_SHARE if self._node.short_of_memory else _ANSWER_SHARE
+        bound_bytes = min(share * self._memory_limit_bytes() or _MOST_ANSWER_BYTES, _MOST_ANSWER_BYTES)
+        if (large_bytes := store.sessions.large_bytes) > bound_bytes:
+            # Choosing visits all sessions, so it frees more than the excess.
+            self._propose_all(self._choose(store, large_bytes - bound_bytes * 7 / 8), lambda result: self.tick())
+
+    def _choose(self, store: Store, excess_bytes: float) -> list[Command]:
+        holders, now_ms = store.sessions.with_large_answers(), store.cluster_time_ms
+        sizes: Counter[bytes] = Counter()
+        for _, session in holders:
+            sizes[session.group] += session.large_bytes
+        ((largest, _),) = sizes.most_common(1)
+        holders = [holder for holder in holders if holder[1].group == largest]
+        holders.sort(key=lambda holder: holder[1].large_bytes * (now_ms - holder[1].last_write_ms + 1000), reverse=True)
+        commands, visited = [], 0
+        for client_id, session in holders:
+            commands.append(forget_answers(client_id, session.large_bytes // 2))
+            excess_bytes -= session.large_bytes / 2
+            visited += len(session.answers) + _ANSWERS_PER_COMMAND
+            if excess_bytes <= 0 or visited >= _ANSWERS_VISITED_AT_ONCE:
+                break
+        return commands
+
+
 class LeaseExpiry(LeaderTask):
     """Ends expired leases and waits for locks.
 
@@ -182,7 +239,8 @@ class NamespaceCleanup(LeaderTask):
     def tick(self) -> None:
         """Check for work."""
         if self._may_propose and self._store().accounts.removed_namespaces.rows:
-            self._propose(free_namespace(_ENDED_AT_ONCE), lambda result: self.tick())
+            with_sessions = self._store().feature_level >= BOUNDS_LEVEL
+            self._propose(free_namespace(_ENDED_AT_ONCE, with_sessions=with_sessions), lambda result: self.tick())
 
 
 class LastRevisionCleanup(LeaderTask):

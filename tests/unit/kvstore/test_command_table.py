@@ -36,7 +36,7 @@ LONGEST = (
     *(c.compact(1), c.expire(1), c.expire_sessions(1), c.set_feature_level(1), c.set_alarm(1, 1, active=True)),
     *(a.if_unchanged(a.set_role("r"), None), a.if_unchanged(a.set_user("u"), None)),
     *(a.add_token(bytes(32), 9), a.set_namespace("n"), a.set_open(True)),
-    *(a.revoke_token("t"), a.expire_tokens(1), a.free_namespace(1)),
+    *(a.revoke_token("t"), a.expire_tokens(1), a.free_namespace(1, with_sessions=True), c.forget_answers(b"c", 0)),
 )
 TEAM = Namespace("team", 3)
 

@@ -7,7 +7,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import InvariantViolation
-from raftkv.kvstore import Store
+from raftkv.kvstore import Store, commands
 from raftkv.kvstore.commands import (
     ABSENT,
     OK,
@@ -64,6 +64,51 @@ class RepeatTests(SynchronousTestCase):
         answers = apply(self.store, *(in_session(client, 1, put(b"a", client)) for client in (b"c", b"d")))
         self.assertEqual((answers, self.store.session_count), ([(OK, 1), (OK, 2)], 2))
         self.assertEqual([self.store.has_session(client) for client in (b"c", b"e")], [True, False])
+
+
+class LargeAnswerTests(SynchronousTestCase):
+    """A session with three answers of about 1,030 bytes, and a small one."""
+
+    def setUp(self) -> None:
+        self.store = Store()
+        counting = commands.transaction([], [commands.get(b"large"), commands.increment(b"n", 1)])
+        self.writes = [in_session(b"c", n, each) for n, each in enumerate((put(b"a", b""), *[counting] * 3))]
+        self.results = apply(self.store, put(b"large", bytes(1000)), *self.writes, at_ms=5)[1:]
+
+    def test_forgotten(self) -> None:
+        """The oldest large answers go. Their repeats get the revision, and are not applied, also after a restore."""
+        forget = commands.forget_answers
+        self.assertEqual(apply(self.store, forget(b"c", 2000), forget(b"other", 0), at_ms=9), [(OK, 2), (OK, 0)])
+        self.assertEqual((self.store.session_position(b"c"), self.store.session_count), ((3, 5), 1))
+        expected = [self.results[0], (commands.ANSWER_NOT_KEPT, 3), (commands.ANSWER_NOT_KEPT, 4), self.results[3]]
+        for store in (restore(snapshot(self.store)), self.store):
+            self.assertEqual((apply(store, *self.writes), store.revision), (expected, 5))
+            self.assertEqual(apply(store, in_session(b"c", 1, delete(b"n"))), [(SEQUENCE_REUSED,)])
+
+    def test_during_snapshot(self) -> None:
+        """A snapshot has the answers that were forgotten after it began."""
+        view = self.store.capture()
+        apply(self.store, commands.forget_answers(b"c", 0))
+        self.assertEqual(apply(restore(view), *self.writes), self.results)
+
+    def test_sizes(self) -> None:
+        """The sizes are those of a restored store, however answers leave."""
+        sizes = []
+        for batch in (
+            [commands.forget_answers(b"c", 3000)],
+            [in_session(b"c", n, put(b"a", b"")) for n in range(4, SESSION_WINDOW + 3)],
+            [in_session(b"c", 5000, delete(b"a"))],
+            [in_session(b"c", 5001, self.writes[1][4])],
+            [expire_sessions(10)],
+        ):
+            apply(self.store, *batch)
+            counted, restored = (
+                (each.sessions.large_bytes, each.sessions.size_bytes, each.sessions.bytes_in(0))
+                for each in (self.store, restore(snapshot(self.store)))
+            )
+            self.assertEqual(counted, restored)
+            sizes.append(counted[0] // 1000)
+        self.assertEqual((sizes, counted), ([2, 1, 0, 1, 0], (0, 0, 0)))
 
 
 class WindowTests(SynchronousTestCase):

@@ -118,6 +118,7 @@ COMMANDS = st.one_of(
     IN_SESSIONS,
     st.builds(expire, st.integers(1, 3)),
     st.builds(expire_sessions, st.integers(0, 100)),
+    st.builds(commands.forget_answers, st.sampled_from([b"x", b"y", b"z"]), st.integers(0, 60)),
 )
 
 

@@ -1,0 +1,82 @@
+"""Violations of the rules that bound the memory of sessions."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+ROOM = "raftkv/server/requests/session_memory.py"
+SESSIONS = "raftkv/kvstore/sessions.py"
+TASKS = "raftkv/server/state/leader_tasks.py"
+
+NODE_TESTS = ("tests.unit.server.test_session_memory",)
+STORE_TESTS = ("tests.unit.kvstore.test_sessions",)
+
+
+def _mutant(name: str, rule: str, edit: Edit, hints: tuple[str, ...] = NODE_TESTS) -> Mutant:
+    return Mutant(name=name, rule=rule, reference="docs/decisions/full-memory.md", edits=(edit,), hints=hints)
+
+
+MUTANTS = (
+    _mutant(
+        "answers-without-a-bound",
+        "The leader refuses writes whose answers would fill the memory.",
+        Edit("raftkv/server/requests/proposals.py", " or self._session_memory.refusal(write)", ""),
+    ),
+    _mutant(
+        "pending-answers-are-free",
+        "The large answers of pending writes count before they are applied.",
+        Edit(ROOM, "total_bytes += self._reserved_bytes - own_bytes", "pass"),
+    ),
+    _mutant(
+        "answers-of-one-stop-all",
+        "A namespace can use its part of the bound, whatever the others keep.",
+        Edit(ROOM, "has_parts = store.feature_level >= ACCOUNTS_LEVEL", "has_parts = False"),
+    ),
+    _mutant(
+        "answers-grow-in-a-full-cluster",
+        "Sessions hardly grow while the cluster is full.",
+        Edit(ROOM, "if total_bytes >= self._full_at_bytes + share * self._growth_bytes:", "if False:"),
+    ),
+    _mutant(
+        "repeat-refused-at-the-bound",
+        "A repeat gets its answer even if no new one fits.",
+        Edit(ROOM, "(sequence in session.answers or ", "("),
+    ),
+    _mutant(
+        "delete-refused-at-the-bound",
+        "A write that frees memory is accepted even if no other answer fits.",
+        Edit(ROOM, " or _frees_memory(store, inner)", ""),
+    ),
+    _mutant(
+        "failing-delete-passes-the-bound",
+        "A delete whose condition fails frees nothing, so it does not pass the bound.",
+        Edit(ROOM, " and store.records.mod_revision_against(key, expect) is None", ""),
+    ),
+    _mutant(
+        "forgotten-answer-removes-its-number",
+        "A write whose answer was forgotten is not applied again.",
+        Edit(SESSIONS, "            count += 1\n", "            count += 1\n            del answers[sequence]\n"),
+        STORE_TESTS,
+    ),
+    _mutant(
+        "snapshot-lacks-forgotten-answers",
+        "A snapshot has the answers that were forgotten after it began.",
+        Edit(SESSIONS, "        self.touch(client_id, session.last_write_ms)\n", ""),
+        STORE_TESTS,
+    ),
+    _mutant(
+        "largest-namespace-keeps-its-answers",
+        "Answers are forgotten in the namespace that has the most.",
+        Edit(TASKS, "[holder for holder in holders if holder[1].group == largest]", "holders"),
+    ),
+    _mutant(
+        "cleanup-raises-the-level",
+        "A cleanup does not raise a feature level that was lowered meanwhile.",
+        Edit("raftkv/server/requests/level_changes.py", "in (FORGET_ANSWERS, FREE_NAMESPACE):", "in ():"),
+    ),
+    _mutant(
+        "sessions-freed-at-any-level",
+        "An entry of an earlier release leaves the sessions of a removed namespace.",
+        Edit("raftkv/kvstore/entry_execution.py", "self._sessions if with_sessions else None", "self._sessions"),
+    ),
+)

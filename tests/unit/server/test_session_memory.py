@@ -1,0 +1,270 @@
+"""Three simulated nodes whose clients make them keep answers."""
+
+from __future__ import annotations
+
+from itertools import count
+
+from raftkv.cli.cluster_checks import check_cluster
+from raftkv.errors import BadRequest, Conflict, DiskFull, LevelNotSupported, LimitReached
+from raftkv.kvstore import commands as c
+from raftkv.kvstore.account_commands import free_namespace, remove_namespace, set_namespace
+from raftkv.kvstore.callers import NODE
+from raftkv.kvstore.commands import ANSWER_NOT_KEPT, OK, PRECONDITION_FAILED, in_session
+from raftkv.server.node import assemble
+from raftkv.simulation.features.memory_limits import SimulatedMemory
+from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
+from raftkv.testing.network import NetworkSettings
+from tests.unit.server.trio import NAMES, TrioTestCase
+
+LIMIT_BYTES = 4 * 1024 * 1024
+READING = c.transaction([], [c.get(b"config"), c.delete(b"job")])
+COUNTING = c.transaction([], [c.get(b"config"), c.increment(b"n", 1)])
+IDLE_DELETE = c.delete(b"none")
+
+
+class LimitedTestCase(TrioTestCase):
+    """The namespaces ``blue`` and ``db``, each with a value of 15 kB, on nodes with a memory limit."""
+
+    def setUp(self):
+        self.memories = {name: SimulatedMemory(size_bytes=LIMIT_BYTES) for name in NAMES}
+        self.numbers = count()
+        self.cluster = SimulatedCluster(
+            settings=ClusterSettings(), network_settings=NetworkSettings(), seed=1, compose=self._compose
+        )
+        self.cluster.start_all()
+        self.leader = self.stabilize()
+        self.follower = next(name for name in NAMES if name != self.leader)
+        self.prepare()
+
+    def prepare(self):
+        for namespace in ("blue", "db"):
+            self.send([set_namespace(namespace, max_bytes=2**20)], "default")
+            self.send([c.put(b"config", bytes(15_000))], namespace)
+
+    def _compose(self, config, world):
+        return self.memories[config.node_id].compose(assemble, config, world)
+
+    @property
+    def store(self):
+        return self.replica(self.stabilize()).state()
+
+    def wait(self, answers, number=1):
+        self.assertTrue(self.cluster.clock.run_while(lambda: len(answers) < number, limit_seconds=20))
+        return answers[0]
+
+    def begin(self, sent, namespace, answers, name=None):
+        name, caller = name or self.stabilize(), NODE._replace(namespace=namespace)
+        self.run_in(name, lambda: self.replica(name).write(sent, answers.append, caller=caller))
+
+    def send(self, sent, namespace="blue", name=None):
+        """Return the first result of a write, or its error."""
+        answers = []
+        self.begin(sent, namespace, answers, name)
+        outcome = self.wait(answers)
+        return outcome if isinstance(outcome, Exception) else outcome[0]
+
+    def new(self, command):
+        """Return a command as the first one of a new client."""
+        return in_session(b"new %d" % next(self.numbers), 0, command)
+
+    def flood(self, command, writes, *, size=1, namespace="blue"):
+        """Send writes of new clients until one is refused; return its error."""
+        for _ in range(writes):
+            if isinstance(outcome := self.send([self.new(command) for _ in range(size)], namespace), Exception):
+                return outcome
+        return None
+
+    def set_level(self, level):
+        answers, name = [], self.follower
+        self.run_in(name, lambda: self.replica(name).lower_feature_level(level).addBoth(answers.append))
+        return getattr(self.wait(answers), "value", answers[0])
+
+    def use(self, share):
+        for memory in self.memories.values():
+            memory.buffer_bytes = int(share * memory.size_bytes)
+        self.run_for(2)
+
+    def snapshot_bytes(self):
+        return sum(map(len, self.store.capture()))
+
+    def assert_same_state(self):
+        self.run_for(1)
+        self.assertEqual(len({self.replica(name).state().digest() for name in NAMES}), 1)
+
+
+class RefusalTests(LimitedTestCase):
+    """Below feature level 7."""
+
+    def test_tenant(self):
+        """A tenant within its quota is refused before its answers fill the nodes, and the others continue."""
+        refusal = self.flood(READING, 200)
+        self.assertLess(self.snapshot_bytes(), LIMIT_BYTES / 4)
+        self.assertIsInstance(refusal, LimitReached)
+        self.assertIn("raftkv feature-level 7", str(refusal))
+        self.assertEqual(self.send([self.new(c.put(b"k", b""))])[0], OK)
+        for name in NAMES:
+            self.assertEqual(self.send([self.new(READING)], "db", name)[0], OK)
+        self.assertEqual(self.store.feature_level, 2)
+
+    def test_burst(self):
+        """Writes that arrive before any of them is applied do not exceed the bound, and leave no reservation."""
+        for command in (c.delete_range(b"a", b"b", c.PREVIOUS), READING):
+            answers, modest = [], []
+            self.begin([self.new(READING)], "db", modest)
+            for _ in range(100):
+                self.begin([self.new(command)], "blue", answers)
+            self.assertIsInstance(self.wait(answers, 100), LimitReached)
+            self.assertEqual(self.wait(modest)[0][0], OK)
+            self.assertLess(self.snapshot_bytes(), LIMIT_BYTES / 4)
+        self.assertGreater(self.snapshot_bytes(), LIMIT_BYTES / 8)
+
+    def test_repeat(self):
+        """A repeat gets its answer at the bound, on every node."""
+        first = self.send([command := self.new(COUNTING)])
+        self.flood(READING, 100)
+        for name in NAMES:
+            self.assertEqual(self.send([command], name=name), first)
+
+    def test_small_answers(self):
+        """Small answers are bounded too. A client whose window is full continues, and so do effective deletes."""
+        self.send([in_session(b"old", number, IDLE_DELETE) for number in range(c.SESSION_WINDOW)])
+        self.assertIsInstance(self.flood(IDLE_DELETE, 40, size=50), LimitReached)
+        self.assertLess(self.store.sessions.size_bytes, LIMIT_BYTES * 0.27)
+        self.assertEqual(self.send([in_session(b"old", c.SESSION_WINDOW, c.put(b"k", b""))])[0], OK)
+        self.assertIsInstance(self.send([in_session(b"old", c.SESSION_WINDOW + 1, READING)]), LimitReached)
+        self.assertEqual(self.send([self.new(c.delete(b"k"))])[::2], (OK, True))
+
+    def test_without_limit(self):
+        """A node that refuses no writes for lack of memory, such as an embedded one, has no bound."""
+        for memory in self.memories.values():
+            memory.includes_application = True
+        self.run_for(2)
+        self.assertIsNone(self.flood(READING, 100))
+
+    def test_doctor(self):
+        """``doctor`` says what holds the memory, and what to do about sessions."""
+        self.flood(READING, 100)
+        for share, advice in ((0.3, ""), (0.62, "feature-level 7")):
+            self.use(share)
+            status = self.replica(self.leader).status()
+            status["machine"] |= {"log_write_seconds": None, "open_files": None, "free_bytes": 1, "disk_bytes": 1}
+            [found] = (each for each in check_cluster({}, {self.leader: status}) if each.check == "memory")
+            self.assertRegex(found.message, r"on n\d: records 0, history 0, sessions 1, (buffers 0, )?other \d MiB")
+            self.assertIn(advice, found.advice or "")
+
+
+class OpenClusterTests(LimitedTestCase):
+    """A cluster at level 0."""
+
+    def prepare(self):
+        self.send([c.put(b"config", bytes(15_000))], "default")
+
+    def test_disguised_ids(self):
+        """Ids that look like those of other namespaces count too, and the level stays."""
+        for number in range(100):
+            outcome = self.send([in_session(b"\xffowner\xff%d," % (number + 1), 0, READING)], "default")
+        self.assertIsInstance(outcome, LimitReached)
+        self.assertEqual(self.store.feature_level, 0)
+
+    def test_records_are_counted_late(self):
+        """The size of the records is reported once memory is short, since counting it slows down writes."""
+        self.assertNotIn("memory_record_bytes", self.replica(self.leader).status()["machine"])
+        self.use(0.62)
+        self.assertApproximates(self.replica(self.leader).status()["machine"]["memory_record_bytes"], 15_000, 500)
+
+    def test_raising(self):
+        """Only level 7 can be raised by hand, and only if all members support it."""
+        self.assertIsInstance(self.set_level(6), BadRequest)
+        old = next(name for name in NAMES if name not in (self.leader, self.follower))
+        for level, expected in ((6, LevelNotSupported), (7, dict)):
+            self.cluster.crash(old, power_loss=False)
+            self.cluster.nodes[old].feature_level = level
+            self.cluster.start(old)
+            self.run_for(2)
+            self.assertIsInstance(self.set_level(7), expected)
+        self.assertEqual(self.store.feature_level, 7)
+
+
+class FullClusterTests(LimitedTestCase):
+    def test_deletes(self):
+        """Answers hardly grow in a full cluster. Even then, new clients can delete and release, with conditions."""
+        revision = self.send([c.transaction([], [c.put(b"%d" % number, b"") for number in range(6)])])[1]
+        lease = self.send([c.grant(600_000)])[1]
+        token = self.send([c.lock(b"lock", ttl_ms=600_000)])[1]
+        self.use(0.75)
+        self.assertIsInstance(self.send([c.put(b"k", b"")]), DiskFull)
+        self.assertEqual(self.send([self.new(c.delete(b"0", 1))])[0], PRECONDITION_FAILED)
+        before = self.snapshot_bytes()
+        self.assertIsInstance(self.flood(READING, 20), LimitReached)
+        self.assertIsInstance(self.flood(IDLE_DELETE, 100, size=5), LimitReached)
+        self.assertLess(self.snapshot_bytes() - before, LIMIT_BYTES / 50)
+
+        def conditional(key, mod_revision, *more):
+            compare = c.compare(c.TARGET_MOD_REVISION, c.EQUAL, key, mod_revision)
+            return c.transaction([compare], [c.delete(key), *more], [c.get(key)])
+
+        for useless in (
+            *(c.delete(b"0", 1), conditional(b"0", 1), conditional(b"0", revision, c.get(b"config"))),
+            *(c.delete_range(b"x", b"y"), c.revoke(999), c.unlock(b"lock", token=1), c.unlock(b"lock", ticket=999)),
+            c.fenced(b"lock", 1, c.delete(b"0")),
+        ):
+            self.assertIsInstance(self.send([self.new(useless)]), LimitReached, useless)
+        for useful in (
+            *(c.delete(b"0"), c.delete(b"1", revision), conditional(b"2", revision), c.delete_range(b"3", b"5")),
+            *(c.fenced(b"lock", token, c.delete(b"5")), c.unlock(b"lock", token=token), c.revoke(lease)),
+        ):
+            self.assertEqual(self.send([self.new(useful)], name=self.follower)[0], OK, useful)
+        self.assertEqual(self.send([self.new(c.compact(revision))], "default")[0], OK)
+        self.assertEqual((self.store.key_count, self.store.lease_count), (2, 0))
+        self.use(0)
+        self.assertEqual(self.send([self.new(READING)])[0], OK)
+
+
+class CleanupTests(LimitedTestCase):
+    """At feature level 7."""
+
+    def prepare(self):
+        super().prepare()
+        self.assertEqual(self.set_level(7), {"feature_level": 7})
+
+    def test_no_refusals(self):
+        """Old answers of the largest namespace give way. Their repeats get the error, and are not applied."""
+        first = self.send([old := self.new(COUNTING)])
+        kept = self.send([modest := self.new(COUNTING)], "db")
+        for _ in range(20):
+            self.assertIsNone(self.flood(READING, 10))
+            self.run_for(0.3)
+        last = self.send([recent := self.new(COUNTING)])
+        self.run_for(0.3)
+        self.assertLess(self.store.sessions.large_bytes, LIMIT_BYTES / 16)
+        self.assertEqual(self.send([old]), (ANSWER_NOT_KEPT, first[1]))
+        self.assertEqual((self.send([recent]), self.send([modest], "db")), (last, kept))
+        self.assertEqual(self.store.revision, last[1])
+        self.assert_same_state()
+
+    def test_full_cluster(self):
+        """A full cluster keeps so few that it goes on accepting deletes that return records."""
+        self.flood(READING, 10)
+        self.use(0.75)
+        for _ in range(10):
+            self.assertIsNone(self.flood(READING, 1))
+            self.run_for(0.3)
+
+    def test_cleanup_raises_no_level(self):
+        """A cleanup that was decided before the level was lowered does not raise it again."""
+        self.assertEqual(self.set_level(6), {"feature_level": 6})
+        for command in (c.forget_answers(b"c", 0), free_namespace(1, with_sessions=True)):
+            self.assertIsInstance(self.send([command], "default", self.follower), Conflict)
+        self.assertEqual(self.store.feature_level, 6)
+
+    def test_removed_namespace(self):
+        """Sessions are freed with their namespace, but only at level 7."""
+        for namespace in ("blue", "db"):
+            self.flood(READING, 3, namespace=namespace)
+        for namespace, level in (("blue", 7), ("db", 6)):
+            self.set_level(level)
+            self.send([remove_namespace(namespace, force=True)], "default")
+            self.run_for(1)
+            self.assertFalse(self.store.accounts.removed_namespaces.rows)
+            self.assertEqual((self.store.session_count, self.store.feature_level), (3, level))
+        self.assert_same_state()
