@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from typing import Any
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node
@@ -11,6 +12,10 @@ from tests.functional.processes import FunctionalTestCase, Node
 
 class DamageTests(FunctionalTestCase):
     """Nodes whose log files are changed while they are down."""
+
+    def make_node(self, *arguments: Any, **settings: Any) -> Node:
+        """Return a node with small segments, since both the test and the repair read and write whole ones."""
+        return super().make_node(*arguments, **settings, logSegmentBytes="1MiB")
 
     def damage(self, node: Node, value: bytes) -> tuple[Path, int]:
         """Flip a bit in the middle of a value in the log of a stopped node; return the file and the offset."""
