@@ -14,6 +14,8 @@ from unittest import TestCase, TestSuite
 from twisted.scripts import trial
 from twisted.trial.runner import TestLoader
 
+from tests import release_tests
+
 TESTS = Path(__file__).resolve().parent
 LONG_TESTS = TESTS / "long_tests.txt"
 
@@ -46,14 +48,16 @@ def select(tier: str, ids: Iterable[str], long: Iterable[str]) -> list[str]:
     """Return those of the tests in :func:`modules_of` that belong to a tier."""
     kind, is_long = tier.removeprefix("long-"), tier.startswith("long-")
     listed, takes_listed = (QUICK[kind], not is_long) if kind in QUICK else (long, is_long)
-    prefixes = tuple(f"{name}." for name in listed)
+    prefixes, left_out = (tuple(f"{name}." for name in names) for names in (listed, release_tests.ALL))
+    ids = (each for each in ids if not f"{each}.".startswith(left_out))
     return [each for each in ids if f"{each}.".startswith(prefixes) == takes_listed]
 
 
-def _tests_in(suite: Any) -> Iterator[TestCase]:
+def tests_in(suite: Any) -> Iterator[TestCase]:
+    """Yield the tests in nested suites."""
     if isinstance(suite, TestSuite):
         for each in suite:
-            yield from _tests_in(each)
+            yield from tests_in(each)
     else:
         yield suite
 
@@ -62,7 +66,7 @@ def tests_of(tier: str) -> list[str]:
     """Return the names of the tests of a tier."""
     loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
     # A module that cannot be imported has its name as id, and so fails again in trial.
-    return select(tier, (test.id() for test in _tests_in(loaded)), long_names())
+    return select(tier, (test.id() for test in tests_in(loaded)), long_names())
 
 
 def main(tier: str, *options: str) -> None:

@@ -12,5 +12,5 @@ class SeedTests(SynchronousTestCase):
     """The seeds of ``make acceptance``."""
 
 
-add_tests(SeedTests, range(20, 40))
-add_tests(SeedTests, range(FIRST_MIXED_SEED + 40, FIRST_MIXED_SEED + 120))
+add_tests(SeedTests, range(10, 40))
+add_tests(SeedTests, range(FIRST_MIXED_SEED + 20, FIRST_MIXED_SEED + 120))

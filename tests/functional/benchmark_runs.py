@@ -7,7 +7,7 @@ import sys
 
 from tests.functional.processes import FunctionalTestCase, environment
 
-#: By module. ``make long`` runs these.
+#: By module. These take a few seconds.
 SHORT_RUNS = {
     "__main__": ["--quick --peer raftkv --only put-1"],
     "reactor_pause": ["--keys 1000 --rounds 1 --seconds 0.1", "--keys 1000 --rounds 1 --delete range"],

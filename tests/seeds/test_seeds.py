@@ -12,10 +12,5 @@ class SeedTests(SynchronousTestCase):
     """Plain and mixed seeds; ``make test`` runs the first ten mixed ones."""
 
 
-class MoreSeedTests(SynchronousTestCase):
-    """Further mixed seeds."""
-
-
-add_tests(SeedTests, range(20))
+add_tests(SeedTests, range(10))
 add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 20))
-add_tests(MoreSeedTests, range(FIRST_MIXED_SEED + 20, FIRST_MIXED_SEED + 40))

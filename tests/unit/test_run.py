@@ -13,9 +13,9 @@ from pathlib import Path
 from twisted.trial.runner import TestLoader
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import run
+from tests import release_tests, run
 from tests.run import PLANS, parse_verdict, summarize
-from tests.tiers import QUICK, TESTS, long_names, modules_of, select
+from tests.tiers import QUICK, TESTS, long_names, modules_of, select, tests_in
 
 SAMPLE = """
 import unittest
@@ -100,7 +100,7 @@ class TierTests(SynchronousTestCase):
         """Each test is in exactly one tier of ``make test``, ``make long`` or ``make acceptance``."""
         names = [".".join(path.relative_to(TESTS.parent).with_suffix("").parts) for path in TESTS.rglob("test_*.py")]
         long = [name for name in names[::2] if not name.startswith("tests.acceptance")]
-        selected = [name for name in names if name.startswith("tests.acceptance")]
+        selected = [name for name in names if name.startswith("tests.acceptance") or name in release_tests.ALL]
         for tier in (tier for plan in ("test", "long") for step in PLANS[plan] for tier in step):
             modules = tuple(f"{module}." for module in modules_of(tier))
             selected += select(tier, [name for name in names if f"{name}.".startswith(modules)], long)
@@ -112,6 +112,15 @@ class TierTests(SynchronousTestCase):
             self.assertNotRegex(name, r"^tests\.(acceptance|functional|seeds)\.")
         for name in (*long_names(), *QUICK["functional"], *QUICK["seeds"]):
             self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
+
+    def test_release_names(self) -> None:
+        """Each test that ``make long`` leaves to ``make acceptance`` exists, and one module there loads it."""
+        for name in release_tests.ALL:
+            self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
+        paths = [path for path in TESTS.glob("acceptance/test_*.py") if "tests.release_tests" in path.read_text()]
+        loaded = TestLoader().loadByNames([f"tests.acceptance.{path.stem}" for path in paths])
+        expected = TestLoader().loadByNames(release_tests.ALL)
+        self.assertCountEqual(*([test.id() for test in tests_in(suite)] for suite in (loaded, expected)))
 
     def test_pytest_collects(self) -> None:
         """pytest, which also creates each class that a module imports, can load all tests."""

@@ -1,0 +1,107 @@
+"""Modules, classes and tests that stay beside their subject, but run in ``make acceptance`` instead of ``make long``.
+
+``make long`` keeps the main cases with real nodes, each feature's simulation, and every seed that has found a
+fault. Each list here is one module of ``tests/acceptance``.
+"""
+
+from __future__ import annotations
+
+#: Like the mutants, these test the simulator. The time of their search changes with almost any change of a node.
+PLANTED_BUGS = (
+    "tests.seeds.test_backup_simulation.BrokenRuleTests",
+    "tests.seeds.test_broken_rules.BrokenRuleTests.test_answers_of_another_entry",
+    "tests.seeds.test_broken_rules.BrokenRuleTests.test_durable_before_sync",
+    "tests.seeds.test_broken_rules.BrokenRuleTests.test_late_message_truncates",
+    "tests.seeds.test_broken_rules.BrokenRuleTests.test_no_consistency_check",
+    "tests.seeds.test_broken_rules.BrokenRuleTests.test_old_log_wins",
+    "tests.seeds.test_broken_rules.BrokenRuleTests.test_unknown_called_not_applied",
+    "tests.seeds.test_broken_rules.BrokenRuleTests.test_wiped_voter",
+    "tests.seeds.test_broken_rules.ShrinkageTests.test_round_waits_for_those_who_left",
+    "tests.seeds.test_broken_store_rules",
+    "tests.seeds.test_discovery_simulation.DiscoverySimulationTests.test_without_promises",
+    "tests.seeds.test_features.RunTests.test_late_cancellation",
+    "tests.seeds.test_full_disks",
+    "tests.seeds.test_kubernetes_simulation.PlantedBugTests",
+    "tests.seeds.test_lease_reads.BrokenRuleTests",
+    "tests.seeds.test_lease_reads.ClockTests.test_ages_beyond_the_bound",
+    "tests.seeds.test_lease_reads.ClockTests.test_leases_beyond_the_bound",
+    "tests.seeds.test_port_paths.PlantedBugTests",
+    "tests.seeds.test_reset_leaders.LeaseTests.test_promises_forgotten",
+    "tests.seeds.test_semaphore_simulation.SeedTests.test_imported_keys_stay",
+    "tests.seeds.test_watchers.WatcherTests.test_node_that_begins_in_the_past",
+)
+
+#: Simulations of every case of a kind, and repeated runs of a seed.
+SWEEPS = (
+    "tests.seeds.test_address_changes.AddressChangeTests.test_same_story",
+    "tests.seeds.test_backup_simulation.BackupSimulationTests.test_same_story",
+    "tests.seeds.test_corrupted_states.CorruptionTests.test_sound",
+    "tests.seeds.test_fault_tolerance.EveryFaultTests",
+    "tests.seeds.test_reduced_runs.ReductionTests.test_changes_of_members_are_left_out",
+)
+
+#: ``make long`` opens the data of the oldest and the newest release, and upgrades from them.
+RELEASES = (
+    "tests.functional.test_encryption.EngineTests.test_downgrade",
+    "tests.functional.test_etcd_login_upgrades",
+    "tests.functional.test_old_copy.OldCopyTests.test_released_follower",
+    "tests.functional.test_released.FourthFeatureTests",
+    "tests.functional.test_released.FourthReleaseTests",
+    "tests.functional.test_released.SecondReleaseTests",
+    "tests.functional.test_released.ThirdFeatureTests",
+    "tests.functional.test_released.ThirdReleaseTests",
+    "tests.functional.test_replaced_package.ReplacedPackageTests.test_downgrade",
+)
+
+#: Further cases with browsers, other stores, other libraries and load generators.
+PROGRAMS = (
+    "tests.functional.test_bench.BenchTests.test_leader_dies_over_http",
+    "tests.functional.test_bench.BenchTests.test_leader_dies_over_http_at_a_rate",
+    "tests.functional.test_bench.BenchTests.test_leader_stops_over_http",
+    "tests.functional.test_benchmarks.SmallestSizeTests.test_reactor_pause",
+    "tests.functional.test_benchmarks.SmallestSizeTests.test_recovery",
+    "tests.functional.test_benchmarks.SmallestSizeTests.test_watchers",
+    "tests.functional.test_browser.BrowserTests.test_event_source_waits_for_a_leader",
+    "tests.functional.test_dashboard.DashboardTests.test_editor",
+    "tests.functional.test_dashboard.DashboardTests.test_long_names",
+    "tests.functional.test_dashboard.DashboardTests.test_silent_member",
+    "tests.functional.test_dashboard.DashboardTests.test_slow_requests",
+    "tests.functional.test_discovery.SourceTests.test_consul",
+    "tests.functional.test_discovery.SourceTests.test_etcd",
+    "tests.functional.test_etcd_gateway.ClientTests.test_three_nodes",
+    "tests.functional.test_etcd_gateway.GatewayTests.test_switched_off",
+    "tests.functional.test_green_threads.GreenThreadTests.test_only_sockets",
+    "tests.functional.test_mirror.MirrorCommandTests.test_buffering_proxy",
+    "tests.functional.test_mirror.MirrorCommandTests.test_from_etcd",
+    "tests.functional.test_operations_pages.OperationsPagesTests.test_benchmark",
+    "tests.functional.test_scheduler_recipes.SchedulerTests.test_celery_beat",
+)
+
+#: Further cases of a fault or an operation with real nodes.
+VARIANTS = (
+    "tests.functional.test_account_commands.ClosedClusterTests.test_local_cluster",
+    "tests.functional.test_addresses.AddressTests.test_lost_disk",
+    "tests.functional.test_addresses.AddressTests.test_unreachable_rpc_port_of_the_leader",
+    "tests.functional.test_caches.CacheTests.test_restored",
+    "tests.functional.test_closing.PageTests.test_five_minutes",
+    "tests.functional.test_disk_errors.DiskErrorTests.test_hard_state",
+    "tests.functional.test_disk_errors.DiskErrorTests.test_snapshot",
+    "tests.functional.test_divergence.DivergenceTests.test_follower",
+    "tests.functional.test_encryption.EncryptionTests.test_page",
+    "tests.functional.test_engines.LmdbEngineTests.test_one_node",
+    "tests.functional.test_full_disk.CopyOnWriteTests",
+    "tests.functional.test_full_disk.FullDiskTests.test_leader",
+    "tests.functional.test_local_cluster.LocalClusterTests.test_files_without_peers",
+    "tests.functional.test_local_cluster.LocalClusterTests.test_removed_member",
+    "tests.functional.test_local_cluster.LocalClusterTests.test_running_already",
+    "tests.functional.test_local_cluster.LocalClusterTests.test_separate_stores",
+    "tests.functional.test_membership.ChangeTests.test_join_waits_for_the_cluster",
+    "tests.functional.test_membership.ChurnTests",
+    "tests.functional.test_memory.MemoryTests.test_far_behind",
+    "tests.functional.test_replaced_disks.FirstStartTests.test_wiped_and_alone",
+    "tests.functional.test_replaced_disks.LostMajorityTests",
+    "tests.functional.test_replaced_disks.WipedTests.test_joined_node",
+    "tests.functional.test_replaced_disks.WipedTests.test_one_after_the_other",
+)
+
+ALL = (*PLANTED_BUGS, *SWEEPS, *RELEASES, *PROGRAMS, *VARIANTS)
