@@ -7,7 +7,9 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft import follower
+from raftkv.server.requests.proposals import Proposals
 from raftkv.simulation.simulation import run_seed
+from raftkv.transport.memory_account import SHORTAGE
 from tests.seeds.seed_search import assert_caught
 
 
@@ -24,3 +26,19 @@ class BrokenRuleTests(SynchronousTestCase):
 
         self.patch(follower, "_within_memory", within_memory)
         assert_caught(self, partial(run_seed, features=["memory"]), "acknowledged before sync", start=1)
+
+    def test_applies_refused_write(self) -> None:
+        """A write that is proposed although the account has refused it is detected."""
+        honest = Proposals.submit
+
+        def submit(proposals, commands, done, **options):
+            def answered(outcome):
+                done(outcome)
+                if SHORTAGE in str(outcome):
+                    proposals._account.is_short = False  # until the next measurement
+                    honest(proposals, commands, lambda outcome: None, **options)
+
+            honest(proposals, commands, answered, **options)
+
+        self.patch(Proposals, "submit", submit)
+        assert_caught(self, partial(run_seed, features=["memory"]), "applied after all", start=27)
