@@ -70,7 +70,7 @@ class EtcdStream:
             return
         if self._sink is None:
             return
-        self._count(request.ByteSize() + _REQUEST_BYTES)
+        self._count(size_bytes := request.ByteSize() + _REQUEST_BYTES)
         self._requests.append(request)
         self.wake()
         member = self.call.member
@@ -78,9 +78,7 @@ class EtcdStream:
         if self._queued_bytes > (_GUARANTEED_BYTES if is_node_full else member.limits.max_body_bytes):
             setting = "limits.maxBufferedBodyBytes" if is_node_full else "limits.maxBodyBytes"
             self.fail(Overloaded(member.memory.limit_log.noted(f"the waiting requests of the stream exceed {setting}")))
-        elif self._queued_bytes > SMALL_BYTES and not member.account.requests.admits(
-            self._queued_bytes, is_counted=True
-        ):
+        elif self._queued_bytes > SMALL_BYTES and not member.account.requests.admits(size_bytes, is_counted=True):
             self.fail(Overloaded(member.memory.limit_log.noted(f"the waiting requests of streams exceed {SHORTAGE}")))
 
     def _count(self, added_bytes: int) -> None:

@@ -183,7 +183,9 @@ class ResponseMemory:
             is_late = self._clock.seconds() >= reservation.waits_until
             if is_late or self._are_clients_stalled(others_bytes, patience_seconds):
                 # The account drops the output that has not been read for longest, as the server does at its limit.
+                used_bytes = responses.used_bytes()
                 responses.make_room(size_bytes - reservation.size_bytes + int((1 - LARGE_SHARE) * responses.size_bytes))
+                self._peak_bytes -= used_bytes - responses.used_bytes()  # that is no progress of the clients
                 return
             await reservation.call.interruptible(self._look_later)
             await reservation.call.barrier("stale")

@@ -250,7 +250,8 @@ class _Watcher:
                 self._fragment_bytes += ends[-1]
                 left_bytes -= ends[-1]
         member.encoded_event_bytes = others_bytes + large.size_bytes
-        if large.size_bytes > max(room_bytes, 2 * member.limits.max_transaction_bytes):
+        # The watches of a stream count together: after its end, all of them would receive this revision again.
+        if member.encoded_event_bytes > room_bytes and self._stream_bytes() > room_bytes:
             # Clients resume after the revision of their last event, so a part of the revision would skip the rest.
             text = f"the events of revision {events[0].revision} exceed {SHORTAGE}; read the keys, and watch again"
             error = etcd_errors.server_error(etcd_errors.RESOURCE_EXHAUSTED, member.memory.limit_log.noted(text))
@@ -266,10 +267,16 @@ class _Watcher:
             # After this code, clients watch again from their last revision.
             stream.end(EtcdError(etcd_errors.UNAVAILABLE, "too many watches receive a large revision at once"))
 
+    def _stream_bytes(self) -> int:
+        """Return the size of the large revisions that the watches of this stream are encoding."""
+        return sum([each._large.size_bytes for each in self._owner.by_id.values() if each._large])
+
     def _room_bytes(self) -> float:
         """Return how much of the node's account the large revisions of all watches may take."""
         copies = 1 if self._owner.stream.is_binary else _JSON_COPIES
-        return LARGE_SHARE * self._call.member.account.responses.size_bytes / copies
+        member = self._call.member
+        room_bytes = LARGE_SHARE * member.account.responses.size_bytes / copies
+        return max(room_bytes, 2 * member.limits.max_transaction_bytes)
 
     def _release(self) -> None:
         if self._large is not None:

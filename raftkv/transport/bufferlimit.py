@@ -31,8 +31,11 @@ class BufferLimit(Generic[ConnectionT]):
         self.make_room: Callable[[], None] = lambda: None
         self._evict = evict
         self._buffered_bytes: dict[ConnectionT, int] = {}  # in the order in which the connections began to buffer
+        self._numbers: dict[ConnectionT, int] = {}  # of the same connections, from the share
         self._share = share or Share()
-        self._share.count(lambda: self.total_bytes, self._evict_oldest)
+        self._share.count(
+            lambda: self.total_bytes, self._evict_oldest, oldest=lambda: next(iter(self._numbers.values()))
+        )
 
     def bytes_of(self, connection: ConnectionT) -> int:
         """Return what a connection buffers; 0 after its eviction."""
@@ -48,8 +51,10 @@ class BufferLimit(Generic[ConnectionT]):
         before = buffered_bytes.get(connection, 0)
         if size_bytes:
             buffered_bytes[connection] = size_bytes
+            if not before:
+                self._numbers[connection] = next(self._share.buffer_numbers)
         elif before:
-            del buffered_bytes[connection]
+            del buffered_bytes[connection], self._numbers[connection]
         self.total_bytes += size_bytes - before
         if size_bytes > before:
             self.make_room()
@@ -60,4 +65,5 @@ class BufferLimit(Generic[ConnectionT]):
     def _evict_oldest(self) -> None:
         oldest = next(iter(self._buffered_bytes))
         self.total_bytes -= self._buffered_bytes.pop(oldest)
+        del self._numbers[oldest]
         self._evict(oldest)

@@ -6,6 +6,7 @@ configuration, and ask the account besides. ``docs/decisions/full-memory.md`` ha
 
 from __future__ import annotations
 
+import itertools
 import sys
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -21,23 +22,34 @@ class _Holder(NamedTuple):
     held_bytes: Callable[[], int]
     release: Callable[[], None] | None
     is_cache: bool
+    oldest: Callable[[], int]
 
 
 class Share:
-    """The part of the account for one kind of memory, so that too much of it does not stop the other kinds."""
+    """The part of the account for one kind of memory, so that too much of it does not stop the other kinds.
+
+    :ivar buffer_numbers: ascending, for the order of eviction across holders.
+    """
 
     def __init__(self) -> None:
         self.size_bytes = sys.maxsize
+        self.buffer_numbers = itertools.count()
         self._holders: list[_Holder] = []
 
     def count(
-        self, held_bytes: Callable[[], int], release: Callable[[], None] | None = None, *, is_cache: bool = False
+        self,
+        held_bytes: Callable[[], int],
+        release: Callable[[], None] | None = None,
+        *,
+        is_cache: bool = False,
+        oldest: Callable[[], int] = lambda: 0,
     ) -> None:
         """Add a holder of memory.
 
         :param release: frees some of that memory at once; ``None`` if it has to end by itself.
+        :param oldest: returns the number of the buffer that it would release.
         """
-        self._holders.append(_Holder(held_bytes, release, is_cache))
+        self._holders.append(_Holder(held_bytes, release, is_cache, oldest))
 
     def held_bytes(self) -> int:
         """Return the total of all holders."""
@@ -60,10 +72,10 @@ class Share:
         return others_bytes <= self.size_bytes * (_SMALL_FACTOR if size_bytes <= SMALL_BYTES else 1)
 
     def make_room(self, size_bytes: int = 0) -> None:
-        """Release memory until a size fits: caches first, and then that of the largest holder."""
+        """Release memory until a size fits: caches first, and then the oldest buffers."""
         while self.held_bytes() + size_bytes > self.size_bytes:
             holders = [holder for holder in self._holders if holder.release and holder.held_bytes()]
-            first = max(holders, key=lambda holder: (holder.is_cache, holder.held_bytes()), default=None)
+            first = min(holders, key=lambda holder: (not holder.is_cache, holder.oldest()), default=None)
             if first is None or first.release is None:
                 return
             first.release()

@@ -410,7 +410,7 @@ class RpcServerProtocol(HandshakeProtocol):
     def _wait_for_barrier(self, mode: tuple[int | None, ...], waiting: list[_Get]) -> None:
         totals, size_bytes, started = self._totals, _key_bytes(waiting), self._clock.seconds()
         try:
-            totals.add_waiting(size_bytes)
+            totals.add_waiting(size_bytes, len(waiting))
         except Overloaded as error:
             self._warnings.warn("reached a limit: {reason}", reason=str(error))
             self._refuse_gets(waiting, error)

@@ -110,14 +110,15 @@ class RpcPortTotals:
             return f"{self.clients} connections are open (the node's limit of open files)"
         return ""
 
-    def add_waiting(self, size_bytes: int) -> None:
+    def add_waiting(self, size_bytes: int, reads: int) -> None:
         """Count keys of reads; the caller subtracts them from ``waiting_bytes`` after the barrier.
 
+        :param reads: how many requests have these keys.
         :raises Overloaded: there are too many.
         """
         limit = self._limits.max_buffered_body_bytes
         if self.waiting_bytes + size_bytes > limit:
             raise Overloaded(f"pending reads exceed {limit} bytes in total ({PARTIAL_SETTING})")
-        if size_bytes > SMALL_BYTES and not self.account.requests.admits(size_bytes, is_counted=False):
+        if size_bytes > SMALL_BYTES and not self.account.requests.admits(size_bytes // reads, is_counted=False):
             raise Overloaded(f"pending reads exceed {SHORTAGE}")
         self.waiting_bytes += size_bytes

@@ -66,13 +66,20 @@ class ResultMemory:
         responses, fitting = self._responses, []
         while self._waiting:
             write = self._waiting[0]
-            if responses.used_bytes() + self._expected_bytes + write.result_bytes > responses.size_bytes:
-                if self._expected_bytes or now_seconds < write.arrived + _PATIENCE_SECONDS:
-                    break
-                responses.make_room(write.result_bytes)
-            self._expected_bytes += write.result_bytes
+            expected_bytes = self._expected_bytes + write.result_bytes
+            fits = responses.used_bytes() + expected_bytes <= responses.size_bytes
+            # Results may take half of the share from clients that do not read.
+            may_evict = not self._expected_bytes or expected_bytes <= responses.size_bytes // 2
+            if not fits and not (may_evict and now_seconds >= write.arrived + self._patience_seconds()):
+                break
+            self._expected_bytes = expected_bytes
             fitting.append(self._waiting.popleft())
+            if not fits:
+                responses.make_room(expected_bytes)
         return fitting
+
+    def _patience_seconds(self) -> float:
+        return min(_PATIENCE_SECONDS, self._limits.leader_wait_seconds / 2)  # well before the write is refused
 
     def take_arrived_before(self, seconds: float) -> list[PendingWrite]:
         """Remove writes that will not be proposed."""

@@ -433,7 +433,9 @@ class GrpcCall(Http2Stream):
             self.end(outcome)
         elif (records := _count_records(outcome)) > self._connection.records_at_once:
             if not self._is_over:
-                self._reserve(outcome.size_bytes if isinstance(outcome, SizedResponse) else records * DOCUMENT_BYTES)
+                size_bytes = outcome.size_bytes if isinstance(outcome, SizedResponse) else records * DOCUMENT_BYTES
+                # Alone it has to fit, or the account would drop all output, also this response.
+                self._reserve(min(size_bytes, self._connection.api.account.responses.size_bytes // 2))
             output = bytearray(PREFIX_BYTES)
             steps = self._method.response.encode_in_steps(outcome, output)
             self._connection.turns.soon(partial(self._encode_step, steps, output))

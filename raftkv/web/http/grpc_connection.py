@@ -25,6 +25,7 @@ from raftkv.http2.http2_frames import FRAME_BYTES, Http2Code, Http2Error
 from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session
 from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.memory_account import SHORTAGE
 from raftkv.transport.sending import limit_silence, send_at_once
 from raftkv.web.http.grpc_call import STEP_BYTES, STOPPED, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
@@ -295,13 +296,18 @@ class GrpcConnection(Protocol):
         return self._site.count_buffered(before_bytes, self._counted_bytes)
 
     def _limit_input(self) -> None:
+        before_bytes = self._counted_bytes
         if not (limit := self._count_input()):
             return
-        reason = f"incomplete requests exceed {limit}"
-        if self._counted_bytes > self.limits.max_buffered_body_bytes // 2 or not self.incomplete_bytes:
+        reason, kept_bytes = f"incomplete requests exceed {limit}", 0
+        if limit == SHORTAGE:  # ordinary clients reach it, so their older calls continue
+            kept_bytes = before_bytes - self.session.input_bytes
+        elif self._counted_bytes > self.limits.max_buffered_body_bytes // 2 or not self.incomplete_bytes:
             raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, reason)
         # Others use most of the memory, so this client keeps its connection with its watches.
-        for call in [*self._calls.values()]:
+        for call in reversed([*self._calls.values()]):
+            if self.incomplete_bytes <= kept_bytes:
+                break
             if call.incomplete_since is not None or call.is_silent:
                 call.fail(server_error(codes.RESOURCE_EXHAUSTED, "too many requests", reason))
         self._count_input()

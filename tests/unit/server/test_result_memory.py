@@ -61,3 +61,21 @@ class ResultMemoryTests(ProposalsTestCase):
         self.store.records.large_bytes = 1024
         self.submit("sorted", BY_VALUE)
         self.assertIsInstance(self.answers["sorted"], LimitReached)
+
+
+class StalledReaderTests(ProposalsTestCase):
+    """Unread responses have left room for the result of one write."""
+
+    limits = replace(ProposalsTestCase.limits, max_pending_bytes=2**20, leader_wait_seconds=1)
+
+    def test_readers_give_way(self):
+        """They are dropped for the further writes, before these are refused."""
+        self.account.resize(32 * 2**20)
+        unread = [4 * 2**20] * 5
+        self.account.responses.count(lambda: sum(unread), unread.pop)
+        for name in "abcd":
+            self.submit(name, READING)
+        self.clock.advance(0.9)
+        self.proposals.tick()
+        self.proposals.gather()
+        self.assertEqual((self.proposals.proposed_commands, len(unread)), (3, 3))
