@@ -90,7 +90,9 @@ def add_token(
     :param password_version: for a login: that of the verified password. If the user has another one when the command is
         applied, the result is ``UNAUTHENTICATED``.
     """
-    return _checked(commands.ADD_TOKEN, secret_hash, user, _frozen(roles), expires_ms, note, password_version)
+    command = _checked(commands.ADD_TOKEN, secret_hash, user, _frozen(roles), expires_ms, note, password_version)
+    # Any user can create tokens, and a role that is named a thousand times would make each of them large.
+    return (*command[:3], tuple(dict.fromkeys(roles)), *command[4:]) if roles else command
 
 
 def renew_token(token: Token, user: User, expires_ms: int) -> Command:
