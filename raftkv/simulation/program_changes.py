@@ -162,9 +162,9 @@ class Downgrade:
         )
 
 
-def lower_feature_level(cluster: CheckedCluster, name: str, done: Callable[[Any], None]) -> None:
-    """Ask a node to lower the feature level to 0; ``done`` gets the response or the error."""
-    run_in(cluster, name, lambda replica: replica.lower_feature_level(0).addErrback(_error_of).addCallback(done))
+def lower_feature_level(cluster: CheckedCluster, name: str, done: Callable[[Any], None], level: int = 0) -> None:
+    """Ask a node to change the feature level; ``done`` gets the response or the error."""
+    run_in(cluster, name, lambda replica: replica.lower_feature_level(level).addErrback(_error_of).addCallback(done))
 
 
 def _error_of(failure: Failure) -> Any:

@@ -6,6 +6,8 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.kvstore import digest
+from raftkv.kvstore.sessions import Sessions
 from raftkv.raft import follower
 from raftkv.server.requests.proposals import Proposals
 from raftkv.simulation.simulation import run_seed
@@ -42,3 +44,17 @@ class BrokenRuleTests(SynchronousTestCase):
 
         self.patch(Proposals, "submit", submit)
         assert_caught(self, partial(run_seed, features=["memory"]), "applied after all", start=27)
+
+    def test_forgets_a_write(self) -> None:
+        """A node that forgets the number of a write together with its answer is detected."""
+        honest = Sessions.forget_answers
+
+        def forget_answers(sessions, client_id, keep_bytes):
+            count = honest(sessions, client_id, keep_bytes)
+            if count:
+                answers = sessions.get(client_id).answers
+                sessions._add(sessions.get(client_id), -digest.answer_weight(min(answers), answers.pop(min(answers))))
+            return count
+
+        self.patch(Sessions, "forget_answers", forget_answers)
+        assert_caught(self, partial(run_seed, features=["answers"]), "wrong result", start=3)

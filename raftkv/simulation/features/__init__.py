@@ -16,6 +16,7 @@ from raftkv.simulation.features.backup_faults import Backups
 from raftkv.simulation.features.binary_keys import BinaryKeys
 from raftkv.simulation.features.engine_faults import Engines
 from raftkv.simulation.features.feature import Feature
+from raftkv.simulation.features.kept_answers import KeptAnswers
 from raftkv.simulation.features.key_changes import Encryption
 from raftkv.simulation.features.leader_priorities import Priorities
 from raftkv.simulation.features.link_faults import Links
@@ -45,6 +46,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "wrong-snapshots": WrongSnapshots,
     "priorities": Priorities,
     "memory": MemoryLimits,
+    "answers": KeptAnswers,
     "replacements": Replacements,
     "old-copies": OldCopies,
 }

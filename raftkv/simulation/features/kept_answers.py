@@ -1,0 +1,98 @@
+"""Clients whose answers have records and outgrow the memory, while feature level 7 is raised and lowered.
+
+The reference store checks that a repeat gets its answer, or the error for a forgotten one, and is never applied.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.errors import LimitReached, RaftKVError
+from raftkv.interfaces import Command, Result
+from raftkv.kvstore import commands
+from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
+from raftkv.server.replica import Replica
+from raftkv.simulation.checkers import Violation
+from raftkv.simulation.features.feature import Feature, Run
+from raftkv.simulation.features.memory_limits import SimulatedMemory
+from raftkv.simulation.program_changes import lower_feature_level, run_in
+
+_LIMIT_BYTES: Final = 1024 * 1024
+_VALUE: Final = bytes(1000)
+_READS: Final = 8
+_CLIENTS: Final = 6
+
+
+class KeptAnswers(Feature):
+    """Send and repeat writes with large answers, on nodes with little memory."""
+
+    SHARE = 0.2
+
+    def __init__(self, simulation: Run) -> None:
+        super().__init__(simulation)
+        self._rng = random.Random(f"raftkv answers {simulation.seed}")
+        self._memories: dict[str, SimulatedMemory] = {}
+        self._sent: list[Command] = []
+        self._has_ended = False
+
+    def prepare(self) -> None:
+        if "memory" in self.simulation.features:
+            return  # its limit is larger, but it makes the cluster full
+        compose = self.simulation.compose
+        self._memories = {name: SimulatedMemory(size_bytes=_LIMIT_BYTES) for name in self.cluster.names}
+        self.simulation.compose = lambda config, environment: self._memories[config.node_id].compose(
+            compose, config, environment
+        )
+
+    def start(self) -> None:
+        self._write()
+        self._change_level()
+
+    def end(self) -> None:
+        self._has_ended = True
+        for name, memory in self._memories.items():
+            size_bytes = 0 if memory.replica is None else memory.replica.state().sessions.large_bytes
+            if size_bytes > _LIMIT_BYTES // 2:
+                raise Violation("kept answers", f"{name} keeps {size_bytes} bytes of large answers")
+            memory.size_bytes *= 1024  # for the sessions of the final checks
+
+    def recover(self) -> None:
+        def has_room(name: str) -> bool:
+            replica = self._memories[name].replica if self.cluster.nodes[name].is_running else None
+            return replica is None or replica.status()["machine"].get("memory_limit_bytes") != _LIMIT_BYTES
+
+        self.simulation.liveness.require(lambda: all(map(has_room, self._memories)), "the nodes have more memory")
+
+    def _change_level(self) -> None:
+        if self._has_ended:
+            return
+        self.cluster.clock.callLater(self._rng.uniform(2.0, 10.0), self._change_level)
+        level = self._rng.choice((BOUNDS_LEVEL, BOUNDS_LEVEL - 1))
+        lower_feature_level(self.cluster, self._rng.choice(self.cluster.names), lambda outcome: None, level)
+
+    def _write(self) -> None:
+        """Send some new writes, and repeat an earlier one."""
+        if self._has_ended:
+            return
+        rng, sent = self._rng, self._sent
+        self.cluster.clock.callLater(rng.expovariate(2), self._write)
+        for _ in range(rng.randint(1, 3)):
+            operations = [commands.put(b"h", _VALUE)] if len(sent) % 16 == 0 else [commands.delete(b"i")]
+            command = commands.transaction([], [*operations, *[commands.get(b"h")] * _READS])
+            sent.append(commands.in_session(b"reader %d" % rng.randrange(_CLIENTS), len(sent), command))
+            self._send(sent[-1])
+        self._send(rng.choice(sent))
+
+    def _send(self, command: Command) -> None:
+        def count(outcome: Sequence[Result] | RaftKVError) -> None:
+            if isinstance(outcome, RaftKVError):
+                self.counts["writes_without_room_for_answers"] += isinstance(outcome, LimitReached)
+            else:
+                self.counts["repeats_of_forgotten_answers"] += outcome[0][0] == commands.ANSWER_NOT_KEPT
+
+        def write(replica: Replica) -> None:
+            replica.write([command], count)
+
+        run_in(self.cluster, self._rng.choice(self.cluster.names), write)
