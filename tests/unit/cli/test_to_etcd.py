@@ -90,7 +90,7 @@ class ToEtcdTests(SynchronousTestCase):
 
     def test_namespace(self):
         """The file of a namespace has its keys, leases and users, and no trace of another tenant."""
-        self.change(commands.set_feature_level(6), set_user("root", roles=["admin"], certificates=["cn:root"]))
+        self.change(commands.set_feature_level(7), set_user("root", roles=["admin"], certificates=["cn:root"]))
         self.change(set_open(False), commands.put(b"k", b"stranger"), commands.grant(9000, 7))
         for name, lease in (("team", 80), ("stranger", 90)):
             role = set_role(name, [Grant(name, b"k", b"l", ("read",)), Grant("default", b"x", b"y", ("read",))])
