@@ -246,7 +246,7 @@ class LaggingWatches:
         while self._revision <= store.revision and changes_left > 0 and matches_left > 0 and self._members.count:
             changes = store.changes_of(self._revision, self._sub_revision, changes_left, with_values=False)
             for change in changes:
-                if bytes_left <= 0:
+                if bytes_left <= 0 or matches_left <= 0:
                     return
                 groups = self._members.concerned(change.key, is_delete=change.record is None)
                 if groups:

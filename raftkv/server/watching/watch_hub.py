@@ -208,7 +208,7 @@ class Watches:
             groups = self._synced.concerned(change.key, is_delete=change.record is None)
             if not groups:
                 continue
-            if self._read_bytes > _READ_BYTES:
+            if self._read_bytes > _READ_BYTES or self._new_events.count > MAX_PENDING:
                 return False
             event = WatchEvent(revision, sub_revision, whole := read_values(store, change, groups))
             self._new_events.add(groups, event)

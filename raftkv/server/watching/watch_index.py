@@ -210,8 +210,7 @@ class WatchIndex:
             if groups is not None:
                 found += [group for group in groups.values() if group.span.kinds & kind]
         if self._by_range:
-            for groups in self._by_range.holding(key):
-                found += [group for group in groups.values() if group.span.kinds & kind]
+            found += [each for held in self._by_range.holding(key) for each in held.values() if each.span.kinds & kind]
         return found
 
     def possibly_concerned(self, blocks: Sequence[Sequence[Any]]) -> list[ServerWatch]:

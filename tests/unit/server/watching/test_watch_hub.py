@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any, ClassVar
 
 from raftkv.config import Limits, parse_config
@@ -9,6 +10,7 @@ from raftkv.errors import Compacted, FutureRevision, NoLeader, Overflow, Overloa
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, lock, put, revoke, transaction
 from raftkv.server.watching import event_delivery, watch_hub
 from raftkv.server.watching.watch import State
+from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.watches import MERGED_BYTES, MERGED_EVENTS, PROGRESS_SECONDS, WatchRequest
 from tests.unit.kvstore.helpers import snapshot
 from tests.unit.server.watching.support import World, on_key, on_prefix
@@ -170,6 +172,20 @@ class EventTests(WatchTestCase):
         self.assertEqual((reader.watch.sent_revision, other.watch.sent_revision), (0, 1))
         self.assertEqual([revision for revision, _ in self.received(reader)], [*range(1, 11)])
         self.assertEqual([revision for revision, _ in self.received(other)], [2, 4, 6, 8, 10])
+
+    def test_overlapping_ranges(self) -> None:
+        """Neither an entry nor a turn looks up all its changes if each concerns many watches."""
+        world, looks, concerned = self.world, [], WatchIndex.concerned
+        self.patch(watch_hub, "MAX_PENDING", 100)
+        self.patch(event_delivery, "SLICE_MATCHES", 100)
+        self.patch(WatchIndex, "concerned", lambda *given, **kind: looks.append(1) or concerned(*given, **kind))
+        readers = [world.watch(WatchRequest(start=b"a", end=b"b%d" % number)) for number in range(50)]
+        world.write(transaction([], [put(b"a%d" % number, b"") for number in range(100)]))
+        self.assertLess(len(looks), 30)
+        step, in_steps = event_delivery.LaggingWatches.step, []
+        self.patch(event_delivery.LaggingWatches, "step", lambda each: in_steps.append(len(looks)) or step(each))
+        self.assertEqual({len(self.received(reader)[0][1]) for reader in readers}, {100})
+        self.assertLess(max(after - before for before, after in pairwise(in_steps)), 5)
 
     def test_cancelled(self) -> None:
         """A cancelled watch receives nothing more, not even pending events."""
