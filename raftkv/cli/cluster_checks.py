@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
@@ -33,6 +34,8 @@ _MOST_OPEN_FILES: Final = 0.8  # share of the limit
 _LEAST_FREE_SPACE: Final = 0.1  # share of the disk, but not more than the next one
 _ENOUGH_FREE_BYTES: Final = 10 * _GIB
 _SHOWN_SLOW_REQUESTS: Final = 10
+_RECORD_BYTES: Final = 350  # memory of a key besides its name and value, with the reserve for its delete
+_SMALLEST_KEY_BYTES: Final = 3  # there are millions of these
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,6 +125,43 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _machines(answers)
     yield from _slow_requests(answers)
     yield from _pauses(answers)
+
+
+def check_quotas(namespaces: Mapping[str, Counter[str]], statuses: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield whether the namespaces with ``max_bytes`` can use their quotas before the memory of a node is full.
+
+    :param namespaces: by name, the numbers in their documents.
+    """
+    limited = {name: each for name, each in namespaces.items() if each["max_bytes"]}
+    rooms = {
+        name: max(machine["memory_full_bytes"] - machine.get("memory_used_bytes", 0), 0)
+        for name, status in statuses.items()
+        if status and "memory_full_bytes" in (machine := status.get("machine") or {})
+        if (status.get("engine") or {}).get("name", "memory") == "memory"
+    }
+    if not limited or not rooms:
+        return
+    growth_bytes, node = sum(map(_growth_bytes, limited.values())), min(rooms, key=rooms.__getitem__)
+    message = (
+        f"they allow {growth_bytes / 1024**2:,.0f} MiB more, at {_RECORD_BYTES} bytes for each key besides its size; "
+        f"{node} is full after {rooms[node] / 1024**2:,.0f} MiB"
+    )
+    if growth_bytes <= rooms[node]:
+        yield ok("quotas", message)
+    elif uncounted := [name for name, each in limited.items() if not each["max_keys"]]:
+        advice = f"small keys can fill the cluster: run raftkv namespace set --max-keys for {_and(uncounted[:10])}"
+        yield warning("quotas", message, advice)
+    else:
+        yield warning("quotas", message, "lower --max-bytes or --max-keys of the namespaces, or add memory")
+
+
+def _growth_bytes(namespace: Counter[str]) -> int:
+    """Return the memory that a namespace can add within its quotas."""
+    size_bytes = max(namespace["max_bytes"] - namespace["bytes"], 0)
+    keys = size_bytes // _SMALLEST_KEY_BYTES
+    if namespace["max_keys"]:
+        keys = min(keys, max(namespace["max_keys"] - namespace["keys"], 0))
+    return size_bytes + keys * _RECORD_BYTES
 
 
 def _voters(cluster: Mapping[str, Any]) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import time
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -13,7 +14,15 @@ import click
 
 from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.cluster_checks import TOLERANCE_CHECK, Finding, check_cluster, check_tolerance, problem, waiting_node
+from raftkv.cli.cluster_checks import (
+    TOLERANCE_CHECK,
+    Finding,
+    check_cluster,
+    check_quotas,
+    check_tolerance,
+    problem,
+    waiting_node,
+)
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.first_node import NoNodeAnswers, connect
@@ -25,6 +34,7 @@ if TYPE_CHECKING:
     from raftkv.config import NodeConfig
 
 _COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
+_NAMESPACE_METRICS = {"raftkv_namespace_usage": "", "raftkv_namespace_quota": "max_"}
 
 
 @click.command()
@@ -34,9 +44,9 @@ def doctor(calls: ClusterCalls, config: str | None) -> None:
     """Look for problems of the cluster, and print what to do about each.
 
     Says first whether the cluster can lose a node now. Checks the progress of the voters, the members, the leader,
-    versions, ports between the nodes, alarms, clocks, the speed and space of the disks, and open files. With several
-    addresses, it also checks that they lead to one cluster. The exit status is 1 if there is a problem; warnings, such
-    as a voter that is catching up, do not count.
+    versions, ports between the nodes, alarms, clocks, the speed and space of the disks, open files, and whether the
+    quotas fit into the memory. With several addresses, it also checks that they lead to one cluster. The exit status
+    is 1 if there is a problem; warnings, such as a voter that is catching up, do not count.
     """
     findings = [*(_machine(calls, config) if config is not None else ()), *_cluster(calls, is_alone=config is None)]
     findings.sort(key=lambda finding: finding.check != TOLERANCE_CHECK)
@@ -102,9 +112,24 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         yield from check_tolerance(tolerance)
         reported = {finding.check for finding in given}
         yield from (finding for finding in check_cluster(cluster, statuses) if finding.check not in reported)
+        if cluster.get("leader") and any(each and each.get("feature_level") for each in statuses.values()):
+            yield from check_quotas(_namespaces(calls), statuses)
     elif not given:
         reason = _get(calls, "/health/ready", with_errors=True).get("error", {}).get("message", "no reason is known")
         yield waiting_node("the node", reason)
+
+
+def _namespaces(calls: ClusterCalls) -> dict[str, Counter[str]]:
+    """Return the usage and the quotas of each namespace. Unlike its document, the metrics need no administrator."""
+    from prometheus_client.parser import text_string_to_metric_families
+
+    response = calls.connect().request("GET", "/metrics", {}, timeout_seconds=calls.timeout_seconds)
+    found: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for family in text_string_to_metric_families(response[1].decode() if response and response[0] == 200 else ""):
+        if (prefix := _NAMESPACE_METRICS.get(family.name)) is not None:
+            for sample in family.samples:
+                found[sample.labels["namespace"]][prefix + sample.labels["resource"]] = int(sample.value)
+    return found
 
 
 def _statuses(calls: ClusterCalls) -> dict[str, Any]:

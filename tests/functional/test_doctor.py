@@ -34,6 +34,16 @@ class DoctorTests(ClosedNodeTestCase):
         status, found = self.doctor("-a", nodes[0].url)
         self.assertEqual((status, found["members"]["message"]), (1, "no answer from n3"))
 
+    def test_quotas(self) -> None:
+        """Small keys could fill the memory within ``max_bytes`` alone. That is a warning until they have a quota."""
+        node = self.make_node()
+        node.configure(limits={"maxMemoryBytes": "512MiB"})
+        node.start()
+        self.wait_ready(node)
+        for quotas, result in (({"max_bytes": 16 * 1024**2}, "warning"), ({"max_keys": 50_000}, "ok")):
+            self.assertEqual(node.control("PUT", "/v1/namespaces/blue", quotas).status, 200)
+            self.assertEqual(self.doctor("-a", node.url)[1].get("quotas", {}).get("result"), result)
+
     def test_frozen_node(self) -> None:
         """A node that was suspended says so, in its log and as a warning."""
         [node] = self.make_cluster(1)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, check_cluster
+from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, check_cluster, check_quotas
 from raftkv.errors import PROCESS_SILENT
 
 CLUSTER = {"leader": "a", "term": 7}
@@ -193,3 +194,33 @@ class ClusterChecksTests(SynchronousTestCase):
         """Nodes that do not report figures about their machine are checked for the rest."""
         old = {"version": "0.1", "alarms": []}
         self.assertEqual(list(self.found(a=old, b=old)), ["members", "leader", "versions", "ports", "alarms"])
+
+
+class QuotaChecksTests(SynchronousTestCase):
+    """Two tenants with 4 MiB each, on nodes of which the fullest has room for 50 MiB."""
+
+    def found(self, engine: str = "memory", **fields: int) -> list[tuple[str, str, str]]:
+        """Return result, message and advice."""
+        statuses: dict[str, Any] = {"c": None, "d": status()}
+        for name, used in (("a", 30), ("b", 42)):
+            machine = {"memory_used_bytes": used * 1024**2, "memory_full_bytes": 92 * 1024**2}
+            statuses[name] = {"machine": machine, "engine": {"name": engine}}
+        tenant = Counter({"max_bytes": 4 * 1024**2, **fields})
+        found = check_quotas({"default": Counter(), "blue": tenant, "db": tenant}, statuses)
+        return [(each.result, each.message, each.advice) for each in found]
+
+    def test_small_keys(self) -> None:
+        """Without ``max_keys``, the bytes may be those of tiny keys."""
+        [(result, _, advice)] = self.found()
+        self.assertEqual((result, advice[-26:]), ("warning", "--max-keys for blue and db"))
+
+    def test_records(self) -> None:
+        """Each key counts with its record, unless it exists and so is a part of the present use."""
+        [(result, message, _)] = self.found(max_keys=100_000)
+        self.assertEqual(result, "warning")
+        self.assertRegex(message, "allow 75 MiB more, .* b is full after 50 MiB")
+        self.assertEqual(self.found(max_keys=100_000, keys=50_000)[0][0], "ok")
+
+    def test_nothing_to_compare(self) -> None:
+        """An engine keeps the data on disk, and a namespace without ``max_bytes`` has no size."""
+        self.assertEqual(self.found("rocksdb") + self.found(max_bytes=0, max_keys=5), [])
