@@ -259,7 +259,7 @@ class QuotaExceeded(RaftKVError):
 
 
 class ShareExceeded(QuotaExceeded):
-    """The quota is one of sessions, leases, locks or watches, for which etcd has no error."""
+    """The quota is one of sessions, leases, locks, watches or scans, for which etcd has no error."""
 
     kind = "share_exceeded"
 

@@ -24,7 +24,7 @@ from raftkv.kvstore import account_commands, account_documents
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, Token, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
-from raftkv.kvstore.feature_levels import ETCD_NAMESPACE_LEVEL, TENANCY_LEVEL
+from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ETCD_NAMESPACE_LEVEL, TENANCY_LEVEL
 from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.audit_trail import AuditQuery, audit_page
@@ -77,7 +77,9 @@ class AccountManagement:
             fields["password_hash"] = await self._passwords.hash(password, self._local.config.min_password_characters)
         level = self._local.key_value.state().feature_level
         if kind == "namespace":
-            command = account_documents.namespace_command(name, fields, may_have_shares=level >= TENANCY_LEVEL)
+            command = account_documents.namespace_command(
+                name, fields, may_have_shares=level >= TENANCY_LEVEL, may_limit_writes=level >= BOUNDS_LEVEL
+            )
         elif kind == "role":
             command = account_documents.role_command(name, fields)
         else:

@@ -229,9 +229,11 @@ class Access:
         max_stale_seconds: float | None = None,
     ) -> None:
         """Begin a request that reads: count it against ``requests_per_second``, and wait for its :meth:`barrier`."""
-        if self.rights.has_rate and (refusal := self._rate_refusal()):
-            done(refusal)
-            return
+        if self.rights.has_rate:
+            if refusal := self._rate_refusal():
+                done(refusal)
+                return
+            done = partial(self._in_turn, done)
         if consistency != "stale":
             done = partial(self._passed, done, self._overload.begin(1), 1)
         self.barrier(consistency, done, max_stale_seconds=max_stale_seconds)
@@ -253,11 +255,28 @@ class Access:
                 else:
                     within_rate.append(request)
             requests = within_rate
+            if self.rights.turns:
+                done = partial(self._each_in_turn, done)
         if requests:
             passed = partial(done, requests)
             if consistency != "stale":
                 passed = partial(self._passed, passed, self._overload.begin(len(requests)), len(requests))
             self.barrier(consistency, passed, max_stale_seconds=max_stale_seconds)
+
+    def _in_turn(self, done: Callable[[RaftKVError | None], None], error: RaftKVError | None) -> None:
+        if self.rights.turns:
+            self.rights.turns.soon(partial(done, error))
+        else:
+            done(error)
+
+    def _each_in_turn(
+        self,
+        done: Callable[[Sequence[_Request], RaftKVError | None], None],
+        requests: Sequence[_Request],
+        error: RaftKVError | None,
+    ) -> None:
+        for request in requests:
+            self._in_turn(partial(done, (request,)), error)
 
     def _passed(
         self, done: Callable[[RaftKVError | None], None], cohort: Cohort, count: int, error: RaftKVError | None

@@ -62,7 +62,9 @@ class CallerRights:
     :ivar caller: for the leader, which authorizes writes.
     :ivar namespace: ``None`` if it does not exist.
     :ivar user: ``None`` for the control socket, and for wrong credentials.
-    :ivar has_rate: whether its reads count against a ``requests_per_second``.
+    :ivar has_rate: whether its reads count against a ``requests_per_second``, or wait for :attr:`turns`.
+    :ivar turns: if its namespace has write limits, runs a few of that namespace's reads in each turn. A small
+        request can ask for megabytes, so the requests of one second could keep the node busy for many.
     :ivar tally: counts the requests.
     """
 
@@ -91,10 +93,12 @@ class CallerRights:
         self._permissions = found and accounts.permissions_of(self.caller)
         self.namespace = accounts.namespace(self.namespace_name)
         self.user = found and accounts.user_by_number(user)
+        limits = self.namespace and accounts.write_limit_table.rows.get(self.namespace.number)
+        self.turns = self._local.namespace_turns[limits.number] if limits else None
         # A stranger, whose reads are refused anyway, must not use up the rate of a namespace.
         self.has_rate = (
-            any(each and each.requests_per_second for each in (self.user, self.namespace)) and self.has_any_key
-        )
+            bool(limits) or any(each and each.requests_per_second for each in (self.user, self.namespace))
+        ) and self.has_any_key
         named = accounts.user(self._proof.user)
         name = accounts.name_of(user) if found else named and named.name
         self.tally = self._local.journal.tally(name, how, self._peer.host)

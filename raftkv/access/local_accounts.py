@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
@@ -16,6 +17,7 @@ from raftkv.errors import NoLeader, RaftKVError
 from raftkv.interfaces import IKeyValue, INode
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.rate_limits import RateLimits
+from raftkv.reading.turn_budget import TurnBudget
 
 _PATIENCE_SECONDS: Final = 0.5
 
@@ -46,6 +48,7 @@ class LocalAccounts:
     :ivar config: the configuration in force.
     :ivar guards: one function for each stream and wait, which ends it if it has lost its right.
     :ivar watch_guards: the same for the watches, by the rights of their client.
+    :ivar namespace_turns: by the number of a namespace, for its reads.
     """
 
     _log = Logger()
@@ -66,6 +69,7 @@ class LocalAccounts:
         self.clock = clock
         self.wall_seconds = wall_seconds
         self.read_rates = RateLimits()
+        self.namespace_turns: defaultdict[int, TurnBudget] = defaultdict(lambda: TurnBudget(clock))
         self.overload = OverloadControl(lambda: self.config.limits, clock.seconds)
         self.guards: dict[Callable[[], None], None] = {}
         self.watch_guards: dict[object, WatchGuards] = {}

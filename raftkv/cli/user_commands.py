@@ -31,6 +31,7 @@ _QUOTAS = {
     "lock_bytes": "the names of these locks",
     "watches": "watches on each node",
 }
+_WRITE_LIMITS = ("max_scan_keys", "write_bytes_per_second")
 
 _name = click.argument("name", callback=check_text)
 _rate = click.option("--requests-per-second", type=click.IntRange(0), metavar="N", help="Rate limit; 0 for none.")
@@ -82,7 +83,8 @@ def _show(calls: ClusterCalls, kind: str, documents: Sequence[Mapping[str, Any]]
     elif kind == "namespace" and not calls.as_json:
         further = [name for name in _QUOTAS if name not in _COLUMNS[kind]]
         shown = [{**each, **{name: _usage(each, name) for name in further}} for each in documents]
-        calls.show_rows(shown, (*_COLUMNS[kind], *further))
+        limits = [name for name in _WRITE_LIMITS if any(each.get(name) for each in documents)]
+        calls.show_rows(shown, (*_COLUMNS[kind], *further, *limits))
     elif any(each.get("etcd_namespace") for each in documents):
         calls.show_rows(documents, (*_COLUMNS[kind], "etcd_namespace"))
     else:
@@ -366,8 +368,17 @@ namespace = _group(
 )
 
 
+_scan_keys = click.option(
+    "--max-scan-keys", type=click.IntRange(0), metavar="N", help="Keys in the ranges of one transaction; 0 for any."
+)
+_write_rate = click.option(
+    "--write-bytes-per-second", type=_size_bytes, metavar="SIZE", help="Rate limit, such as 512KiB; 0 for none."
+)
+
+
 def _quotas(command: Any) -> Any:
     """Add an option for each quota."""
+    command = _scan_keys(_write_rate(command))
     for name, what in reversed(_QUOTAS.items()):
         kind, metavar = (_size_bytes, "SIZE") if name.endswith("bytes") else (click.IntRange(0), "N")
         option = f"--max-{name.replace('_', '-')}"

@@ -17,7 +17,7 @@ from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Comma
 from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.displaced_changes import AccountChange
 from raftkv.kvstore.lease_commands import LeasesAndLocks
-from raftkv.kvstore.namespaces import DEFAULT, ETCD_NAMESPACE, SHARE_FIELDS, Namespace
+from raftkv.kvstore.namespaces import DEFAULT, ETCD_NAMESPACE, SHARE_FIELDS, WRITE_LIMIT_FIELDS, Namespace
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.rights import ALL_ROLE, AccessRole
 from raftkv.kvstore.sessions import Sessions
@@ -219,13 +219,16 @@ class AccountExecution:
     def _set_namespace(self, name: str, quotas: _Fields | None, force: bool) -> Result:
         accounts = self._accounts
         old, new = accounts.namespace(name), None
-        before = old and (old, accounts.shares(old.number))
+        before = old and (old, accounts.shares(old.number), accounts.write_limits(old.number))
         if quotas is not None:
             fields = dict(quotas)
             changed = {field: fields.pop(field) for field in SHARE_FIELDS if field in fields}
+            limited = {field: fields.pop(field) for field in WRITE_LIMIT_FIELDS if field in fields}
             new = (old or Namespace(name, self._count(_LAST_NAMESPACE)))._replace(**fields)
             shares = accounts.shares(new.number)._replace(**changed)
             accounts.share_table.set(new.number, shares if any(shares[1:]) else None)
+            limits = accounts.write_limits(new.number)._replace(**limited)
+            accounts.write_limit_table.set(new.number, limits if any(limits[1:]) else None)
         elif old is not None:
             keys = self._records.count(*old.range(b"", b""))
             if not force and (keys or self._leases_and_locks.numbers_in(old.number)):
@@ -233,8 +236,10 @@ class AccountExecution:
                 raise _Conflict(f"the namespace {name} has {content}; force removes it with its content")
             accounts.removed_namespaces.set(old.number, (old.number, name))
             accounts.share_table.set(old.number, None)
+            accounts.write_limit_table.set(old.number, None)
         accounts.namespace_table.set(name, None if new == DEFAULT else new)
-        return self._changed("namespace", name, before, new and (new, accounts.shares(new.number)))
+        after = new and (new, accounts.shares(new.number), accounts.write_limits(new.number))
+        return self._changed("namespace", name, before, after)
 
     def free_namespace(self, limit: int, sessions: Sessions | None, *, now_ms: int) -> Steps[Result]:
         """Free a part of a removed namespace. Its tickets end before its keys, since a waiting one may still set a key.

@@ -18,7 +18,7 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
 from raftkv.kvstore.feature_levels import PLAIN_NAME
-from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, WRITE_LIMIT_FIELDS
 from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole, Grant
 
 MAX_LIST_LENGTH: Final = 1000  #: grants of a role; roles and certificates of a user
@@ -248,7 +248,7 @@ NAMESPACE_FIELDS: Final[_FieldChecks] = {
     "max_keys": partial(check_number, lowest=0),
     "max_bytes": partial(check_number, lowest=0),
     "requests_per_second": _check_rate,
-    **dict.fromkeys(SHARE_FIELDS, partial(check_number, lowest=0)),
+    **dict.fromkeys((*SHARE_FIELDS, *WRITE_LIMIT_FIELDS), partial(check_number, lowest=0)),
 }
 
 

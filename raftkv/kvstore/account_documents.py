@@ -17,7 +17,7 @@ from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import named_range
 from raftkv.kvstore.commands import Command, range_fields
-from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, USAGE_FIELDS, Namespace
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, USAGE_FIELDS, WRITE_LIMIT_FIELDS, Namespace
 from raftkv.kvstore.rights import AccessRole, Grant
 from raftkv.kvstore.store import Store
 
@@ -50,6 +50,7 @@ def user_document(user: User, etcd_namespace: str = DEFAULT_NAMESPACE) -> dict[s
 def namespace_document(store: Store, namespace: Namespace, watches: int) -> dict[str, Any]:
     """Return the document of a namespace with its limits and its usage. ``max_NAME`` is the quota of ``NAME``."""
     limits = namespace._asdict() | store.accounts.shares(namespace.number)._asdict()
+    limits |= store.accounts.write_limits(namespace.number)._asdict()
     keys, size_bytes = store.usage(namespace)
     usage = {"keys": keys, "bytes": size_bytes, **store.holdings.of(namespace)._asdict(), "watches": watches}
     return {"name": namespace.name, **{field: limits[field] or None for field in NAMESPACE_FIELDS}, **usage}
@@ -74,17 +75,20 @@ def user_command(name: str, document: Any, *, may_be_tenant: bool = False) -> Co
     return set_user(name, **{key: _USER_DEFAULTS[key] if each is None else each for key, each in fields.items()})
 
 
-def namespace_command(name: str, document: Any, *, may_have_shares: bool = False) -> Command:
+def namespace_command(
+    name: str, document: Any, *, may_have_shares: bool = False, may_limit_writes: bool = False
+) -> Command:
     """Return the command that creates or changes a namespace. A limit that is ``None`` or 0 is removed.
 
     :param may_have_shares: whether the cluster has feature level 4. If not, the command does not remove the quotas of
         that level, since writing back a document must not raise it.
+    :param may_limit_writes: likewise for level 7.
     """
     fields = _named_fields(name, document, NAMESPACE_FIELDS, *USAGE_FIELDS)
     limits = {key: 0 if each is None else each for key, each in fields.items()}
     set_namespace(name, **limits)  # checks also those that are left out
-    needed = {key: each for key, each in limits.items() if each or may_have_shares or key not in SHARE_FIELDS}
-    return set_namespace(name, **needed)
+    later = (() if may_have_shares else SHARE_FIELDS) + (() if may_limit_writes else WRITE_LIMIT_FIELDS)
+    return set_namespace(name, **{key: each for key, each in limits.items() if each or key not in later})
 
 
 def _named_fields(name: str, document: Any, known: Collection[str], *ignored: str) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from raftkv.kvstore.callers import (
 )
 from raftkv.kvstore.digest import DigestedTable
 from raftkv.kvstore.displaced_changes import AccountChange, DisplacedChanges
-from raftkv.kvstore.namespaces import DEFAULT, Namespace, Shares
+from raftkv.kvstore.namespaces import DEFAULT, Namespace, Shares, WriteLimits
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole, Grant, Permissions
 
 LAST_CHANGE: Final = "last_change"  #: the name of a counter
@@ -108,7 +108,8 @@ class Accounts:
     :ivar version: replaced by each change that may affect a caller, so not by a new token. Compare it with ``is``.
     :ivar is_open: whether ``anonymous`` has the role ``all``.
     :ivar has_users: whether there is a user besides ``anonymous``.
-    :ivar share_table: by the number of a namespace, if it has any of these quotas.
+    :ivar share_table: by the number of a namespace, if it has any of these quotas; likewise
+        ``write_limit_table``.
     :ivar tenant_table: by the number of a user, its ``etcd_namespace`` unless that is ``default``. The row of a
         :class:`User` cannot hold it, since it is part of the format of level 2.
     :ivar removed_namespaces: by number, while their data is being freed.
@@ -125,6 +126,7 @@ class Accounts:
         self.token_table: DigestedTable[str, Token] = DigestedTable(self._index_token)
         self.namespace_table: DigestedTable[str, Namespace] = DigestedTable(self._index_namespace)
         self.share_table: DigestedTable[int, Shares] = DigestedTable()
+        self.write_limit_table: DigestedTable[int, WriteLimits] = DigestedTable()
         self.tenant_table: DigestedTable[int, tuple[int, str]] = DigestedTable()
         self.removed_namespaces: DigestedTable[int, tuple[int, str]] = DigestedTable()
         self.changes: DigestedTable[int, AccountChange] = DigestedTable()
@@ -149,6 +151,7 @@ class Accounts:
             (self.counters, lambda name, number: (name, number)),
             (self.share_table, Shares),
             (self.tenant_table, lambda user, namespace: (user, namespace)),
+            (self.write_limit_table, WriteLimits),
         ]
 
     def counter(self, name: str) -> int:
@@ -327,6 +330,10 @@ class Accounts:
     def shares(self, number: int) -> Shares:
         """Return the further quotas of a namespace."""
         return self.share_table.rows.get(number) or Shares(number)
+
+    def write_limits(self, number: int) -> WriteLimits:
+        """Return the limits for the writes of a namespace."""
+        return self.write_limit_table.rows.get(number) or WriteLimits(number)
 
     def namespaces(self) -> list[Namespace]:
         """Return all namespaces by name, ``default`` included."""

@@ -153,7 +153,7 @@ UNAUTHENTICATED: Final = 17  # (UNAUTHENTICATED, user): the user or the token is
 FORBIDDEN: Final = 18  # (FORBIDDEN, right, namespace, start, end), see :func:`missing_right`
 FOREIGN_LEASE: Final = 19  # (FOREIGN_LEASE, lease[, right]): another user's, or it has a key or lock without the right
 NAMESPACE_NOT_FOUND: Final = 20  # (NAMESPACE_NOT_FOUND, name)
-RATE_EXCEEDED: Final = 21  # (RATE_EXCEEDED, whose limit, requests per second, seconds to wait)
+RATE_EXCEEDED: Final = 21  # (RATE_EXCEEDED, whose limit, rate, seconds to wait[, its field if not of requests])
 QUOTA_EXCEEDED: Final = 22  # (QUOTA_EXCEEDED, namespace, field, limit)
 REFUSALS: Final = frozenset(range(UNAUTHENTICATED, QUOTA_EXCEEDED + 1))
 
@@ -577,7 +577,8 @@ def _error_of_level_2(result: Result) -> errors.RaftKVError:
     if status == NAMESPACE_NOT_FOUND:
         return errors.NotFound(f"there is no namespace {result[1]!r}")
     if status == RATE_EXCEEDED:
-        error = errors.Overloaded(f"the {result[1]} is over its limit of {result[2]:g} (requests_per_second)")
+        limit = f"{result[2]} ({result[4]})" if len(result) > 4 else f"{result[2]:g} (requests_per_second)"
+        error = errors.Overloaded(f"the {result[1]} is over its limit of {limit}")
         error.retry_after_seconds = float(result[3])
         return error
     if status == QUOTA_EXCEEDED:

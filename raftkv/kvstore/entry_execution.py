@@ -57,6 +57,7 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.feature_levels import (
     ACCOUNTS_LEVEL,
+    BOUNDS_LEVEL,
     ETCD_NAMESPACE_LEVEL,
     HIGHEST_LEVEL,
     NAMES_LEVEL,
@@ -534,6 +535,8 @@ class EntryExecution:
             return (FEATURES_IN_USE, (f"names of users or roles such as {newer[0]!r}",))
         if level < ETCD_NAMESPACE_LEVEL and (tenants := self.accounts.tenants()):
             return (FEATURES_IN_USE, (f"users with an etcd_namespace, such as {tenants[0]!r}",))
+        if level < BOUNDS_LEVEL and self.accounts.write_limit_table.rows:
+            return (FEATURES_IN_USE, ("max_scan_keys or write_bytes_per_second of a namespace",))
         if level == 0 and (names := self._features_in_use()):
             return (FEATURES_IN_USE, names)
         if level < TENANCY_LEVEL <= self.feature_level and (

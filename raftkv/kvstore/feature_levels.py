@@ -30,14 +30,14 @@ from raftkv.kvstore.commands import (
     Command,
     Operation,
 )
-from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, is_binary_key
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, WRITE_LIMIT_FIELDS, is_binary_key
 
 ACCOUNTS_LEVEL: Final = 2  #: accounts, namespaces, and the authors of writes
 ENCRYPTION_LEVEL: Final = 3  #: encrypted snapshot files
 TENANCY_LEVEL: Final = 4  #: the commands and fields that revision ad3ab6f lacks, most of them for shared clusters
 NAMES_LEVEL: Final = 5  #: names of users and roles that are not a :data:`PLAIN_NAME`
 ETCD_NAMESPACE_LEVEL: Final = 6  #: the field ``etcd_namespace`` of a user
-BOUNDS_LEVEL: Final = 7  #: a limit for the bytes of the answers that sessions keep
+BOUNDS_LEVEL: Final = 7  #: a limit for the bytes of the answers that sessions keep; the write limits of a namespace
 HIGHEST_LEVEL: Final = 7  #: the highest level that this program implements
 ANNOUNCED_LEVEL: Final = 7  #: the highest level that nodes announce: one that is complete
 
@@ -66,6 +66,8 @@ def level_of(command: Command) -> int:
         return max((level, *map(_level_of_operation, (*command[3], *command[4]))))
     if code == PUT and command[3] is None:
         return max(level, 1)
+    if code == SET_NAMESPACE and any(field in WRITE_LIMIT_FIELDS for field, _ in command[2] or ()):
+        return BOUNDS_LEVEL
     if code == SET_NAMESPACE and any(field in SHARE_FIELDS for field, _ in command[2] or ()):
         return TENANCY_LEVEL
     if code == SET_USER and ETCD_NAMESPACE in dict(command[2] or ()):

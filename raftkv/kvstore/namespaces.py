@@ -80,7 +80,20 @@ class Shares(NamedTuple):
     max_watches: int = 0
 
 
+class WriteLimits(NamedTuple):
+    """The limits of a namespace that need feature level 7; 0 for no limit. The leader checks them before the log.
+
+    :ivar number: of the namespace.
+    :ivar max_scan_keys: in the ranges of one transaction, which other writes wait for.
+    """
+
+    number: int
+    max_scan_keys: int = 0
+    write_bytes_per_second: int = 0
+
+
 SHARE_FIELDS: Final = Shares._fields[1:]
+WRITE_LIMIT_FIELDS: Final = WriteLimits._fields[1:]
 #: What a namespace can have a quota for.
 USAGE_FIELDS: Final = ("keys", "bytes", *(field.removeprefix("max_") for field in SHARE_FIELDS))
 

@@ -175,6 +175,7 @@ class EtcdExport:
             elif (
                 namespace != Namespace(namespace.name, namespace.number)
                 or namespace.number in self.accounts.share_table.rows
+                or namespace.number in self.accounts.write_limit_table.rows
             ):
                 yield f"quotas of the namespace {namespace.name!r}"
         start, end = self._namespace.range(b"", b"")

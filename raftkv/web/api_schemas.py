@@ -14,7 +14,7 @@ from raftkv.kvstore.account_commands import USER_OR_ROLE_NAME
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
 from raftkv.kvstore.feature_levels import PLAIN_NAME
-from raftkv.kvstore.namespaces import USAGE_FIELDS
+from raftkv.kvstore.namespaces import USAGE_FIELDS, WRITE_LIMIT_FIELDS
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED
 from raftkv.web.request_parameters import CONSISTENCIES, LARGEST_INTEGER, MAX_STALE_SECONDS
@@ -304,7 +304,7 @@ def _account_fields() -> dict[str, Schema]:
     grant = _request(bounds, {"rights": _list({"enum": list(RANGE_RIGHTS)})})
     lists = {"roles": _list(ACCOUNT_NAME), "certificates": _list({"type": "string", "pattern": "^(dns|uri|cn):."})}
     usage = {field: _integer(readOnly=True) for field in USAGE_FIELDS}
-    quotas = {f"max_{field}": quota for field in USAGE_FIELDS}
+    quotas = {f"max_{field}": quota for field in USAGE_FIELDS} | dict.fromkeys(WRITE_LIMIT_FIELDS, quota)
     name = {"name": {**ACCOUNT_NAME, "readOnly": True}}
     flags = {"disabled": _FLAG, "has_password": {**_FLAG, "readOnly": True}}
     return {

@@ -218,7 +218,7 @@ class SharedClusterTests(KubernetesTestCase):
                 self.assertFalse(all(node.is_running for node in self.members), response.body)
 
     def fill_quota(self, green: Apiserver) -> None:
-        self.type("raftkv namespace set green --max-bytes 4MiB")
+        self.type("raftkv namespace set green --max-bytes 4MiB --write-bytes-per-second 0")
         responses = [green.request("POST", CONFIG_MAPS, config_map(f"big-{each}", "v" * 10**6)) for each in range(6)]
         self.assertEqual(responses[0].status, 201)
         self.assertIn(b"mvcc: database space exceeded", responses[-1].body)

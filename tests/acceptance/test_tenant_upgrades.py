@@ -1,4 +1,4 @@
-"""The field ``etcd_namespace`` in a cluster that is upgraded and downgraded node by node."""
+"""The fields of tenants in a cluster that is upgraded and downgraded node by node."""
 
 from __future__ import annotations
 
@@ -52,3 +52,43 @@ class MixedTests(MixedClusterTestCase):
         self.restart_with(old, self.release)
         self.make_leader(old)
         assert_writes_reach("default")
+
+
+class WriteLimitTests(MixedClusterTestCase):
+    release = "ba2592e"
+    timeout = 400
+
+    def test_beside_release(self) -> None:
+        """The limits need all members and survive a snapshot. The release returns after their removal."""
+        old, new, other = nodes = self.make_mixed_cluster()
+        path, limits = "/v1/namespaces/shop", {"max_scan_keys": 1, "write_bytes_per_second": 100_000}
+        document = new.control("PUT", path, {"max_keys": 10}).json
+
+        def statuses_of_scans() -> list[int]:
+            compare = {"prefix": "", "target": "version", "op": ">", "value": 0}
+            scan = {"compare": [compare], "success": [{"op": "delete", "key": "none"}]}
+            return [node.request("POST", "/ns/shop/v1/txn", scan).status for node in nodes]
+
+        for key in "ab":
+            self.assertEqual(new.control("POST", "/ns/shop/v1/increment", {"key": key}).status, 200)
+        for leader in (old, new):
+            self.make_leader(leader)
+            self.assertEqual(other.control("PUT", path, document).status, 200)
+            refusal = other.control("PUT", path, limits)
+            self.assertEqual(refusal.json["error"]["message"], "feature level 7 is not supported by n1")
+            self.assertEqual(statuses_of_scans(), [200] * 3)
+        self.restart_with(old, None)
+
+        self.wait_until(lambda: other.control("PUT", path, limits).status == 200, "the limits")
+        self.assertEqual(other.control("POST", "/v1/snapshots").status, 200)
+        self.restart_with(other, None)
+        self.make_leader(other)
+        self.assertEqual(statuses_of_scans(), [507] * 3)
+        self.assertEqual(new.control("POST", "/v1/cluster/feature-level", {"level": 6}).status, 409)
+        for words in ("namespace set shop --max-scan-keys 0 --write-bytes-per-second 0", "feature-level 6"):
+            command = [*RAFTKV, *words.split(), "-a", "unix:control.sock"]
+            subprocess.run(command, cwd=new.data_dir, env=environment(), capture_output=True, check=True)
+        self.restart_with(old, self.release)
+        self.make_leader(old)
+        self.assertEqual(statuses_of_scans(), [200] * 3)
+        self.assert_same_state(nodes)

@@ -16,6 +16,7 @@ from tests.seeds.seed_search import assert_caught
 WRITES = ("account_changes", "writes_authorized", "writes_refused")
 SHARES = ("writes_over_quota", "writes_over_share", "writes_over_limit", "writes_in_reserve")
 RESERVES = ("writes_at_session_limit", "watches_in_reserve", "renewals_over_rate")
+RATES = ("scans_over_limit", "bytes_over_rate")
 TENANTS = ("tenant_responses", "tenant_events", "tenant_writes_over_quota", "tenant_calls_ended_by_moves")
 LOGINS = ("token_renewals", "uses_of_renewed_tokens", "logouts")
 LEASES = ("lease_requests_authorized", "lease_requests_refused", "renewals_with_keys_of_administrators")
@@ -26,7 +27,7 @@ class AccountSimulationTests(SynchronousTestCase):
         """Under faults and with lost disks, all nodes have the same accounts, and writes obey them (B76, B77, B78)."""
         outcomes = [run_seed(seed, features=["accounts"]) for seed in range(4)]
         self.assertEqual([outcome.details for outcome in outcomes if outcome.failure], [])
-        for what in (*WRITES, *SHARES, *RESERVES, *TENANTS, *LOGINS, *LEASES):
+        for what in (*WRITES, *SHARES, *RESERVES, *RATES, *TENANTS, *LOGINS, *LEASES):
             self.assertGreater(sum(outcome.operations.get(what, 0) for outcome in outcomes), 5, what)
         self.assertTrue(any(outcome.faults.get("disks lost") for outcome in outcomes))
 

@@ -30,10 +30,11 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.lease_rights import ends_changing_lease
-from raftkv.kvstore.namespaces import DEFAULT, Namespace, client_result, stored_command
+from raftkv.kvstore.namespaces import DEFAULT, Namespace, WriteLimits, client_result, stored_command
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import WRITE, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
+from raftkv.server.requests.write_costs import WriteCosts
 from raftkv.server.requests.write_rates import Counted, WriteRates
 from raftkv.server.state.token_cleanup import needs_eviction
 
@@ -51,6 +52,7 @@ class _KnownCaller(NamedTuple):
     user: User | None
     author: Author
     has_rate: bool
+    limits: WriteLimits | None = None
 
 
 class Decisions(NamedTuple):
@@ -72,14 +74,23 @@ class WriteAuthorization:
     :param store: returns the current state.
     :param seconds: the monotonic clock, for rates.
     :param wall_ms: returns Unix time, for the end of tokens.
+    :param last_index: returns the end of the log.
     :ivar unsettled_index: the last entry of the log that may change rights; the proposer sets it.
     """
 
-    def __init__(self, *, store: Callable[[], Store], seconds: Callable[[], float], wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        *,
+        store: Callable[[], Store],
+        seconds: Callable[[], float],
+        wall_ms: Callable[[], int],
+        last_index: Callable[[], int],
+    ) -> None:
         self.unsettled_index = 0
         self._store = store
         self._wall_ms = wall_ms
         self._rates = WriteRates(seconds)
+        self._costs = WriteCosts(seconds, last_index)
         self._callers: dict[Caller, _KnownCaller] = {}
         self._version: object = None  # of the accounts in the cache
         self._new_tokens = 0  # at least the number of tokens that are authorized and not applied
@@ -141,8 +152,10 @@ class WriteAuthorization:
 
     def uncount(self, write: PendingWrite) -> None:
         """Let a write not count against any rate, since its commands will be authorized again."""
-        for counted in write.counted:
-            self._rates.give_back(*counted)
+        for user, namespace, subject, cost_bytes in write.counted:
+            self._rates.give_back(user, namespace, subject)
+            if namespace is not None and cost_bytes:
+                self._costs.give_back(namespace, cost_bytes)
         write.counted = ()
 
     def changes_rights(self, write: PendingWrite) -> bool:
@@ -160,15 +173,15 @@ class WriteAuthorization:
         known, inner = self._callers.get(caller), command[4] if command[0] == SESSION else command
         if known is None or len(write.commands) != 1 or len(inner) != 4 or inner[0] != PUT:
             return False
-        permissions, namespace, user, author, has_rate = known
+        permissions, namespace, user, author, has_rate, limits = known
         if 0 < permissions.expires_ms <= wall_ms or not permissions.allows(
             WRITE, caller[3], inner[2], inner[2] + b"\x00"
         ):
             return False
         if has_rate:
-            if self._rates.take(user, namespace):
+            if limits or self._rates.take(user, namespace):
                 return False
-            write.counted = ((user, namespace, None),)
+            write.counted = ((user, namespace, None, 0),)
         write.proposed, write.authors = (stored_command(namespace, caller[0], command),), ((author, 1),)
         return True
 
@@ -182,7 +195,7 @@ class WriteAuthorization:
         has_accounts, place = store.feature_level >= ACCOUNTS_LEVEL, 0
         for caller, count in write.callers:
             known = self._callers.get(caller) or self._look_up(store.accounts, caller)
-            permissions, namespace, _, author, has_rate = known
+            permissions, namespace, _, author, has_rate, _ = known
             has_expired, before = 0 < permissions.expires_ms <= wall_ms, len(proposed)
             for command in write.commands[place : place + count]:
                 inner = command[4] if command[0] == SESSION else command
@@ -194,7 +207,7 @@ class WriteAuthorization:
                     if namespace.number:
                         exceptions[place] = namespace
                 if has_rate and refusal is None:
-                    refusal = self._count(store, known, command, counted)
+                    refusal = self._count(store, known, command, counted, wall_ms)
                 if refusal is None:
                     proposed.append(stored_command(namespace, caller[0], command) if has_accounts else command)
                 else:
@@ -205,7 +218,9 @@ class WriteAuthorization:
         write.proposed, write.authors, write.counted = proposed, authors, counted
         write.client_results = partial(_client_results, write.commands, exceptions) if exceptions else None
 
-    def _count(self, store: Store, known: _KnownCaller, command: Command, counted: list[Counted]) -> Result | None:
+    def _count(
+        self, store: Store, known: _KnownCaller, command: Command, counted: list[Counted], wall_ms: int
+    ) -> Result | None:
         """Count a command against its rates and add these to ``counted``, or return its refusal."""
         is_for_accounts = command[0] in ACCOUNT_CODES
         if is_for_accounts and known.permissions.is_admin:
@@ -213,20 +228,29 @@ class WriteAuthorization:
         namespace = None if is_for_accounts else known.namespace
         subject = self._rates.take_allowance(store, known.user, known.namespace, command)
         refusal = self._rates.take(known.user, namespace) if subject is None else None
-        if refusal is None:
-            counted.append((known.user, namespace, subject))
-        return refusal
+        if refusal is not None:
+            return refusal
+        cost: int | Result = 0
+        if known.limits and namespace is not None:
+            stored = stored_command(namespace, known.author[0], command)
+            cost = self._costs.take(store, namespace, known.limits, stored, turn=wall_ms, is_upkeep=subject is not None)
+        if not isinstance(cost, int):
+            self._rates.give_back(known.user, namespace, subject)
+            return cost
+        counted.append((known.user, namespace, subject, cost))
+        return None
 
     def _look_up(self, accounts: Accounts, caller: Caller) -> _KnownCaller:
         permissions, namespace = accounts.permissions_of(caller), accounts.namespace(caller.namespace)
         if permissions is None or namespace is None:
             return _KnownCaller(_NO_RIGHTS, DEFAULT, None, (*caller[:3], 0, False), False)
         user = accounts.user_by_number(caller.user)
-        has_rate = user is not None and bool(user.requests_per_second or namespace.requests_per_second)
+        limits = accounts.write_limit_table.rows.get(namespace.number)
+        has_rate = user is not None and bool(user.requests_per_second or namespace.requests_per_second or limits)
         if len(self._callers) >= _CACHED_CALLERS:
             self._callers.clear()
         author = (*caller[:3], namespace.number, permissions.is_admin)
-        known = self._callers[caller] = _KnownCaller(permissions, namespace, user, author, has_rate)
+        known = self._callers[caller] = _KnownCaller(permissions, namespace, user, author, has_rate, limits)
         return known
 
 

@@ -25,8 +25,9 @@ _RENEWAL_SHARE: Final = 0.1
 _LONGEST_PAUSE_SECONDS: Final = 60.0
 _RELEASE_PAUSE_SECONDS: Final = 1.0  # a release has ended its object by then, unless its condition failed
 
-#: Whose rates a command has counted against, and what has drawn on the allowance; ``None`` for the ordinary rate.
-Counted = tuple[User | None, Namespace | None, Hashable]
+#: Whose rates a command has counted against, what has drawn on the allowance (``None`` for the ordinary rate), and the
+#: bytes that it has counted against ``write_bytes_per_second``.
+Counted = tuple[User | None, Namespace | None, Hashable, int]
 
 
 class WriteRates:

@@ -29,7 +29,7 @@ from raftkv.simulation.features.etcd_tenants import EtcdTenantWorkload
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.features.lease_users import LeaseWorkload
 from raftkv.simulation.features.port_clients import Ports
-from raftkv.simulation.features.tenant_shares import TenantWorkload
+from raftkv.simulation.features.tenant_shares import MeteredWorkload, TenantWorkload
 from raftkv.simulation.ports.http_requests import error_of
 from raftkv.simulation.ports.node_connections import NodeConnections
 from raftkv.simulation.program_changes import run_in
@@ -42,6 +42,7 @@ _READS: Final = ("kv/own/1", "kv?prefix=own/", "kv?prefix=own/&count_only=true",
 _MAX_KEYS: Final = 3
 _TENANT_SHARE: Final = 0.5  # of the runs; in the others, the cluster stays below feature level 4
 _ETCD_TENANT_SHARE: Final = 0.7  # of those runs; these close the cluster, and reach level 6
+_METERED_SHARE: Final = 0.4  # of those runs as well; these reach level 7
 _CONTROL: Final = Caller(CONTROL_USER)
 
 
@@ -287,6 +288,9 @@ class Accounts(Feature):
         rng = random.Random(f"etcd tenants {simulation.seed}")
         has_etcd_tenants = self._tenants is not None and rng.random() < _ETCD_TENANT_SHARE
         self._etcd_tenants = EtcdTenantWorkload(self.cluster, rng, self.counts) if has_etcd_tenants else None
+        rng = random.Random(f"write limits {simulation.seed}")
+        is_metered = self._tenants is not None and rng.random() < _METERED_SHARE
+        self._metered = MeteredWorkload(self.cluster, rng, self.counts) if is_metered else None
         self._logins = LoginWorkload(self.cluster, random.Random(f"logins {simulation.seed}"), self.counts)
         self._leases = LeaseWorkload(self.cluster, random.Random(f"leases {simulation.seed}"), self.counts)
 
@@ -305,6 +309,8 @@ class Accounts(Feature):
             self._tenants.step()
         if self._etcd_tenants is not None:
             self._etcd_tenants.step()
+        if self._metered is not None:
+            self._metered.step()
         self._logins.step()
         self._leases.step()
 
@@ -312,6 +318,8 @@ class Accounts(Feature):
         self.simulation.workload.stop()
         if self._tenants is not None:
             self._tenants.stop()
+        if self._metered is not None:
+            self._metered.stop()
         self.cluster.clock.run_until(self.simulation.fault_seconds + 2 * self.cluster.settings.request_timeout_seconds)
         self._accounts.stop()
         self._leases.stop()

@@ -219,6 +219,59 @@ class TenantWorkload(ClusterObserver):
         return None if life is None or life.replica is None else life.replica.state_machine.store
 
 
+class MeteredWorkload:
+    """A tenant with ``max_scan_keys`` and ``write_bytes_per_second``, whose writes to any node must obey both.
+
+    :param counts: gets the number of refusals.
+    """
+
+    def __init__(self, cluster: CheckedCluster, rng: random.Random, counts: Counter[str]) -> None:
+        self._cluster = cluster
+        self._rng = rng
+        self._counts = counts
+        self._is_over = False
+
+    def step(self) -> None:
+        """Send a write, and continue until :meth:`stop`."""
+        if not self._is_over:
+            self._cluster.clock.callLater(self._rng.expovariate(2), self.step)
+            run_in(self._cluster, self._rng.choice(self._cluster.names), self._write)
+
+    def stop(self) -> None:
+        """Send no more requests."""
+        self._is_over = True
+
+    def _write(self, replica: Replica) -> None:
+        accounts = replica.state_machine.store.accounts
+        user = accounts.user(_USER)
+        if user is None or accounts.namespace("metered") is None:
+            creation = account_commands.set_namespace("metered", max_scan_keys=5, write_bytes_per_second=8000)
+            replica.write([creation], lambda outcome: None, caller=Caller(CONTROL_USER))
+            return
+        compare = commands.compare(commands.TARGET_VERSION, commands.GREATER, b"k", 0, end=b"l")
+        sent = [
+            *(commands.put(b"k%d" % number, b"") for number in range(3)),
+            commands.transaction([compare] * 2, [commands.delete(b"none")]),  # of keys that are not applied yet
+            commands.delete_range(b"", b""),
+            commands.put(b"large", bytes(8000)),
+            commands.put(b"next", b""),
+        ]
+
+        def answered(outcome: Sequence[Result] | RaftKVError) -> None:
+            self._cluster.clock.callLater(0, self._judge, outcome)  # outside the node, which would catch a violation
+
+        replica.write(sent, answered, caller=Caller(user.number, namespace="metered"))
+
+    def _judge(self, outcome: Sequence[Result] | RaftKVError) -> None:
+        if isinstance(outcome, RaftKVError):
+            return
+        *_, last_put, scan, delete, large, following = (result[0] for result in outcome)
+        if last_put == scan == commands.OK or large == following == commands.OK or delete == commands.QUOTA_EXCEEDED:
+            raise Violation("write limits", f"the metered tenant got {outcome}")
+        self._counts["scans_over_limit"] += scan == commands.QUOTA_EXCEEDED
+        self._counts["bytes_over_rate"] += (large, following) == (commands.OK, commands.RATE_EXCEEDED)
+
+
 def _count(store: Store, namespace: Namespace) -> tuple[int, int, int, int]:
     """Return sessions, leases, locks and the size of their names, by visiting all of them."""
     user, (start, end) = store.accounts.user(_USER), namespace.range(b"", b"")

@@ -7,6 +7,8 @@ from tests.tools.mutants.mutant import Edit, Mutant
 HOLDINGS = "raftkv/kvstore/holdings.py"
 PROPOSALS = "raftkv/server/requests/proposals.py"
 RATES = "raftkv/server/requests/write_rates.py"
+COSTS = "raftkv/server/requests/write_costs.py"
+LIMITS = "tests.unit.kvstore.test_write_limits"
 PORTS = "tests.unit.ports.test_shares"
 QUOTAS = "tests.unit.kvstore.test_shares"
 
@@ -61,5 +63,47 @@ MUTANTS = (
         "A restored lease counts in its namespace.",
         Edit("raftkv/kvstore/leases.py", "digest.DigestedTable(self._owner_changed)", "digest.DigestedTable()"),
         QUOTAS,
+    ),
+    _mutant(
+        "pending-keys-not-scanned",
+        "The keys of pending writes count against max_scan_keys.",
+        Edit(COSTS, "store.records.count(start, end) + len(pending)", "store.records.count(start, end)"),
+        LIMITS,
+    ),
+    _mutant(
+        "values-not-scanned",
+        "Large values count against max_scan_keys.",
+        Edit(COSTS, "visited, read = visited + work, read + work", "read += work"),
+        LIMITS,
+    ),
+    _mutant(
+        "range-delete-refused",
+        "A namespace can always be emptied by one delete.",
+        Edit(COSTS, "DELETE_RANGE and len(command) == 4:", "DELETE_RANGE and False:"),
+        LIMITS,
+    ),
+    _mutant(
+        "scans-not-in-rate",
+        "Visited keys count against write_bytes_per_second.",
+        Edit(COSTS, "(read if is_refused else visited)", "0"),
+        LIMITS,
+    ),
+    _mutant(
+        "rate-saves-up",
+        "An idle namespace saves up the bytes of only one second.",
+        Edit(COSTS, "min(balance.left + earned, rate) if", "min(balance.left, rate) + earned if"),
+        LIMITS,
+    ),
+    _mutant(
+        "debt-ends-leases",
+        "A namespace with a debt can renew its leases.",
+        Edit(COSTS, "<= 0 and not uses_allowance:", "<= 0:"),
+        LIMITS,
+    ),
+    _mutant(
+        "tenant-reads-in-one-turn",
+        "The reads of a namespace with write limits are spread over turns.",
+        Edit("raftkv/access/caller_access.py", "self.rights.turns.soon(partial(done, error))", "done(error)"),
+        "tests.unit.ports.test_tenant_recipe",
     ),
 )

@@ -28,7 +28,10 @@ class AccountsTestCase(SynchronousTestCase):
         self.store = Store()
         self.now_ms = 1000
         self.authorization = WriteAuthorization(
-            store=lambda: self.store, seconds=lambda: self.now_ms / 1000, wall_ms=lambda: self.now_ms
+            store=lambda: self.store,
+            seconds=lambda: self.now_ms / 1000,
+            wall_ms=lambda: self.now_ms,
+            last_index=lambda: self.store.applied_index,
         )
         self.do(set_feature_level(2))
 

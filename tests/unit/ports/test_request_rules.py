@@ -118,6 +118,17 @@ CASES = {
         lock("app/new"), OVER_SHARE, before=lock("app/old"), account=_quota("max_locks"), names="max_locks"
     ),
     "quota_of_lock_names": Case(lock("app/new"), OVER_SHARE, account=_quota("max_lock_bytes"), names="max_lock_bytes"),
+    "quota_of_scans": Case(
+        transaction(["app/b"], compared="app/"), OVER_SHARE, account=_quota("max_scan_keys"), names="max_scan_keys"
+    ),
+    "rate_of_bytes": Case(
+        put("app/b", bytes(20_000)),
+        OVERLOADED,
+        put("app/a", bytes(20_000)),
+        account=("/v1/namespaces/default", {"write_bytes_per_second": 20_000}),
+        admits_one=True,
+        names="write_bytes_per_second",
+    ),
     "rate_of_user": Case(put("app/b"), OVERLOADED, account=USER_RATE, admits_one=True, names=RATE),
     "rate_of_namespace": Case(put("app/b"), OVERLOADED, account=NAMESPACE_RATE, admits_one=True, names=RATE),
     "leases_within_rate": Case(
