@@ -1,4 +1,4 @@
-"""Further cases with browsers, other stores, other libraries and load generators."""
+"""Further cases with browsers, other stores, other libraries and the benchmarks."""
 
 from __future__ import annotations
 
