@@ -110,7 +110,7 @@ export const NamespaceFields = ({ field }) => html`
   <${Limit} label="Maximum number of lock holders and waiters" ...${field("max_locks")} />
   <${Limit} label="Maximum bytes of lock names" ...${field("max_lock_bytes")} />
   <${Limit} label="Maximum number of watches on a node" ...${field("max_watches")} />
-  <${Limit} label="Maximum number of keys in the ranges of a transaction" ...${field("max_scan_keys")} />
+  <${Limit} label="Maximum number of scanned keys in a transaction" ...${field("max_scan_keys")} />
   <${Limit} label="Requests per second" ...${field("requests_per_second")} />
   <${Limit} label="Written bytes per second" ...${field("write_bytes_per_second")} />
 `;

@@ -78,7 +78,7 @@ FIXED = {
     "only an administrator adds rows": (
         "Accounts.role_table Accounts.user_table Accounts.namespace_table Accounts.share_table Accounts.tenant_table "
         "Accounts.removed_namespaces Accounts._users_by_number Accounts._users_by_certificate "
-        "Accounts._namespaces_by_number Leases.foreign_keys"
+        "Accounts.write_limit_table Accounts._namespaces_by_number Leases.foreign_keys"
     ),
     "it needs the right operate, and has at most MAX_ALARMS": "EntryExecution.alarms",
     "one row for each counter or feature level": "Accounts.counters EntryExecution.lowered_at",
