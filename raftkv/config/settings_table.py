@@ -684,7 +684,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Integer(1, 10_000_000),
         doc="Maximum number of clients with exactly-once writes within `limits.sessionTTL`; beyond it `429 "
         "overloaded`. The leader's value applies. For each client, a node keeps the results of the last 1,024 "
-        "writes in memory. The default allows 150,000 new clients an hour.",
+        "writes in memory. The default allows 150,000 new clients an hour, if the memory limit has room for them.",
     ),
     Setting(
         key="limits.sessionTTL",

@@ -201,7 +201,6 @@ _HOUSEKEEPING: Final = (
     COMPACT,
     SET_FEATURE_LEVEL,
     SET_ALARM,
-    KEEPALIVE,
     UNLOCK,
 )
 
@@ -216,6 +215,7 @@ class AppliedWrites:
         self._deletes: dict[tuple[bytes, int], list[int]] = {}
         self._lasting: dict[Name, tuple[Command, Result]] = {}  # the results that report a lock or a lease
         self._ended_at: dict[Name, float] = {}
+        self._keepalives: set[Command] = set()  # without a session, which a leader removes if memory is short
 
     def note_ends(self, store: Store, now: float) -> None:
         """Note which reported locks and leases have ended in a node's store, for a run without a reference store."""
@@ -251,6 +251,8 @@ class AppliedWrites:
             if result[0] == OK and result[2]:
                 expect = command[3] if len(command) > 3 else ANY
                 self._deletes.setdefault((command[2], expect), []).append(result[1])
+        elif command[0] == KEEPALIVE:
+            self._keepalives.add(command)
         elif command[0] not in _HOUSEKEEPING:
             results = self._by_name.setdefault(name_of(command), [])
             if results and command[0] != SESSION:
@@ -291,7 +293,10 @@ class AppliedWrites:
     ) -> None:
         name = name_of_operation(operation)
         results = self._by_name.get(name)
-        if operation.outcome is OperationOutcome.OK:
+        is_answered = operation.outcome is OperationOutcome.OK
+        if is_answered and operation.result not in (results or ()) and command_of(operation) in self._keepalives:
+            completed.add(operation)
+        elif is_answered:
             is_excused = operation.result in excused.get(name, ()) or self._reports_end(operation)
             if results is None or not (operation.result in results or is_excused):
                 raise Violation("wrong answer", f"the log has {results} for {operation}")

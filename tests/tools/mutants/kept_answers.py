@@ -30,7 +30,7 @@ MUTANTS = (
     _mutant(
         "answers-of-one-stop-all",
         "A namespace can use its part of the bound, whatever the others keep.",
-        Edit(ROOM, "has_parts = store.feature_level >= ACCOUNTS_LEVEL", "has_parts = False"),
+        Edit(ROOM, "return held_bytes < share * self._bound_bytes / namespaces", "return False"),
     ),
     _mutant(
         "answers-grow-in-a-full-cluster",
@@ -45,7 +45,22 @@ MUTANTS = (
     _mutant(
         "delete-refused-at-the-bound",
         "A write that frees memory is accepted even if no other answer fits.",
-        Edit(ROOM, " or _frees_memory(store, inner)", ""),
+        Edit(ROOM, "target = _removed_by(store, inner)", "target = None"),
+    ),
+    _mutant(
+        "one-key-frees-memory-often",
+        "Of the pending deletes of one key, only one passes the bound.",
+        Edit(ROOM, " and removers.setdefault(target, command) == command", ""),
+    ),
+    _mutant(
+        "rewritten-keys-pass-the-bound",
+        "While keys can be written again, deletes pass the bound only a little.",
+        Edit(ROOM, "if not self._is_full() and self._has_outgrown_deletes(store, namespace):", "if False:"),
+    ),
+    _mutant(
+        "keepalive-refused-at-the-bound",
+        "A keepalive is accepted even if its answer does not fit.",
+        Edit(ROOM, "if innermost(command)[0] != KEEPALIVE:", "if True:"),
     ),
     _mutant(
         "failing-delete-passes-the-bound",

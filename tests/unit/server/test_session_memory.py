@@ -56,6 +56,17 @@ class RefusalTests(LimitedTestCase):
         self.assertIsInstance(self.send([in_session(b"old", c.SESSION_WINDOW + 1, READING)]), LimitReached)
         self.assertEqual(self.send([self.new(c.delete(b"k"))])[::2], (OK, True))
 
+    def test_moved_keys(self):
+        """Deleting a key that is written again frees nothing, so it does not pass the bound for long."""
+        self.flood(IDLE_DELETE, 40, size=50)
+        keys = [b"%d" % number for number in range(50)]
+        for _ in range(10):
+            self.send([c.put(key, b"") for key in keys])
+            outcome = self.send([self.new(c.delete(key)) for key in keys])
+        self.assertIsInstance(outcome, LimitReached)
+        self.assertIn("limits.sessionTTL", str(outcome))
+        self.assertNotIn("feature-level", str(outcome))
+
     def test_without_limit(self):
         """A node that refuses no writes for lack of memory, such as an embedded one, has no bound."""
         for memory in self.memories.values():
@@ -87,6 +98,13 @@ class OpenClusterTests(LimitedTestCase):
             outcome = self.send([in_session(b"\xffowner\xff%d," % (number + 1), 0, READING)], "default")
         self.assertIsInstance(outcome, LimitReached)
         self.assertEqual(self.store.feature_level, 0)
+
+    def test_many_clients(self):
+        """Without other namespaces, ordinary clients may use half the memory, and can still read in their writes."""
+        self.assertIsNone(self.flood(IDLE_DELETE, 40, size=50, namespace="default"))
+        self.assertEqual(self.send([self.new(READING)], "default")[0], OK)
+        self.assertIsInstance(self.flood(IDLE_DELETE, 40, size=50, namespace="default"), LimitReached)
+        self.assertLess(self.store.sessions.size_bytes, LIMIT_BYTES * 0.52)
 
     def test_records_are_counted_late(self):
         """The size of the records is reported once memory is short, since counting it slows down writes."""
@@ -140,6 +158,30 @@ class FullClusterTests(LimitedTestCase):
         self.assertEqual((self.store.key_count, self.store.lease_count), (2, 0))
         self.use(0)
         self.assertEqual(self.send([self.new(READING)])[0], OK)
+
+    def exhaust(self):
+        self.use(0.75)
+        self.assertIsInstance(self.flood(IDLE_DELETE, 200), LimitReached)
+
+    def test_one_key_deleted_often(self):
+        """Of the pending deletes of one key, only one frees memory. Its repeat passes too."""
+        self.send([c.put(b"k", b"")])
+        self.exhaust()
+        self.assertIsInstance(self.send([self.new(c.delete(b"k")) for _ in range(2)]), LimitReached)
+        answers, first = [], self.new(c.delete(b"k"))
+        for command in (first, first, self.new(c.delete(b"k")), self.new(c.delete_range(b"j", b"l"))):
+            self.begin([command], "blue", answers)
+        self.wait(answers, 4)
+        self.assertEqual([isinstance(each, LimitReached) for each in answers], [True, True, False, False])
+
+    def test_keepalives(self):
+        """A client that renews its lease in a session keeps the lease, whatever another namespace has used up."""
+        lease = self.send([c.grant(600_000)], "db")[1]
+        self.exhaust()
+        before = self.store.sessions.size_bytes
+        for name in NAMES:
+            self.assertEqual(self.send([self.new(c.keepalive(lease))], "db", name), (OK, 600_000))
+        self.assertEqual(self.store.sessions.size_bytes, before)
 
 
 class CleanupTests(LimitedTestCase):
