@@ -78,6 +78,10 @@ class Session:
         twin.weight = self.weight
         return twin
 
+    def is_repeat(self, sequence: int) -> bool:
+        """Return whether a command with this number is answered without being executed."""
+        return sequence in self.answers or sequence <= self.highest - SESSION_WINDOW
+
     def packed(self, client_id: bytes) -> PackedSession:
         """Return the session as it is in a snapshot."""
         return client_id, self.last_write_ms, tuple(sorted(self.answers.items()))

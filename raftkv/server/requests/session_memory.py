@@ -130,8 +130,8 @@ class SessionMemory:
         if self._has_room(store, namespace, own_bytes=answer_bytes if is_large else 0):
             return True
         session = store.sessions.get(client_id)
-        if session is not None and (sequence in session.answers or sequence <= session.highest - SESSION_WINDOW):
-            return True  # a repeat, which adds nothing
+        if session is not None and session.is_repeat(sequence):
+            return True  # it adds nothing
         if session is not None and not is_large and len(session.answers) >= _STEADY_ANSWERS:
             return True
         if ROWS[inner[0]].cluster_right is not None:

@@ -29,6 +29,7 @@ from raftkv.kvstore.commands import (
     RANGE,
     RATE_EXCEEDED,
     REVERSE,
+    SESSION,
     TXN,
     innermost,
 )
@@ -56,19 +57,21 @@ class _Range(NamedTuple):
 class _Parts:
     """What a command names, in both branches of a transaction.
 
+    :param is_repeat: whether its session has the answer, so that it visits nothing.
     :ivar count: its operations and comparisons, and ``_RANGE_KEYS`` for each of them with a range.
     :ivar keys: the single keys, whose present values it reads or replaces.
     :ivar values: those that it sets.
     :ivar touched: the keys that it puts with their present value.
     """
 
-    def __init__(self, command: Command) -> None:
+    def __init__(self, command: Command, *, is_repeat: bool) -> None:
         self.count = 0
         self.keys: list[bytes] = []
         self.ranges: list[_Range] = []
         self.values: _Sizes = {}
         self.touched: list[bytes] = []
-        if command[0] == DELETE_RANGE and len(command) == 4:  # it returns no records, so it cannot fail
+        # A delete that returns no records cannot fail.
+        if is_repeat or (command[0] == DELETE_RANGE and len(command) == 4):
             self.count = 1
         else:
             self._add(command)
@@ -136,7 +139,7 @@ class WriteCosts:
         :raises BaseUnreadable: the engine failed to read.
         """
         rate, balance = limits.write_bytes_per_second, self._balance(limits, turn, store.applied_index)
-        parts = _Parts(innermost(command))
+        parts = _Parts(innermost(command), is_repeat=_is_repeat(store, command))
         cost_bytes = size_of(command) + KEY_BYTES * parts.count
         uses_allowance = is_upkeep and not parts.ranges and cost_bytes <= balance.allowance
         if balance.left <= 0 and not uses_allowance:
@@ -173,6 +176,14 @@ class WriteCosts:
         while len(pending) > 1 and pending[1][0] <= applied_index:
             pending.popleft()
         return balance
+
+
+def _is_repeat(store: Store, command: Command) -> bool:
+    if command[0] != SESSION:
+        return False
+    _, client_id, sequence, _, _ = command
+    session = store.sessions.get(client_id)
+    return session is not None and session.is_repeat(sequence)
 
 
 def _visits(store: Store, parts: _Parts, unapplied: Sequence[_Sizes], limit: float) -> tuple[int, int]:

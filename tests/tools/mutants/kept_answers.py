@@ -40,7 +40,7 @@ MUTANTS = (
     _mutant(
         "repeat-refused-at-the-bound",
         "A repeat gets its answer even if no new one fits.",
-        Edit(ROOM, "(sequence in session.answers or ", "("),
+        Edit(ROOM, "session.is_repeat(sequence):", "False:"),
     ),
     _mutant(
         "delete-refused-at-the-bound",

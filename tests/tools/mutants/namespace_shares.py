@@ -79,7 +79,13 @@ MUTANTS = (
     _mutant(
         "range-delete-refused",
         "A namespace can always be emptied by one delete.",
-        Edit(COSTS, "DELETE_RANGE and len(command) == 4:", "DELETE_RANGE and False:"),
+        Edit(COSTS, "DELETE_RANGE and len(command) == 4):", "DELETE_RANGE and False):"),
+        LIMITS,
+    ),
+    _mutant(
+        "repeat-over-scan-limit",
+        "The repeat of an applied transaction is not refused for its ranges.",
+        Edit(COSTS, "is_repeat=_is_repeat(store, command)", "is_repeat=False"),
         LIMITS,
     ),
     _mutant(

@@ -81,6 +81,18 @@ class ScanTests(WriteLimitsTestCase):
         self.do(c.revoke(self.lease), self.team)
         self.assertEqual(self.store.count(b"", None), 0)
 
+    def test_repeat(self):
+        """The repeat of an applied transaction gets its answer, although the range has grown beyond the limit."""
+        scan = c.transaction([compare(b"n", b"o")], [], [PUT])
+        self.do(c.put(b"n", b""), self.team)
+        first = self.do(c.in_session(b"client", 2, scan), self.team)
+        self.statuses(*(c.put(b"n%d" % each, b"") for each in range(10)))
+        self.assertEqual(self.result(c.in_session(b"client", 2, scan), self.team), first)
+        for sequence in (1, 3):
+            self.assertIn("max_scan_keys", self.refused(c.in_session(b"client", sequence, scan), self.team))
+        self.do(c.in_session(b"client", 2 + c.SESSION_WINDOW, PUT), self.team)
+        self.assertEqual(self.statuses(c.in_session(b"client", 2, scan)), [c.SEQUENCE_TOO_OLD])
+
     def test_deleted_keys(self):
         """They count only for a read of an earlier revision."""
         revision = self.do(c.delete_range(*ALL), self.team)[1]
