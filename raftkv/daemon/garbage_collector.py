@@ -72,7 +72,7 @@ class GarbageCollector(Service):
     :param count: returns, as the first number, the new minus the freed containers since the last collection.
     :param freeze: excludes all existing objects from future collections.
     :param seconds: the processor time of this thread, which does not include that of other processes.
-    :param trim: returns freed memory to the system.
+    :param trim: returns freed memory to the system, once in ``trim_seconds``.
     :ivar is_urgent: returns whether a few containers may be growing quickly, as in a large range delete. Then each
         check is a full collection, so that they are frozen while they are small.
     :ivar is_loading: if set before the start, returns whether the node still loads its state. While it does, and for
@@ -90,6 +90,7 @@ class GarbageCollector(Service):
         freeze: Callable[[], object] = gc.freeze,
         seconds: Callable[[], float] = time.thread_time,
         trim: Callable[[], object] = trim_heap,
+        trim_seconds: float = _TRIM_SECONDS,
     ) -> None:
         self.is_urgent: Callable[[], bool] = lambda: False
         self.is_loading: Callable[[], bool] | None = None
@@ -99,6 +100,7 @@ class GarbageCollector(Service):
         self._count = count
         self._freeze = freeze
         self._seconds = seconds
+        self._trim_seconds = trim_seconds
         self._new_containers = 0  # approximate number since the last full collection
         self._checks = 0
         self._loop = LoopingCall(self._check)
@@ -112,7 +114,7 @@ class GarbageCollector(Service):
         if self.is_loading is not None:
             gc.disable()
         self._loop.start(_CHECK_SECONDS, now=False)
-        self._trimming.start(_TRIM_SECONDS, now=False)
+        self._trimming.start(self._trim_seconds, now=False)
 
     def stopService(self) -> None:
         super().stopService()

@@ -37,6 +37,7 @@ _LEAST_CACHE_SHARE: Final = 1 / 8
 _LEAST_ACCOUNT_SHARE: Final = 1 / 16
 
 _LEAST_ACCOUNT_BYTES: Final = 32 * 1024 * 1024  # for a few of the largest requests and results of the default limits
+_REQUEST_GROWTH: Final = 3  # near the limit, leaves room for the copies that requests make between two measurements
 _BESIDE_CACHE_BYTES: Final = 1024**3  # below the alarm, for everything but an engine's cache
 _LEAST_OVERLAY_BYTES: Final = 8 * 1024 * 1024
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
@@ -265,19 +266,23 @@ class MemoryMonitor:
             return threshold_bytes > 0 and size_bytes >= threshold_bytes - has_reached * _END_SHARE * limit
 
         held_bytes = self.account.held_bytes()
-        self._size_account(resident_bytes - held_bytes)
+        least_bytes = min(_LEAST_ACCOUNT_BYTES, _LEAST_ACCOUNT_SHARE * self._limit_bytes)
+        self._size_account(resident_bytes - held_bytes, least_bytes)
         # Responses give way to data, so that slow readers make no cluster read-only. Pending writes become data.
-        used_bytes = resident_bytes - self._reusable_bytes - held_bytes + self.account.writes.held_bytes()
+        passing_bytes = held_bytes - self.account.writes.held_bytes()
+        used_bytes = resident_bytes - self._reusable_bytes - passing_bytes
+        # The least account may end above the exhausted level. A node that lags for it would refuse all reads.
+        lasting_bytes = resident_bytes - min(passing_bytes, least_bytes)
         # Freed memory is no help near the limit, since objects of another size may not fit into it.
-        is_nearly_exhausted = reaches(resident_bytes, self._exhausted_bytes, True)
+        is_nearly_exhausted = reaches(lasting_bytes, self._exhausted_bytes, True)
         refused = self._refused
         if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.last_index):
             self._refused = None
         level = Memory.AMPLE
-        if self._refused or reaches(resident_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED):
+        if self._refused or reaches(lasting_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED):
             level = Memory.EXHAUSTED
         elif is_nearly_exhausted or reaches(used_bytes, self._full_bytes, before is not Memory.AMPLE):
-            expected_bytes = resident_bytes + _UNAPPLIED_GROWTH * self._unapplied_bytes()
+            expected_bytes = lasting_bytes + _UNAPPLIED_GROWTH * self._unapplied_bytes()
             will_be_exhausted = reaches(expected_bytes, self._exhausted_bytes, before is Memory.EXHAUSTED)
             level = Memory.EXHAUSTED if will_be_exhausted else Memory.FULL
         is_nearly_full = level is not Memory.AMPLE or reaches(used_bytes, _ALARM_SHARE * limit, self._is_nearly_full)
@@ -286,14 +291,14 @@ class MemoryMonitor:
             self._node.note_memory(level)
             self._report(level)
 
-    def _size_account(self, other_bytes: int) -> None:
+    def _size_account(self, other_bytes: int, least_bytes: float) -> None:
         """Give requests the memory up to the level at which the node would lag.
 
         :param other_bytes: the use without what the account counts; so it includes the copies that requests make.
         """
         limit = self._limit_bytes
         left_bytes = self._exhausted_bytes - _END_SHARE * limit - other_bytes
-        least_bytes = min(_LEAST_ACCOUNT_BYTES, _LEAST_ACCOUNT_SHARE * limit)
+        least_bytes = max(min(least_bytes, (limit - other_bytes) / _REQUEST_GROWTH), least_bytes / 2)
         self.account.resize(int(max(left_bytes, least_bytes)) if limit else sys.maxsize)
 
     def _unapplied_bytes(self) -> int:

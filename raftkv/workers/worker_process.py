@@ -89,5 +89,6 @@ def run_worker(reactor: Any, link_descriptor: int, sockets_descriptor: int) -> N
     # This includes standard error, on which a write could block.
     globalLogBeginner.beginLoggingTo([worker.forward_error])  # type: ignore[list-item]  # a function will do
     freeze_long_lived()
-    GarbageCollector(reactor).startService()
+    # The node counts the freed buffers of a worker as used, and measures them once a second.
+    GarbageCollector(reactor, trim_seconds=1.0).startService()
     reactor.run(installSignalHandlers=False)

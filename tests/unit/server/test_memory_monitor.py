@@ -96,6 +96,22 @@ class MemoryTests(MemoryTestCase):
         self.use(0.69)
         self.assert_all_serve()
 
+    def test_readers_make_no_node_lag(self):
+        """A node that is just below the exhausted level keeps serving reads while responses fill its least account."""
+        unread_bytes = [0]
+        self.replica(self.follower).account.responses.count(lambda: unread_bytes[0])
+        for unread_share, lags in ((0, False), (0.05, False), (0.15, True)):
+            unread_bytes[0] = int(unread_share * LIMIT_BYTES)
+            self.use(0.82, [self.follower])
+            self.assertEqual(self.cluster.nodes[self.follower].raft.memory is Memory.EXHAUSTED, lags, unread_share)
+
+    def test_account_near_the_limit(self):
+        """The least account shrinks to its half near the limit, which leaves room for the copies of requests."""
+        for share, expected in ((0.8, 0.06), (0.85, 0.05), (0.95, 0.03)):
+            self.use(share, [self.follower])
+            size_bytes = 8 * self.replica(self.follower).account.writes.size_bytes
+            self.assertEqual(round(size_bytes / LIMIT_BYTES, 2), expected)
+
     def test_leader_logs_refusals(self):
         """A leader that has room itself names the full members, once for many writes."""
         self.use(0.73, (self.follower, self.other))
