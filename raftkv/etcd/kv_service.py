@@ -10,16 +10,18 @@ from raftkv.access.permitted_state import PermittedState
 from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision, LeaseNotFound, Overloaded
 from raftkv.etcd import client_compaction, kv_translation
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
-from raftkv.etcd.etcd_errors import OUT_OF_RANGE, UNIMPLEMENTED, server_error
+from raftkv.etcd.etcd_errors import OUT_OF_RANGE, RESOURCE_EXHAUSTED, UNIMPLEMENTED, server_error
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.level_zero import write_at_level_zero
-from raftkv.etcd.response_memory import Reservation
+from raftkv.etcd.response_memory import DOCUMENT_BYTES, Reservation
 from raftkv.etcd.sorted_ranges import RevisionReader, is_in_key_order
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Operation
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
+from raftkv.transport.memory_account import SHORTAGE
 
+_KEY_BYTES: Final = 48  # memory of a key in a list, besides its length
 _LEASE_ID_BITS: Final = 53  # exact in the numbers of JavaScript and Lua
 _NOT_A_DNS_TTL: Final = 1 << 31  # CoreDNS takes the low 32 bits of an id for a TTL; with this bit it is 0 (RFC 2181)
 
@@ -179,11 +181,21 @@ async def revoke(call: EtcdCall, request: Request) -> Response:
 
 async def time_to_live(call: EtcdCall, request: Request) -> Response:
     """Describe a lease. A lost lease is no error: its TTL is -1."""
-    state = await call.read()
+    await call.read()
+    return await call.member.memory.read(call, request, partial(_describe_lease, call, request))
+
+
+async def _describe_lease(call: EtcdCall, request: Request, reservation: Reservation) -> Response:
+    state = call.store.state()
     if request.keys and isinstance(state, PermittedState):
         state.require_all_keys(request.ID)  # etcd's clients take the list for complete
     keys = page = state.lease_keys(request.ID, limit=MAX_LISTED) if request.keys else []
+    max_bytes, limit_name = call.member.memory.largest(is_encoded=False)
     while len(page) == MAX_LISTED:
+        size_bytes = reservation.size_bytes + sum(map(len, page)) + len(page) * _KEY_BYTES
+        if size_bytes > max_bytes and limit_name == SHORTAGE:
+            raise server_error(RESOURCE_EXHAUSTED, f"the keys of the lease exceed {SHORTAGE}; ask without its keys")
+        await reservation.grow(size_bytes)
         await call.pause()
         state = call.store.state()
         page = state.lease_keys(request.ID, keys[-1], limit=MAX_LISTED)
@@ -204,13 +216,19 @@ async def time_to_live(call: EtcdCall, request: Request) -> Response:
 
 async def list_leases(call: EtcdCall, request: Request) -> Response:
     has_leader = call.member.node.leadership().leader is not None  # etcd needs none for this
-    page = listed_leases(await call.read("linearizable" if has_leader else "stale"), 0, LISTED)
-    leases = page.leases
-    while page.last is not None:
-        await call.pause()
-        page = listed_leases(call.store.state(), page.last, LISTED)
-        leases += page.leases
-    return {"header": call.header(), "leases": [{"ID": each.lease} for each in leases]}
+    await call.read("linearizable" if has_leader else "stale")
+
+    async def read(reservation: Reservation) -> Response:
+        page = listed_leases(call.store.state(), 0, LISTED)
+        leases = page.leases
+        while page.last is not None:
+            await reservation.grow(len(leases) * DOCUMENT_BYTES)
+            await call.pause()
+            page = listed_leases(call.store.state(), page.last, LISTED)
+            leases += page.leases
+        return {"header": call.header(), "leases": [{"ID": each.lease} for each in leases]}
+
+    return await call.member.memory.read(call, request, read)
 
 
 def possible_lease(lease: int) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import tracemalloc
 
+from raftkv.etcd import kv_service
 from raftkv.kvstore import commands
 from raftkv.protocols.framing import pack
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
@@ -24,6 +25,8 @@ from tests.unit.ports.full_node_test_case import (
 )
 from tests.unit.web.api_test_case import request
 from tests.unit.web.grpc_test_case import RANGE, WATCH, message
+
+TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
 class RangeTests(FullNodeTestCase):
@@ -238,3 +241,18 @@ class WatchTests(FullNodeTestCase):
         _, cancelled = stream.responses()
         self.assertEqual((cancelled.canceled, len(cancelled.events), self.held_bytes()), (True, 0, 0))
         self.assertRegex(cancelled.cancel_reason, "ResourceExhausted.*limits.maxMemoryBytes; read the keys")
+
+
+class LeaseTests(FullNodeTestCase):
+    def test_keys_of_a_lease(self):
+        """The keys of a lease are listed only if they fit, and its time to live is reported in any case."""
+        self.patch(kv_service, "MAX_LISTED", 10)
+        self.fill(0)
+        [(_, lease)] = self.write([commands.grant(600_000)])
+        self.write([commands.put(b"%04000d" % number, b"", lease=lease) for number in range(50)])
+        self.assertEqual(len(self.call(TIME_TO_LIVE, ID=lease, keys=True).responses()[0].keys), 50)
+        self.fill(0.8)
+        code, text = self.call(TIME_TO_LIVE, ID=lease, keys=True).status
+        self.assertEqual(code, RESOURCE_EXHAUSTED)
+        self.assertIn("ask without its keys", text)
+        self.assertGreater(self.call(TIME_TO_LIVE, ID=lease).responses()[0].TTL, 0)
