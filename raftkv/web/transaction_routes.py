@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+import orjson
+
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Command, Result
 from raftkv.key_text import key_fields
@@ -311,7 +313,8 @@ class TransactionRoutes:
         position = RangePosition(of_past[0] if of_past else revision, count, place)
         token = None if place is None else self._tokens.seal(request.identity(), position)
         listed = [record_document(key, record, with_value=not keys_only) for key, record in found]
-        return {"kvs": listed, "count": count, "continue": token, "revision": revision}
+        # Encoded at once, since the documents of all ranges together would take ten times the size of small records.
+        return {"kvs": orjson.Fragment(orjson.dumps(listed)), "count": count, "continue": token, "revision": revision}
 
 
 def _word(fields: _Fields, name: str, known: dict[str, Any], where: str) -> str:

@@ -14,11 +14,24 @@ from raftkv.errors import LimitReached
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store
 from raftkv.kvstore.command_table import ROWS
-from raftkv.kvstore.commands import GET, MAX_BIN_BYTES, MAX_READ_BYTES, RANGE, TARGET_VALUE, TXN, innermost
+from raftkv.kvstore.commands import (
+    COUNT_ONLY,
+    DELETE_RANGE,
+    GET,
+    MAX_BIN_BYTES,
+    MAX_READ_BYTES,
+    RANGE,
+    RECORD_BYTES,
+    TARGET_VALUE,
+    TXN,
+    innermost,
+)
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.transport.memory_account import SHORTAGE, Share
 
 _PATIENCE_SECONDS: Final = 1.0  # for clients that do not read their responses
+_OBJECT_BYTES: Final = 400  # memory of a record in a result and its response, without key and value
+_MOST_RECORDS: Final = MAX_READ_BYTES // RECORD_BYTES  # of an operation without a limit
 
 
 class ResultMemory:
@@ -40,10 +53,11 @@ class ResultMemory:
         :raises LimitReached: they may never fit. The ports then send each request alone.
         """
         size_bytes = sum([min(self._most_bytes(innermost(command)), MAX_READ_BYTES) for command in commands])
+        object_bytes = size_bytes and _OBJECT_BYTES * sum([self._most_records(innermost(each)) for each in commands])
         room_bytes = self._responses.size_bytes // 2
-        if size_bytes > room_bytes and len(commands) > 1:
+        if size_bytes + object_bytes > room_bytes and len(commands) > 1:
             raise LimitReached(f"the results of these writes may exceed {SHORTAGE}; send fewer at once")
-        return min(size_bytes, room_bytes)
+        return min(size_bytes, room_bytes) + object_bytes
 
     def _most_bytes(self, operation: Command) -> int:
         code, value_bytes = operation[0], self._limits.max_value_bytes
@@ -57,6 +71,19 @@ class ResultMemory:
             return 0
         return value_bytes if code == GET else MAX_READ_BYTES
 
+    def _most_records(self, operation: Command) -> int:
+        """Return how many records the ranges of an operation can return. Small ones take far more than their size."""
+        code, records = operation[0], self._store().records
+        if code == TXN:
+            return max(sum(map(self._most_records, branch)) for branch in operation[3:5])
+        if code not in (RANGE, DELETE_RANGE) or not ROWS[code].holds(ROWS[code].returns_records, operation):
+            return 0
+        _, _, start, end, *options = operation
+        limit, flags = options[:2] if code == RANGE else (0, 0)
+        if flags & COUNT_ONLY or end == start + b"\0":
+            return 0
+        return int(min(limit or _MOST_RECORDS, _MOST_RECORDS, len(records) + records.tombstones.size))
+
     def add(self, write: PendingWrite) -> None:
         """Queue a write that has ``result_bytes``."""
         self._waiting.append(write)
@@ -67,7 +94,9 @@ class ResultMemory:
         while self._waiting:
             write = self._waiting[0]
             expected_bytes = self._expected_bytes + write.result_bytes
-            fits = responses.used_bytes() + expected_bytes <= responses.size_bytes
+            # Alone, a write of any size passes. It is seldom as large as expected, so it gets no more than half.
+            needed_bytes = expected_bytes if self._expected_bytes else min(expected_bytes, responses.size_bytes // 2)
+            fits = responses.used_bytes() + needed_bytes <= responses.size_bytes
             # Results may take half of the share from clients that do not read.
             may_evict = not self._expected_bytes or expected_bytes <= responses.size_bytes // 2
             if not fits and not (may_evict and now_seconds >= write.arrived + self._patience_seconds()):
@@ -75,7 +104,7 @@ class ResultMemory:
             self._expected_bytes = expected_bytes
             fitting.append(self._waiting.popleft())
             if not fits:
-                responses.make_room(expected_bytes)
+                responses.make_room(needed_bytes)
         return fitting
 
     def _patience_seconds(self) -> float:

@@ -38,6 +38,20 @@ MUTANTS = (
         hints=FULL_NODE,
     ),
     Mutant(
+        name="lags-for-its-readers",
+        rule="The responses in the least account do not make a node lag.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(MONITOR, "resident_bytes - min(passing_bytes, least_bytes)", "resident_bytes"),),
+        hints=("tests.unit.server.test_memory_monitor",),
+    ),
+    Mutant(
+        name="small-records-beyond-the-account",
+        rule="The results of a write count with the objects of their records.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/requests/result_memory.py", "room_bytes) + object_bytes", "room_bytes)"),),
+        hints=("tests.unit.server.test_result_memory",),
+    ),
+    Mutant(
         name="results-beyond-the-account",
         rule="Writes wait until their results fit into the account.",
         reference="docs/decisions/full-memory.md",

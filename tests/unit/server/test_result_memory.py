@@ -63,6 +63,23 @@ class ResultMemoryTests(ProposalsTestCase):
         self.assertIsInstance(self.answers["sorted"], LimitReached)
 
 
+class SmallRecordTests(ProposalsTestCase):
+    limits = replace(ProposalsTestCase.limits, max_pending_bytes=2**20)
+
+    def test_many_small_records(self):
+        """Writes whose results can have very many records pass one at a time, although their bytes would fit."""
+        self.submit("puts", commands.transaction([], [commands.put(b"k%d" % number, b"") for number in range(500)]))
+        self.proposals.gather()
+        self.commit(self.node.log[0])
+        self.account.resize(32 * 2**20)
+        for name in "ab":
+            self.submit(name, commands.transaction([], [commands.range_of(b"a", b"z", 1000)] * 100))
+        for answered in (["puts", "a"], ["puts", "a", "b"]):
+            self.proposals.gather()
+            self.commit(self.node.log[-1])
+            self.assertEqual([*self.answers], answered)
+
+
 class StalledReaderTests(ProposalsTestCase):
     """Unread responses have left room for the result of one write."""
 
