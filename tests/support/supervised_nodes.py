@@ -166,9 +166,13 @@ class SupervisedTestCase(MixedClusterTestCase):
         node.start()
         self.wait_ready(node)
 
+    def run_command(self, node: Node, *arguments: str) -> None:
+        """Run ``raftkv`` until it succeeds, since a long command may time out."""
+        command = [*RAFTKV, *arguments, "-a", node.url]
+        self.wait_until(lambda: subprocess.run(command, env=environment(), check=False).returncode == 0, arguments[0])
+
     def compact(self, node: Node) -> None:
-        command = [*RAFTKV, "compact", "--keep", "1", "-a", node.url]
-        self.wait_until(lambda: subprocess.run(command, env=environment(), check=False).returncode == 0, "a compaction")
+        self.run_command(node, "compact", "--keep", "1")
 
     def assert_recovers(self, write: Write) -> None:
         for node in self.nodes:
