@@ -16,6 +16,7 @@ PLENTY_BYTES: Final = 1024**3  #: of an account whose shares exceed the default 
 SMALL_BYTES: Final = 4096  #: of a request that passes larger ones
 
 _SMALL_FACTOR: Final = 4  # by which small requests may exceed their share
+_LEAST_SMALL_BYTES: Final = 64 * 1024  # so that deletes pass even if the limit is far too low
 
 
 class _Holder(NamedTuple):
@@ -69,7 +70,9 @@ class Share:
         :param is_counted: whether a holder has it in its total already.
         """
         others_bytes = self.held_bytes() - (size_bytes if is_counted else 0)
-        return others_bytes <= self.size_bytes * (_SMALL_FACTOR if size_bytes <= SMALL_BYTES else 1)
+        if size_bytes > SMALL_BYTES:
+            return others_bytes <= self.size_bytes
+        return others_bytes <= max(_SMALL_FACTOR * self.size_bytes, _LEAST_SMALL_BYTES)
 
     def make_room(self, size_bytes: int = 0) -> None:
         """Release memory until a size fits: caches first, and then the oldest buffers."""
