@@ -18,6 +18,9 @@ from raftkv.daemon.garbage_collector import trim_heap
 _LIMIT_FILES: Final = {"cgroup": "memory.limit_in_bytes", "cgroup2": "memory.max"}  # by type of file system
 _FORKED_WITHOUT_EXEC: Final = 0x40  # in the flags of a process
 _REPORT_BYTES: Final = 16 * 1024
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+_LARGE_BLOCK_BYTES: Final = 4 * 1024 * 1024 + 4096  # above the largest value: a process has only so many mappings
 
 
 class ProcessMemory:
@@ -90,12 +93,26 @@ class ProcessMemory:
 
     def trim(self) -> int:
         """Return free pages to the system; return the size of the free memory that the allocators still keep."""
+        if not self.includes_application:
+            _keep_no_large_blocks()
         trim_heap()
         arena_bytes, object_bytes = _small_objects()
         allocated_bytes, free_bytes = _heap()
         # The heap's free bytes include the pages that it has returned.
         unexplained_bytes = self.own_bytes() - arena_bytes - allocated_bytes
         return arena_bytes - object_bytes + max(0, min(free_bytes, unexplained_bytes))
+
+
+def _keep_no_large_blocks() -> None:
+    """Have glibc return large blocks when they are freed, from now on.
+
+    Otherwise it learns to keep twice the largest block at the end of each thread's heap, where no trim reaches it.
+    Two threads that had hashed passwords kept 38 MiB.
+    """
+    library = ctypes.CDLL(None)
+    if hasattr(library, "gnu_get_libc_version"):
+        for parameter in (_M_MMAP_THRESHOLD, _M_TRIM_THRESHOLD):
+            library.mallopt(parameter, _LARGE_BLOCK_BYTES)
 
 
 def _read(path: str) -> str:

@@ -92,6 +92,21 @@ class UseTests(SynchronousTestCase):
             child.stdout.readline()
             self.assertApproximates(self.memory.children_bytes() - before, 50 * MIB, 10 * MIB)
 
+    def test_large_blocks_of_threads(self):
+        """After a trim, a thread does not keep the large blocks that it frees, as it does to hash a password."""
+        program = f"""if True:
+            import threading
+            from raftkv.daemon.process_memory import ProcessMemory
+            memory = ProcessMemory()
+            memory.trim()
+            before = memory.own_bytes()
+            thread = threading.Thread(target=lambda: [len(b"x" * size) for size in [{20 * MIB}] * 3])
+            thread.start()
+            thread.join()
+            memory.trim()
+            print(memory.own_bytes() - before)"""
+        self.assertLess(int(subprocess.check_output([sys.executable, "-c", program])), 8 * MIB)
+
     def test_scattered_objects(self):
         """Freed objects between others stay in the process, and are reported as reusable."""
         for size_bytes in (400, 1500):  # for each of the two allocators
