@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.functional import test_rolling_upgrades
-from tests.support.released.programs import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE
+from tests.support.released.programs import FIRST_RELEASE, FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE
 
 
 class FirstReleaseTests(test_rolling_upgrades.RollingTests):
@@ -16,3 +16,7 @@ class SecondReleaseTests(test_rolling_upgrades.RollingTests):
 
 class ThirdReleaseTests(test_rolling_upgrades.RollingTests):
     release = THIRD_RELEASE
+
+
+class FourthReleaseTests(test_rolling_upgrades.RollingTests):
+    release = FOURTH_RELEASE
