@@ -53,11 +53,11 @@ def select(tier: str, ids: Iterable[str], long: Iterable[str]) -> list[str]:
     return [each for each in ids if f"{each}.".startswith(prefixes) == takes_listed]
 
 
-def tests_in(suite: Any) -> Iterator[TestCase]:
+def cases_in(suite: Any) -> Iterator[TestCase]:
     """Yield the tests in nested suites."""
     if isinstance(suite, TestSuite):
         for each in suite:
-            yield from tests_in(each)
+            yield from cases_in(each)
     else:
         yield suite
 
@@ -66,7 +66,7 @@ def tests_of(tier: str) -> list[str]:
     """Return the names of the tests of a tier."""
     loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
     # A module that cannot be imported has its name as id, and so fails again in trial.
-    return select(tier, (test.id() for test in tests_in(loaded)), long_names())
+    return select(tier, (test.id() for test in cases_in(loaded)), long_names())
 
 
 def main(tier: str, *options: str) -> None:

@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import release_tests, run
 from tests.run import PLANS, parse_verdict, summarize
-from tests.tiers import QUICK, TESTS, long_names, modules_of, select, tests_in
+from tests.tiers import QUICK, TESTS, cases_in, long_names, modules_of, select
 
 SAMPLE = """
 import unittest
@@ -120,7 +120,7 @@ class TierTests(SynchronousTestCase):
         paths = [path for path in TESTS.glob("acceptance/test_*.py") if "tests.release_tests" in path.read_text()]
         loaded = TestLoader().loadByNames([f"tests.acceptance.{path.stem}" for path in paths])
         expected = TestLoader().loadByNames(release_tests.ALL)
-        self.assertCountEqual(*([test.id() for test in tests_in(suite)] for suite in (loaded, expected)))
+        self.assertCountEqual(*([test.id() for test in cases_in(suite)] for suite in (loaded, expected)))
 
     def test_pytest_collects(self) -> None:
         """pytest, which also creates each class that a module imports, can load all tests."""
