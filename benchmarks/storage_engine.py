@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -36,7 +37,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.commands import compact, pack_batch, put
 from raftkv.kvstore.commit_chunks import CommitView, overlay_of
 from raftkv.persistence.data_directory import load_existing_meta
-from raftkv.persistence.worker import BlockingCalls, ThreadWorker
+from raftkv.persistence.worker import BlockingCalls, ThreadWorker, wait_for
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment, EngineJobs
@@ -133,6 +134,7 @@ class EngineRun(StoreRun):
                 engine=engine,
                 commit_worker=ThreadWorker(reactor, "commit"),
                 export_worker=ThreadWorker(reactor, "export"),
+                in_reactor=partial(wait_for, reactor),
             ),
             saved=self._saved,
             calls=self._calls,

@@ -15,10 +15,12 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain, islice, takewhile
+from operator import itemgetter
 from typing import Any, Final
 
 import msgpack
 
+from raftkv.engine.commit_export import CommitExport
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.past_values import PLACES, PastValues, ValueIndex, write_past
 from raftkv.engine.sealed_engine import table_cipher
@@ -87,7 +89,7 @@ def _as_damage(engine: StorageEngine, file: str) -> Iterator[None]:
         raise CorruptData(f"{engine.disk.root}/{file}", 0, str(error)) from error
 
 
-def open_store(commit: EngineCommit, engine: StorageEngine, *, for_long: bool = False) -> tuple[Store, TableBase]:
+def open_store(commit: EngineCommit, engine: StorageEngine) -> tuple[Store, TableBase]:
     """Return the state of a commit, and its base. No record is read."""
     restorer, blocks = CommitRestorer(engine.large_value_bytes), []
     past = _past_of(engine, f"{COMMIT_FOLDER}/{commit.info.name}")
@@ -97,8 +99,7 @@ def open_store(commit: EngineCommit, engine: StorageEngine, *, for_long: bool = 
                 blocks.append(chunk)
             else:
                 restorer.feed(chunk)
-        table = engine.open(commit.table, for_long=for_long)
-        base = restorer.overlay.base = TableBase(table, _read_blocks(blocks), past)
+        base = restorer.overlay.base = TableBase(engine.open(commit.table), _read_blocks(blocks), past)
         return restorer.finish(), base
 
 
@@ -122,41 +123,36 @@ def write_commit(
     engine: StorageEngine,
     *,
     defragment: bool = False,
+    rest: Iterable[list[bytes]] = (),
 ) -> tuple[SnapshotInfo, list[bytes]]:
     """Write the next table and its commit; return the commit, and the chunks for :func:`open_base`.
 
     :param name: of the table; never used before.
     :param chunks: of a :class:`~raftkv.kvstore.commit_chunks.CommitView`, without the empty ones. The list is emptied,
         so that no value is in memory twice.
+    :param rest: the chunks after these, which have no changes. They are read when the table is complete.
     """
-    mappings: dict[int, dict[bytes, int]] = {LEASED: {}, SIGNS: {}}
-    previous_chunks = _chunks(engine.disk, previous.info, engine.keyring) if previous else ()
-    earlier = [*takewhile(lambda chunk: chunk_kind(chunk) != SUMS, previous_chunks)]
     changes: dict[bytes, bytes | None] = {}
-    leased, pack = mappings[LEASED], msgpack.Packer().pack
+    signs: dict[bytes, int] = {}
+    leases: dict[bytes, int] = {}  # of all changed keys; 0 for none
+    pack = msgpack.Packer().pack
     state = [chunk for chunk in chunks if chunk_kind(chunk) not in (CHANGES, SIGNS)]
     chunks.reverse()
-    for chunk in chain(earlier, (chunks.pop() for _ in range(len(chunks)))):
+    for chunk in (chunks.pop() for _ in range(len(chunks))):
         if chunk_kind(chunk) == SIGNS:
-            for key, sign in zip(*msgpack.unpackb(chunk)[1:], strict=True):
-                if mappings[SIGNS].setdefault(key, sign) != sign:
-                    del mappings[SIGNS][key]  # a later layer has undone the change
-        elif chunk_kind(chunk) in mappings:
-            mappings[chunk_kind(chunk)].update(zip(*msgpack.unpackb(chunk)[1:], strict=True))
+            for key, sign in _items(chunk):
+                if signs.setdefault(key, sign) != sign:
+                    del signs[key]  # a later layer has undone the change
         elif chunk_kind(chunk) == CHANGES:
-            for key, record in zip(*msgpack.unpackb(chunk)[1:], strict=True):
-                changes[key] = record and pack(record)
-                if record and record[4]:
-                    leased[key] = record[4]
-                elif leased:
-                    leased.pop(key, None)
+            for key, record in _items(chunk):
+                changes[key], leases[key] = record and pack(record), record[4] if record else 0
     large = large_records(changes)
     earlier_value = _values_of(previous, engine) if previous else EmptyBase().value  # before LMDB's file changes
     ordered = ((key, changes.pop(key)) for key in sorted(changes))
     engine.write(name, previous.table if previous else "", ordered, defragment=defragment)
-    blocks = _read_blocks(earlier) if previous else BlockMaker().blocks
+    blocks = _read_blocks(_before_sums(previous, engine)) if previous else BlockMaker().blocks
     table = engine.open(name)
-    blocks = changed_blocks(blocks, mappings[SIGNS], large, table)
+    blocks = changed_blocks(blocks, signs, large, table)
 
     def value_of(key: bytes, revision: int) -> bytes:
         if previous and revision <= previous.info.revision:
@@ -166,12 +162,31 @@ def write_commit(
             raise CorruptData(f"{engine.disk.root}/{ENGINE_FOLDER}/{name}", 0, "a record that was written is missing")
         return bytes(record[0])
 
-    return _write_commit_file(engine, name, head, state, value_of, blocks, leased)
+    earlier = _before_sums(previous, engine) if previous else ()
+    unchanged = (item for chunk in earlier if chunk_kind(chunk) == LEASED for item in _items(chunk))
+    leased = chain((item for item in unchanged if item[0] not in leases), filter(itemgetter(1), leases.items()))
+    return _write_commit_file(engine, name, head, chain(state, chain.from_iterable(rest)), value_of, blocks, leased)
 
 
-def write_defragmented_commit(*arguments: Any) -> tuple[SnapshotInfo, list[bytes]]:
+def write_defragmented_commit(*arguments: Any, **options: Any) -> tuple[SnapshotInfo, list[bytes]]:
     """Like :func:`write_commit`, and write all records again."""
-    return write_commit(*arguments, defragment=True)
+    return write_commit(*arguments, **options, defragment=True)
+
+
+def write_long_commit(
+    rest: Iterator[list[bytes]], job: Callable[..., tuple[SnapshotInfo, list[bytes]]], *arguments: Any
+) -> tuple[SnapshotInfo, list[bytes]]:
+    """Run one of these two jobs with further chunks."""
+    return job(*arguments, rest=rest)
+
+
+def _items(chunk: bytes) -> Iterator[tuple[bytes, Any]]:
+    _, keys, values = msgpack.unpackb(chunk)
+    return zip(keys, values, strict=True)
+
+
+def _before_sums(commit: EngineCommit, engine: StorageEngine) -> Iterator[bytes]:
+    return takewhile(lambda chunk: chunk_kind(chunk) != SUMS, _chunks(engine.disk, commit.info, engine.keyring))
 
 
 def _values_of(commit: EngineCommit, engine: StorageEngine) -> Callable[[bytes, int], bytes]:
@@ -192,7 +207,8 @@ def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) ->
     with _as_damage(engine, f"{SNAPSHOT_FOLDER}/{snapshot.name}"):
         store, blocks, leased = load_into_table(name, engine, reader)
     view = CommitView(store)
-    return _write_commit_file(engine, name, _head_of(snapshot), view, view.overlay.base.value, blocks, leased)[0]
+    value_of = view.overlay.base.value
+    return _write_commit_file(engine, name, _head_of(snapshot), view, value_of, blocks, leased.items())[0]
 
 
 def load_into_table(
@@ -238,11 +254,15 @@ def load_into_table(
 
 def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> SnapshotInfo:
     """Write a snapshot with the state of a commit, and compare all records with its digest."""
-    store, _ = open_store(commit, engine, for_long=True)
-    writer = _writer(engine, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info))
-    with _as_damage(engine, f"{ENGINE_FOLDER}/{commit.table}"):
-        for chunk in store.capture():
-            writer.write(chunk)
+    file = f"{COMMIT_FOLDER}/{commit.info.name}"
+    with closing(open_reader(SnapshotReader, engine.disk, file, engine.keyring)) as reader:
+        with _as_damage(engine, file):
+            export = CommitExport(reader, skipped=(BLOCKS, TABLE))
+        table = engine.open(commit.table, for_long=True)
+        writer = _writer(engine, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info))
+        with _as_damage(engine, f"{ENGINE_FOLDER}/{commit.table}"):
+            for chunk in export.chunks(table):
+                writer.write(chunk)
     return writer.commit()
 
 
@@ -270,8 +290,8 @@ def _past_of(engine: StorageEngine, file: str) -> PastValues:
 
 
 def _block_chunks(blocks: Blocks) -> list[bytes]:
-    largest = [*mapping_chunks(TABLE, blocks.largest)] or [msgpack.packb((TABLE, (), ()))]
-    return [*mapping_chunks(BLOCKS, blocks.sizes), *largest]
+    largest = [*mapping_chunks(TABLE, blocks.largest.items())] or [msgpack.packb((TABLE, (), ()))]
+    return [*mapping_chunks(BLOCKS, blocks.sizes.items()), *largest]
 
 
 def _read_blocks(chunks: Iterable[bytes]) -> Blocks:
@@ -289,7 +309,7 @@ def _write_commit_file(
     view: Iterable[bytes],
     value_of: Callable[[bytes, int], bytes],
     blocks: Blocks,
-    leased: dict[bytes, int],
+    leased: Iterable[tuple[bytes, int]],
 ) -> tuple[SnapshotInfo, list[bytes]]:
     state = (chunk for chunk in view if chunk_kind(chunk) not in (CHANGES, SIGNS))
     writer = _writer(engine, temporary_file(COMMIT_FOLDER, name), head)

@@ -1,7 +1,8 @@
 """Runs a job of an engine in a child process, where it cannot hold the interpreter's lock of the node.
 
-The job and its result pass as msgpack through the standard input and output of the child. The child ends when its
-input is closed, so it does not outlive a node that is killed. Encryption keys also pass only through that pipe.
+The job and its result pass as msgpack through the standard input and output of the child. If the job has an iterator,
+the child asks for each of its items. The child ends when its input is closed, so it does not outlive a node that is
+killed. Encryption keys also pass only through that pipe.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import fields
 from functools import partial
-from typing import Any, Final, TypeVar
+from itertools import islice
+from queue import SimpleQueue
+from typing import IO, Any, Final, TypeVar
 
 import msgpack
 
@@ -31,6 +34,7 @@ from raftkv.engine.commit_files import (
     ingest_snapshot,
     write_commit,
     write_defragmented_commit,
+    write_long_commit,
 )
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.sealed_engine import run_with_keys
@@ -74,10 +78,13 @@ _JOBS: Final[tuple[Callable[..., Any], ...]] = (
     write_defragmented_commit,
     write_commit,
     run_with_keys,
+    write_long_commit,
 )
 _VALUES: Final[tuple[Any, ...]] = (Configuration, EngineCommit, SnapshotHead, SnapshotInfo, SnapshotMeta, MasterKeys)
 _KEYRING_CODE: Final = 64  # of msgpack's extension types; the lower ones are places in _VALUES
 _JOB_CODE: Final = 65
+_ITERATOR_CODE: Final = 66
+_NEXT: Final = "next"  # the child's request for an item; the reply is a list with it, which is empty at the end
 
 
 def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable[[], bool], *settings: int) -> T:
@@ -85,7 +92,8 @@ def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable
 
     :param module: calls :func:`serve_job` when it is run.
     :param root: the data directory.
-    :param job: lists among its arguments are emptied, so that their memory is free while the child works.
+    :param job: lists among its arguments are emptied, so that their memory is free while the child works. One
+        argument may be an iterator, which this thread reads.
     :param settings: further arguments of the child's engine.
     :raises raftkv.errors.SnapshotFailed: the child could not start, or was killed or cancelled.
     """
@@ -104,16 +112,20 @@ def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable
     assert child.stdin is not None  # for mypy: both are pipes
     assert child.stdout is not None
     outcome: list[Any] | None = None
+    items = next((argument for argument in job.args if isinstance(argument, Iterator)), iter(()))
     # These errors mean that the child has ended, which is reported with its status.
     with contextlib.suppress(BrokenPipeError, msgpack.OutOfData), child:
         try:
-            child.stdin.writelines(_pieces([_JOBS.index(job.func), *job.args], msgpack.Packer(default=_encode)))
-            child.stdin.flush()
+            _write(child.stdin, [_JOBS.index(job.func), *job.args])
             with selectors.PollSelector() as selector:
                 selector.register(child.stdout, selectors.EVENT_READ)
                 while outcome is None and not is_cancelled():
-                    if selector.select(_CANCEL_CHECK_SECONDS):
-                        outcome = _read(child.stdout)
+                    if not selector.select(_CANCEL_CHECK_SECONDS):
+                        continue
+                    if (message := _messages(child.stdout).unpack()) == _NEXT:
+                        _write(child.stdin, [*islice(items, 1)])
+                    else:
+                        outcome = message
         finally:
             child.kill()
     if outcome is None:
@@ -123,6 +135,11 @@ def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable
         raise {"damage": CorruptData, "full": NoRoom, "disk": StorageError, "bug": InvariantViolation}[kind](*details)
     result: T = details[0]
     return result
+
+
+def _write(pipe: IO[bytes], message: object) -> None:
+    pipe.writelines(_pieces(message, msgpack.Packer(default=_encode)))
+    pipe.flush()
 
 
 def _pieces(value: object, packer: msgpack.Packer) -> Iterator[bytes]:
@@ -141,6 +158,8 @@ def _encode(value: Any) -> msgpack.ExtType:
         return msgpack.ExtType(0, value.encode())
     if isinstance(value, Keyring):
         return msgpack.ExtType(_KEYRING_CODE, msgpack.packb(value.keys, default=_encode))
+    if isinstance(value, Iterator):
+        return msgpack.ExtType(_ITERATOR_CODE, b"")
     if callable(value):
         return msgpack.ExtType(_JOB_CODE, bytes([_JOBS.index(value)]))
     content = {field.name: getattr(value, field.name) for field in fields(value)}
@@ -152,17 +171,34 @@ def _decode(code: int, data: bytes) -> object:
         return Keyring(msgpack.unpackb(data, ext_hook=_decode), secrets.token_bytes)
     if code == _JOB_CODE:
         return _JOBS[data[0]]
+    if code == _ITERATOR_CODE:
+        return _items_of_parent()
     return _VALUES[code](**msgpack.unpackb(data, ext_hook=_decode)) if code else Configuration.decode(data)
 
 
-def _read(pipe: Any) -> Any:
+def _messages(pipe: Any) -> Any:
     # A buffered read would wait for more bytes than the message has.
-    return msgpack.Unpacker(pipe.raw, ext_hook=_decode, read_size=65536).unpack()
+    return msgpack.Unpacker(pipe.raw, ext_hook=_decode, read_size=65536)
 
 
-def _exit_with_parent() -> None:
-    os.read(sys.stdin.fileno(), 1)
-    os._exit(1)
+_replies: Final[SimpleQueue[list[Any]]] = SimpleQueue()  # in the child
+
+
+def _items_of_parent() -> Iterator[Any]:
+    while True:
+        _write(sys.stdout.buffer, _NEXT)
+        if not (reply := _replies.get()):
+            return
+        yield reply.pop()
+
+
+def _read_replies() -> None:
+    """Pass on what the node sends, and exit when it has ended."""
+    try:
+        for reply in _messages(sys.stdin.buffer):
+            _replies.put(reply)
+    finally:
+        os._exit(1)
 
 
 def serve_job(make_engine: Callable[..., StorageEngine]) -> None:
@@ -172,8 +208,8 @@ def serve_job(make_engine: Callable[..., StorageEngine]) -> None:
         signal.signal(ignored, signal.SIG_IGN)
     gc.disable()
     try:
-        number, *arguments = _read(sys.stdin.buffer)
-        threading.Thread(target=_exit_with_parent, daemon=True).start()
+        number, *arguments = _messages(sys.stdin.buffer).unpack()
+        threading.Thread(target=_read_replies, daemon=True).start()
         outcome: object = ("", _JOBS[number](*arguments, make_engine(sys.argv[1], *map(int, sys.argv[2:]))))
     except CorruptData as error:
         outcome = ("damage", error.path, error.offset, error.reason.partition(": ")[2])
@@ -182,6 +218,5 @@ def serve_job(make_engine: Callable[..., StorageEngine]) -> None:
     except Exception:  # stops the node
         outcome = ("bug", f"a job of the engine failed: {traceback.format_exc()}")
     with contextlib.suppress(BrokenPipeError):  # the node has ended
-        sys.stdout.buffer.write(msgpack.packb(outcome, default=_encode))
-        sys.stdout.buffer.flush()
+        _write(sys.stdout.buffer, outcome)
     os._exit(0)

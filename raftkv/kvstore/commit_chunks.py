@@ -147,7 +147,8 @@ def overlay_of(store: Store) -> Overlay:
 class CommitView:
     """Freezes the overlay of a store, and yields the chunks of that moment while writes continue.
 
-    The header is the first one. An empty chunk stands for a portion of other work. :meth:`close` must follow.
+    The header is the first one, and the changes precede ``SUMS``. An empty chunk stands for a portion of other work.
+    :meth:`close` must follow.
 
     :ivar size_bytes: of the keys and values in the whole state.
     """
@@ -171,7 +172,7 @@ class CommitView:
         for frozen in layers:
             for parts in _portions(chain.from_iterable(frozen.items()), 2, CHUNK_RECORDS):
                 yield pack((CHANGES, parts[::2], parts[1::2]))
-            yield from mapping_chunks(SIGNS, frozen.signs)
+            yield from mapping_chunks(SIGNS, frozen.signs.items())
         yield pack(self._sums)
         while self._segments:
             _, segment = self._segments.popleft()  # freeing all compacted ones at the end would be a pause
@@ -211,9 +212,9 @@ def _last_change(layers: list[OverlayLayer], key: bytes) -> Record | None:
     return next((layer[key] for layer in reversed(layers) if key in layer), None)
 
 
-def mapping_chunks(kind: int, numbers: dict[bytes, int]) -> Iterator[bytes]:
-    """Yield a mapping as chunks ``(kind, keys, numbers)``."""
-    for parts in _portions(chain.from_iterable(numbers.items()), 2, CHUNK_RECORDS):
+def mapping_chunks(kind: int, numbers: Iterable[tuple[bytes, int]]) -> Iterator[bytes]:
+    """Yield the items of a mapping as chunks ``(kind, keys, numbers)``."""
+    for parts in _portions(chain.from_iterable(numbers), 2, CHUNK_RECORDS):
         yield msgpack.packb((kind, parts[::2], parts[1::2]))
 
 

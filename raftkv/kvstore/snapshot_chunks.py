@@ -25,7 +25,7 @@ readers refuse unknown versions, levels and kinds.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Any, Final
@@ -165,6 +165,68 @@ class SnapshotHeader:
         )
 
 
+def record_chunks(source: Iterable[tuple[bytes, Record]], records_weight: int) -> Iterator[bytes]:
+    """Yield the chunks of records that are in key order.
+
+    :raises SnapshotError: they do not have this part of the digest.
+    """
+    pack, weight = msgpack.Packer().pack, 0
+    keys: list[bytes] = []
+    records: list[Record] = []
+    chunk_bytes = 0
+    for key, record in source:
+        keys.append(key)
+        records.append(record)
+        chunk_bytes += len(key) + len(record[0])
+        if chunk_bytes >= CHUNK_BYTES or len(keys) == CHUNK_RECORDS:
+            weight += records_sum(keys, records)
+            yield pack((RECORDS, 0, keys, records))
+            keys, records, chunk_bytes = [], [], 0
+    if (weight + records_sum(keys, records) - records_weight) % MODULUS:
+        raise SnapshotError("the records do not match the digest of the state")
+    if keys:
+        yield pack((RECORDS, 0, keys, records))
+
+
+def history_chunks(history: Iterable[tuple[int, Slot | None]], compact_revision: int) -> Iterator[bytes]:
+    """Yield the chunks of the slots that :meth:`raftkv.kvstore.history.History.capture` yields."""
+    pack = msgpack.Packer().pack
+    changes: list[tuple[Any, ...]] = []
+    chunk_bytes = 0
+    for change in _changes(history, compact_revision):
+        changes.append(change)
+        if len(change) > 1:
+            previous = change[2]
+            chunk_bytes += len(change[1]) + (len(previous[0]) if type(previous) is tuple else 0)
+        if chunk_bytes >= CHUNK_BYTES or len(changes) == CHUNK_CHANGES:
+            yield pack((HISTORY, 0, changes))
+            changes, chunk_bytes = [], 0
+    if changes:
+        yield pack((HISTORY, 0, changes))
+
+
+def _changes(history: Iterable[tuple[int, Slot | None]], oldest: int) -> Iterator[tuple[Any, ...]]:
+    for revision, slot in history:
+        if slot is None:
+            yield (revision,)
+        else:
+            key, record, previous = slot
+            # Nodes remember deletions before the compact revision for different times; leave them out.
+            known = previous if type(previous) is not int or previous >= oldest else None
+            yield (revision, key, known, record is None)
+
+
+def with_end(chunks: Iterable[bytes], before_end: Callable[[], object] = bool) -> Iterator[bytes]:
+    """Yield all other chunks of a snapshot, and then the last one."""
+    count = checksum = 0
+    for chunk in chunks:
+        count += 1
+        checksum = extend(checksum, chunk)
+        yield chunk
+    before_end()
+    yield msgpack.packb((END, count, checksum))
+
+
 class SnapshotView:
     """The state at one moment as chunks, which are created when they are read. It can be read once.
 
@@ -226,66 +288,19 @@ class SnapshotView:
             closed()
 
     def _make_chunks(self) -> Generator[bytes, None, None]:
-        chunks = checksum = 0
-        for chunk in chain(
-            [self.header.pack()],
-            self._record_chunks(),
-            self._history_chunks(),
-            self._lease_chunks(),
-            self._ticket_chunks(),
-            self._mark_chunks(),
-            self._session_chunks(),
-            self._account_chunks(),
-        ):
-            chunks += 1
-            checksum = extend(checksum, chunk)
-            yield chunk
-        self._end()
-        yield msgpack.packb((END, chunks, checksum))
-
-    def _record_chunks(self) -> Iterator[bytes]:
-        pack, weight = msgpack.Packer().pack, 0
-        keys: list[bytes] = []
-        records: list[Record] = []
-        chunk_bytes = 0
-        for key, record in self._records:
-            keys.append(key)
-            records.append(record)
-            chunk_bytes += len(key) + len(record[0])
-            if chunk_bytes >= CHUNK_BYTES or len(keys) == CHUNK_RECORDS:
-                weight += records_sum(keys, records)
-                yield pack((RECORDS, 0, keys, records))
-                keys, records, chunk_bytes = [], [], 0
-        if (weight + records_sum(keys, records) - self._records_weight) % MODULUS:
-            raise SnapshotError("the records do not match the digest of the state")
-        if keys:
-            yield pack((RECORDS, 0, keys, records))
-
-    def _history_chunks(self) -> Iterator[bytes]:
-        pack = msgpack.Packer().pack
-        changes: list[tuple[Any, ...]] = []
-        chunk_bytes = 0
-        for change in self._changes():
-            changes.append(change)
-            if len(change) > 1:
-                previous = change[2]
-                chunk_bytes += len(change[1]) + (len(previous[0]) if type(previous) is tuple else 0)
-            if chunk_bytes >= CHUNK_BYTES or len(changes) == CHUNK_CHANGES:
-                yield pack((HISTORY, 0, changes))
-                changes, chunk_bytes = [], 0
-        if changes:
-            yield pack((HISTORY, 0, changes))
-
-    def _changes(self) -> Iterator[tuple[Any, ...]]:
-        oldest = self.header.compact_revision
-        for revision, slot in self._history:
-            if slot is None:
-                yield (revision,)
-            else:
-                key, record, previous = slot
-                # Nodes remember deletions before the compact revision for different times; leave them out.
-                known = previous if type(previous) is not int or previous >= oldest else None
-                yield (revision, key, known, record is None)
+        yield from with_end(
+            chain(
+                [self.header.pack()],
+                record_chunks(self._records, self._records_weight),
+                history_chunks(self._history, self.header.compact_revision),
+                self._lease_chunks(),
+                self._ticket_chunks(),
+                self._mark_chunks(),
+                self._session_chunks(),
+                self._account_chunks(),
+            ),
+            self._end,
+        )
 
     def _account_chunks(self) -> Iterator[bytes]:
         pack = msgpack.Packer().pack

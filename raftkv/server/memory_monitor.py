@@ -33,6 +33,7 @@ _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
 _OVERLAY_SHARE: Final = 1 / 16  # if commits are slow, a node and its child process each take three times the overlay
+_MOST_JOB_SHARE: Final = 1 / 8  # with more, writes would be refused below 70 %
 _LEAST_CACHE_SHARE: Final = 1 / 8
 _LEAST_ACCOUNT_SHARE: Final = 1 / 16
 
@@ -40,6 +41,7 @@ _LEAST_ACCOUNT_BYTES: Final = 32 * 1024 * 1024  # for a few of the largest reque
 _REQUEST_GROWTH: Final = 3  # near the limit, leaves room for the copies that requests make between two measurements
 _BESIDE_CACHE_BYTES: Final = 1024**3  # below the alarm, for everything but an engine's cache
 _LEAST_OVERLAY_BYTES: Final = 8 * 1024 * 1024
+_JOB_BYTES: Final = 32 * 1024 * 1024  # of an engine's child process, without the changes that it writes
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
 _KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and again after its delete
 _ENTRY_GROWTH: Final = 16  # the largest ratio of an entry's memory in the state to its size
@@ -125,6 +127,8 @@ class MemoryMonitor:
         self._lowest_limit_bytes = 0  # for the first alarm
         self._excess: dict[str, int] = {}  # the setting and the system's limit, if that is lower
         self._children_bytes = self._reusable_bytes = self._unmeasured_bytes = 0
+        self._idle_children_bytes = 0  # while the engine had no job
+        self._job_bytes = 0  # kept free for an engine's commit, which no refusal can stop
         self._program_bytes = self._resident_bytes = gauge.own_bytes() if gauge else 0
         self._next_survey = self._next_trim = self._next_limit = seconds()
         self._received_bytes = 0  # the memory of the last snapshot that has arrived, or more
@@ -206,6 +210,8 @@ class MemoryMonitor:
         self._check_setting(self._limits.max_memory_bytes)
         self._size_cache()
         self._children_bytes = gauge.children_bytes()
+        if not self._states.is_writing:
+            self._idle_children_bytes = self._children_bytes
         if not 0 < (_ALARM_SHARE - _END_SHARE) * self._lowest_limit_bytes <= self._resident_bytes:
             self._reusable_bytes = 0
         elif now >= self._next_trim:
@@ -223,6 +229,10 @@ class MemoryMonitor:
         usable_bytes = (1 - _SPARE_SHARE) * limit - _PENDING_BYTES - _KEY_RESERVE_BYTES * keys
         self._full_bytes = int(min(max(usable_bytes, _LEAST_FULL_SHARE * limit), _MOST_FULL_SHARE * limit))
         self._exhausted_bytes = (self._full_bytes + limit) // 2
+        if self._has_engine:
+            self._job_bytes = int(min(_JOB_BYTES + self.overlay_bytes(), _MOST_JOB_SHARE * limit))
+            usable_bytes = max(usable_bytes - self._job_bytes, _LEAST_FULL_SHARE * limit)
+            self._full_bytes = min(self._full_bytes, int(usable_bytes))
         if is_default:
             # It needs no reserve, since the system kills no process for it.
             self._full_bytes = min(self._full_bytes, self._high_bytes or limit)
@@ -267,12 +277,13 @@ class MemoryMonitor:
 
         held_bytes = self.account.held_bytes()
         least_bytes = min(_LEAST_ACCOUNT_BYTES, _LEAST_ACCOUNT_SHARE * self._limit_bytes)
-        self._size_account(resident_bytes - held_bytes, least_bytes)
+        job_bytes = max(min(self._job_bytes, self._job_bytes + self._idle_children_bytes - self._children_bytes), 0)
+        self._size_account(resident_bytes + job_bytes - held_bytes, least_bytes)
         # Responses give way to data, so that slow readers make no cluster read-only. Pending writes become data.
         passing_bytes = held_bytes - self.account.writes.held_bytes()
         used_bytes = resident_bytes - self._reusable_bytes - passing_bytes
         # The least account may end above the exhausted level. A node that lags for it would refuse all reads.
-        lasting_bytes = resident_bytes - min(passing_bytes, least_bytes)
+        lasting_bytes = resident_bytes + job_bytes - min(passing_bytes, least_bytes)
         # Freed memory is no help near the limit, since objects of another size may not fit into it.
         is_nearly_exhausted = reaches(lasting_bytes, self._exhausted_bytes, True)
         refused = self._refused
@@ -367,7 +378,7 @@ class MemoryMonitor:
     def holds_two_states(self) -> bool:
         """Return whether the node can keep its state while it loads another one."""
         own_state_bytes = self._resident_bytes - self._program_bytes
-        return self._has_engine or self._fits_beside_state(max(self._received_bytes, own_state_bytes))
+        return self._fits_beside_state(max(self._received_bytes, own_state_bytes))
 
     def _fits_beside_state(self, state_bytes: int) -> bool:
         limit = min(self._limit_bytes, self._lowest_limit_bytes)

@@ -95,6 +95,7 @@ class MemoryAccount:
 
     def __init__(self) -> None:
         self.responses, self.requests, self.writes = Share(), Share(), Share()
+        self.size_bytes = sys.maxsize
         self.is_short = False
 
     def held_bytes(self) -> int:
@@ -103,6 +104,7 @@ class MemoryAccount:
 
     def resize(self, size_bytes: int) -> None:
         """Set how much requests may hold together, including what they hold now. It releases nothing."""
+        self.size_bytes = size_bytes
         self.responses.size_bytes = size_bytes * 3 // 4
         self.requests.size_bytes = self.writes.size_bytes = size_bytes // 8
         self.is_short = size_bytes < PLENTY_BYTES

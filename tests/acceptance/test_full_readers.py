@@ -27,6 +27,7 @@ from tests.acceptance.full_node_cases import KV, WATCH, Case, Data, expect
 from tests.acceptance.port_connections import Connection, Refused, connect
 from tests.functional.processes import Node, Response
 from tests.support.supervised_nodes import MIB, SMALL_KEYS, SupervisedTestCase, write_large, write_small
+from tests.tools.rehearsal.machine import family
 
 LIMIT_MIB = 512
 CLOSE_MIB = 496
@@ -35,6 +36,7 @@ CROWD = 8
 FLOOD = 32  # connections
 PATIENCE_SECONDS = 40  # for a request that must work beside stalled clients, which a node closes after 75 s
 SPARE_KEYS = 1024
+MEDIUM_WRITES = 110
 OVERLOAD = "overloaded|too many requests"
 LAGGING = "out of date|no leader"  # of a node whose buffers have just exhausted its memory
 TIMEOUT = "timeout|timed out"
@@ -46,6 +48,18 @@ BROKEN = (OSError, http.client.HTTPException)
 
 def write_medium(node: Node, number: int, lease: int) -> Response:
     return write_small(node, number, lease, base64.b64encode(random.Random(number).randbytes(7500)).decode())
+
+
+def overwrite(node: Node, number: int, lease: int) -> Response:
+    """Add values to the history that are too short to be left on disk."""
+    value = base64.b64encode(random.Random(number).randbytes(750)).decode()
+    puts = [{"op": "put", "key": f"data/busy/{each}", "value": value, "lease": lease} for each in range(SMALL_KEYS)]
+    return node.request("POST", "/v1/txn", {"success": puts}, limit=60)
+
+
+def write_for_engine(node: Node, number: int, lease: int) -> Response:
+    """Write records, which take no memory with an engine, and then fill the memory with their history."""
+    return (write_medium if number < MEDIUM_WRITES else overwrite)(node, number, lease)
 
 
 def processor_ticks(node: Node) -> int:
@@ -79,18 +93,15 @@ class TableTests(SynchronousTestCase):
 class FullReaderTests(SupervisedTestCase):
     """n2 has an HTTP worker. A full node passes on the leadership, so the one with the most room leads."""
 
-    def start_full(self, write: Callable[..., Response], data: Data, most_writes: int = 0, **settings: Any) -> None:
-        """Start and fill the nodes.
-
-        :param most_writes: ends the filling of nodes that never refuse.
-        """
+    def start_full(self, write: Callable[..., Response], data: Data, **settings: Any) -> None:
+        """Start and fill the nodes."""
         own = {"n2": {"httpWorkers": 1}, "n3": {"engine": "rocksdb"} if "engine" in settings else {}}
         history = {"maxBytes": 0}  # so that a watch can read all the data
         first = self.start(LIMIT_MIB, LIMIT_MIB, LIMIT_MIB, own=own, history=history, **settings)[0]
         self.faults: list[str] = []
         self.outcomes: set[str] = set()  # of the clients of the present step
         self.exhausted: list[Node] = []  # before that step
-        self.data, self.most_writes, self.spare_keys = data, most_writes, itertools.count()
+        self.data, self.has_engine, self.spare_keys = data, "engine" in settings, itertools.count()
         first.control("PUT", "/v1/auth/users/operator", {"password": cases.ACCOUNT["password"], "roles": ["admin"]})
         token = first.control("POST", "/v1/auth/tokens", {"user": "operator"}).json["token"]
         for node in self.nodes:
@@ -108,17 +119,17 @@ class FullReaderTests(SupervisedTestCase):
     def fill_up(self) -> None:
         """Write until the cluster refuses, also after the nodes have freed their buffers."""
 
-        def has_enough() -> bool:
-            return bool(self.most_writes) and self.nodes[0].status(60)["revision"] >= self.most_writes
-
         def is_full() -> bool:
             written = len(self.acknowledged)
-            self.fill(self.write, [self.leader(self.nodes)], has_enough, next(connections))
+            self.fill(self.write, [self.leader(self.nodes)], connections=next(connections))
             self.settle(self.nodes)
-            return has_enough() or (not self.most_writes and len(self.acknowledged) == written)
+            return len(self.acknowledged) == written and not any(map(is_committing, self.nodes))
+
+        def is_committing(node: Node) -> bool:
+            return len(family(node.process.pid)) > 1 + node.settings.get("httpWorkers", 0)
 
         # The buffers of many writers would fill the nodes, and their writes would time out with an engine.
-        connections = itertools.chain([2 if self.most_writes else 16], itertools.repeat(2))
+        connections = itertools.chain([2 if self.has_engine else 16], itertools.repeat(2))
         self.wait_until(is_full, "the nodes to be full")
         self.assert_same_state(self.nodes)
         self.report("filled")
@@ -128,8 +139,12 @@ class FullReaderTests(SupervisedTestCase):
         """Note what the nodes hold."""
         limit = 1000 + (1 + 2 * CROWD) * self.data.keys_per_part
         page = ask(self.nodes[0], f"{KV}Range", {**cases.WHOLE, "limit": limit, "keys_only": True})
-        keys = [record.key for record in page.kvs]
-        self.data.count, self.data.keys = page.count, [key.decode() for key in keys[:1000]]
+        keys, self.data.count = [record.key for record in page.kvs], page.count
+        while page.more and len(keys) < limit:
+            request = {**cases.WHOLE, "key": keys[-1] + b"\0", "limit": limit - len(keys), "keys_only": True}
+            page = ask(self.nodes[0], f"{KV}Range", request)
+            keys += [record.key for record in page.kvs]
+        self.data.keys = [key.decode() for key in keys[:1000]]
         self.data.parts = list(itertools.pairwise(keys[:: self.data.keys_per_part]))[: 1 + 2 * CROWD]
 
     def count(self) -> int:
@@ -365,8 +380,7 @@ class FullReaderTests(SupervisedTestCase):
         self.survive("n2", "n3", "n1")
 
     def test_engines(self) -> None:
-        """The same holds for nodes whose engines have more values of 10 kB than fit into memory."""
-        self.start_full(
-            write_medium, Data(keys_per_write=SMALL_KEYS, keys_per_part=300, read_bytes=4 * MIB), 450, engine="lmdb"
-        )
+        """The same holds for nodes with an engine, which have values of 10 kB, and whose history fills the memory."""
+        data = Data(keys_per_write=SMALL_KEYS, keys_per_part=300, read_bytes=4 * MIB)
+        self.start_full(write_for_engine, data, engine="lmdb")
         self.survive("n1", "n2", "n3")

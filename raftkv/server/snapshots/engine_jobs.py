@@ -30,7 +30,7 @@ from raftkv.engine.table_base import TableBase
 from raftkv.errors import CorruptData, NoRoom, ShuttingDown, SnapshotFailed, StorageError
 from raftkv.interfaces import IBatchWorker
 from raftkv.kvstore import Store
-from raftkv.kvstore.commit_chunks import CommitView
+from raftkv.kvstore.commit_chunks import SUMS, CommitView, chunk_kind
 from raftkv.kvstore.overlay import Overlay
 from raftkv.persistence.data_directory import COMMIT_FOLDER, ENGINE_FOLDER, SNAPSHOT_FOLDER
 from raftkv.persistence.file_access import storage_errors
@@ -51,11 +51,18 @@ _KEY_PAUSE_FACTOR: Final = 10  # after a failed change of the key, commits keep 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineEnvironment:
-    """The engine of a node, and the threads that wait for its jobs."""
+    """The engine of a node, and the threads that wait for its jobs.
+
+    :ivar in_reactor: lets such a thread call a function in the reactor; see :func:`raftkv.persistence.worker.wait_for`.
+    :ivar packed_bytes: how much of the state besides its changes is packed before a commit's job starts. The job
+        fetches the rest while it writes, so that the history and the sessions are not in memory twice.
+    """
 
     engine: StorageEngine
     commit_worker: IBatchWorker
     export_worker: IBatchWorker
+    in_reactor: Callable[[Callable[[], list[bytes]], Callable[[], bool]], list[bytes]]
+    packed_bytes: int = 4 * 1024 * 1024
 
 
 @dataclass(slots=True, eq=False)
@@ -75,6 +82,41 @@ class _Job:
     def check(self) -> None:
         if self.is_cancelled:
             raise CancelledError("the job of the engine was cancelled")
+
+
+class _ViewSlices:
+    """Packs the view of a commit in slices of the reactor's time, and closes it at its end.
+
+    :ivar state_bytes: size of the chunks so far, from the end of the changes on.
+    """
+
+    def __init__(
+        self, view: CommitView, job: _Job, *, clock: IReactorTime, share: Callable[[], float], most_bytes: int
+    ) -> None:
+        self.state_bytes = 0
+        self.has_ended = False
+        self._view, self._chunks = view, iter(view)
+        self._job = job
+        self._clock = clock
+        self._share = share
+        self._most_bytes = most_bytes
+        self._paused = clock.seconds()
+
+    def take(self) -> list[bytes]:
+        """Return the next chunks."""
+        self._job.check()  # the store of a cancelled job may be discarded
+        now, taken, full_bytes = self._clock.seconds(), [], self.state_bytes + self._most_bytes
+        end = now + max(_SLICE_SECONDS, SliceSettings().earned_seconds(now - self._paused, self._share()))
+        for chunk in self._chunks:
+            taken += [chunk] if chunk else []
+            if self.state_bytes or chunk_kind(chunk) == SUMS:
+                self.state_bytes += len(chunk)
+            self._paused = self._clock.seconds()
+            if self._paused >= end or self.state_bytes >= full_bytes:
+                return taken
+        self.has_ended = True
+        self._view.close()
+        return taken
 
 
 class EngineJobs:
@@ -106,6 +148,8 @@ class EngineJobs:
         self._engine = environment.engine
         self._commit_calls = BlockingCalls(environment.commit_worker)
         self._export_calls = BlockingCalls(environment.export_worker)
+        self._in_reactor = environment.in_reactor
+        self._packed_bytes = environment.packed_bytes
         self._saved = saved
         self._calls = calls
         self._clock = clock
@@ -115,6 +159,7 @@ class EngineJobs:
         self._jobs: list[_Job] = []
         self._keyring = saved.keyring
         self._next_key_change_seconds = 0.0
+        self._keeps_key = False  # from a failed change of the key until the next commit
 
     def start(self) -> None:
         """Start the workers, and remove the tables of jobs that a crash has interrupted."""
@@ -161,22 +206,27 @@ class EngineJobs:
         previous, chunks = self.current, []
         function = commit_files.write_defragmented_commit if self._defragments else commit_files.write_commit
         self._defragments = False
-        with self._job(head.meta.index, previous) as job:
-            with closing(view):
-                end = self._clock.seconds() + _SLICE_SECONDS
-                for chunk in view:
-                    chunks += [chunk] if chunk else []
-                    if (paused := self._clock.seconds()) >= end:
-                        await deferLater(self._clock, 0)
-                        job.check()
-                        now = self._clock.seconds()
-                        end = now + max(_SLICE_SECONDS, SliceSettings().earned_seconds(now - paused, share()))
+        with self._job(head.meta.index, previous) as job, closing(view):
+            slices = _ViewSlices(view, job, clock=self._clock, share=share, most_bytes=self._packed_bytes)
+            chunks += slices.take()
+            while not slices.has_ended and slices.state_bytes < self._packed_bytes:
+                await deferLater(self._clock, 0)
+                chunks += slices.take()
             await self._hold_key(job)
-            key_id, stem = job.key_id, job.name
+            key_id, stem, sent_bytes = job.key_id, job.name, slices.state_bytes
+
+            def rest() -> Iterator[list[bytes]]:
+                while not slices.has_ended:
+                    yield self._in_reactor(slices.take, lambda: job.is_cancelled)
 
             async def write(label: bytes, chunks: list[bytes]) -> _Written:
+                if slices.state_bytes > sent_bytes:
+                    raise SnapshotFailed("the attempt with the new key has used up the state of this commit")
                 job.name = table_name(stem, label)
-                return await self._run(job, self._commit_calls, partial(function, job.name, previous, head, chunks))
+                call = partial(function, job.name, previous, head, chunks)
+                if not slices.has_ended:
+                    call = partial(commit_files.write_long_commit, rest(), call.func, *call.args)
+                return await self._run(job, self._commit_calls, call)
 
             written = None
             if previous and table_key_id(previous.table) != key_id and await self._may_change_key(job, previous, view):
@@ -187,6 +237,7 @@ class EngineJobs:
             )
             space = await self._call(job, self._commit_calls, partial(self._engine.space, job.name))
             commit, self.space = await self._install_commit(job, info), space
+            self._keeps_key = False
             return commit, base
 
     async def _may_change_key(self, job: _Job, previous: EngineCommit, view: CommitView) -> bool:
@@ -194,7 +245,7 @@ class EngineJobs:
             with storage_errors("statvfs", job.engine.disk.root):
                 return int(job.engine.disk.free_bytes())
 
-        if self._clock.seconds() < self._next_key_change_seconds:
+        if self._keeps_key or self._clock.seconds() < self._next_key_change_seconds:
             return False
         # The present table may be compressed, and an encrypted one is not.
         table_bytes = max(self.space.live_bytes, view.size_bytes + _RECORD_BYTES * view.key_count)
@@ -210,6 +261,7 @@ class EngineJobs:
             self._log.warn("the engine's records keep their key: {reason}", reason=error)
         now = self._clock.seconds()
         self._next_key_change_seconds = now + _KEY_PAUSE_FACTOR * (now - began)
+        self._keeps_key = True
         failed, job.name = job.name, ""
         await self._remove_files(failed)
         return None

@@ -206,7 +206,11 @@ class SimulatedCluster:
             watch=watch,
             keyring=life.keyring,
             engine=lambda name: EngineEnvironment(
-                engine=SimulatedEngine(node.disk), commit_worker=worker(), export_worker=worker()
+                engine=SimulatedEngine(node.disk),
+                commit_worker=worker(),
+                export_worker=worker(),
+                in_reactor=lambda function, is_cancelled: function(),
+                packed_bytes=1024,
             ),
             archive=self.archive_of(name, life.clock),
         )

@@ -41,7 +41,21 @@ MUTANTS = (
         name="lags-for-its-readers",
         rule="The responses in the least account do not make a node lag.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit(MONITOR, "resident_bytes - min(passing_bytes, least_bytes)", "resident_bytes"),),
+        edits=(Edit(MONITOR, "job_bytes - min(passing_bytes, least_bytes)", "job_bytes"),),
+        hints=("tests.unit.server.test_memory_monitor",),
+    ),
+    Mutant(
+        name="no-room-for-a-commit",
+        rule="A node with an engine keeps memory free for the process of its next commit.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(MONITOR, "resident_bytes + job_bytes - held_bytes", "resident_bytes - held_bytes"),),
+        hints=("tests.unit.server.test_memory_monitor",),
+    ),
+    Mutant(
+        name="delete-beyond-the-account",
+        rule="With an engine, a delete whose keys do not fit into memory is refused.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/requests/delete_memory.py", "if keys * key_bytes <= room_bytes:", "if True:"),),
         hints=("tests.unit.server.test_memory_monitor",),
     ),
     Mutant(

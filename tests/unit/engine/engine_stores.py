@@ -45,12 +45,12 @@ class Commits:
         name, chunks = next(self._names), [chunk for chunk in view if chunk]
         info, of_base = commit_files.write_commit(name, getattr(self, "newest", None), head, chunks, self.engine)
         base = commit_files.open_base(name, of_base, self.engine)
-        self._install(name, info)
+        self.install(name, info)
         for free in view.renew(base):
             while free(1000):
                 pass
 
-    def _install(self, name: str, info: SnapshotInfo) -> None:
+    def install(self, name: str, info: SnapshotInfo) -> None:
         self.newest = EngineCommit(
             info=self.saved.commits.install(temporary_file(COMMIT_FOLDER, name), info), table=name
         )
@@ -64,7 +64,7 @@ class Commits:
 
     def ingest(self, snapshot: SnapshotInfo) -> None:
         name = next(self._names)
-        self._install(name, commit_files.ingest_snapshot(name, snapshot, self.engine))
+        self.install(name, commit_files.ingest_snapshot(name, snapshot, self.engine))
 
 
 def real_engine(name: str, root: str) -> StorageEngine:

@@ -5,19 +5,21 @@ from __future__ import annotations
 import errno
 import os
 import random
+from collections.abc import Iterator
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.engine.commit_files import export_snapshot, open_store
+from raftkv.engine.commit_files import export_snapshot, open_store, write_commit, write_long_commit
 from raftkv.engine.job_process import run_in_child
 from raftkv.errors import CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import in_session, pack_batch, put
-from raftkv.kvstore.commit_chunks import OverlayRecords, overlay_of
-from tests.unit.engine.engine_stores import Commits
+from raftkv.kvstore.commit_chunks import SUMS, CommitView, OverlayRecords, chunk_kind, overlay_of
+from raftkv.snapshot.snapshot_file import SnapshotInfo
+from tests.unit.engine.engine_stores import Commits, head_of
 from tests.unit.kvstore.helpers import apply
 
 if find_spec("rocksdict") is None:
@@ -146,14 +148,28 @@ class TableTests(SynchronousTestCase):
 class JobProcessTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.engine = RocksEngine(self.mktemp())
-        store, self.commits = Store(OverlayRecords), Commits(self.engine)
-        apply(store, put(b"k", b"v"))
-        self.commits.commit(store)
+        self.store, self.commits = Store(OverlayRecords), Commits(self.engine)
+        apply(self.store, put(b"k", b"v"))
+        self.commits.commit(self.store)
         self.job = partial(export_snapshot, "job", self.commits.newest)
 
     def test_result(self) -> None:
         """A job has the same result in a child process."""
         self.assertEqual(self.engine.run(self.job), self.commits.export())
+
+    def test_iterator(self) -> None:
+        """The child fetches the items of an iterator; an error of the iterator ends it."""
+        apply(self.store, put(b"k", b"w"))
+        chunks = [chunk for chunk in CommitView(self.store) if chunk]
+        sums = [*map(chunk_kind, chunks)].index(SUMS)
+
+        def run(name: str, rest: Iterator[list[bytes]]) -> SnapshotInfo:
+            arguments = (name, self.commits.newest, head_of(self.store), chunks[:sums])
+            return self.engine.run(partial(write_long_commit, rest, write_commit, *arguments))[0]
+
+        self.assertRaises(ZeroDivisionError, run, "failed", (1 / 0 for _ in "1"))
+        self.commits.install("long", run("long", iter([[], chunks[sums : sums + 2], chunks[sums + 2 :]])))
+        self.assertEqual(self.commits.open().digest(), self.store.digest())
 
     def test_error(self) -> None:
         """It also has the same error."""

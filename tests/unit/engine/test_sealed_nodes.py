@@ -12,7 +12,8 @@ from twisted.logger import capturedLogs
 
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.engine.sealed_engine import table_key_id
-from raftkv.errors import KeyUnavailable, RaftKVError
+from raftkv.errors import KeyUnavailable, RaftKVError, SnapshotFailed
+from raftkv.kvstore import commit_chunks
 from raftkv.kvstore.commands import put
 from raftkv.offline.directory_inspection import inspect
 from raftkv.persistence.data_directory import load_existing_meta
@@ -111,6 +112,21 @@ class KeyChangeTests(SealedNodeTestCase):
         self.assertEqual(self.wait(self.replica().snapshotter.save_again()).key_id, "none")
         self.assertEqual((self.table_keys(), self.alarms()), ({"k1"}, ["encryption_delayed"]))
         self.wait(self.replica().backups.defragment())
+        self.assert_has(self.acknowledged)
+
+    def test_space_ends_late(self) -> None:
+        """If the attempt has fetched a long history already, the next commit succeeds with the old key."""
+        self.begin(3, history_max_revisions=1000)
+        self.write(100)
+        self.patch(commit_chunks, "SEGMENT_REVISIONS", 10)
+        self.rotate("k1")
+        self.advance(1)
+        self.disk.fail_next("sync", "commits/", code=errno.ENOSPC)
+        self.cluster.nodes["n1"].reload_keys(keys("none", "k1"))
+        self.wait(self.replica().snapshotter.save_again()).trap(SnapshotFailed)
+        self.write(1)
+        self.until(lambda: self.alarms() == ["encryption_delayed"])
+        self.restart()
         self.assert_has(self.acknowledged)
 
     def test_wrong_key(self) -> None:

@@ -10,7 +10,7 @@ from itertools import count
 from twisted.logger import capturedLogs, formatEvent
 
 from raftkv.cli.cluster_checks import check_cluster
-from raftkv.errors import DiskFull, NoLeader, StateBehind
+from raftkv.errors import DiskFull, LimitReached, NoLeader, StateBehind
 from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, keepalive, put, transaction
 from raftkv.kvstore.store_restorer import StartRestorer
 from raftkv.raft.disk_condition import Memory
@@ -366,7 +366,7 @@ class MemoryTests(MemoryTestCase):
         self.assertEqual(self.read(self.follower, b"0")[0], b"")
 
 
-class CacheTests(MemoryTestCase):
+class EngineTests(MemoryTestCase):
     def _compose(self, config, world):
         config = replace(config, engine="rocksdb", engine_cache_bytes=4 * GIB)
         return super()._compose(config, world)
@@ -381,6 +381,65 @@ class CacheTests(MemoryTestCase):
             self.memories[self.follower].size_bytes = limit_bytes
             self.run_for(11)
         self.assertEqual(sizes, [LIMIT_BYTES // 8, GIB // 16, 2 * GIB, 4 * GIB])
+
+    def test_room_for_commit(self):
+        """Requests get no memory that a commit needs, and its process does not count twice."""
+        memory, replica = self.memories[self.follower], self.replica(self.follower)
+        memory.size_bytes = GIB // 2
+        self.run_for(11)
+        self.use(0.5, [self.follower])
+        room_bytes = replica.account.size_bytes
+        self.assertLess(memory.own_bytes() + room_bytes + GIB // 16, 0.9 * memory.size_bytes)
+        self.cluster.nodes[self.follower].life.workers[3].stall()
+        self.call(put(b"k", b""))
+        self.run_in(self.follower, replica.snapshotter.take_out_of_turn)
+        self.use(0.1, [self.follower], "child_bytes")
+        self.assertApproximates(replica.account.size_bytes, room_bytes, 1000)
+        self.use(0.15, [self.follower], "child_bytes")
+        self.assertLess(replica.account.size_bytes, room_bytes - GIB // 100)
+
+    def test_lags_before_commit(self):
+        """A node is exhausted when its next commit would not fit, but is not full below 70 %."""
+        for share, level in ((0.69, Memory.AMPLE), (0.725, Memory.FULL), (0.75, Memory.EXHAUSTED)):
+            self.use(share, [self.follower])
+            self.assertIs(self.cluster.nodes[self.follower].raft.memory, level)
+
+    def test_large_delete(self):
+        """A delete whose keys would not fit into memory is refused, also in a transaction; its parts pass."""
+        for memory in self.memories.values():
+            memory.size_bytes = 4 * LIMIT_BYTES
+        self.run_for(11)
+        self.add_keys(24)
+        self.run_for(5)
+        for command in (delete_range(b"", b""), transaction([], [transaction([], [], [delete_range(b"0", b"a")])])):
+            refusal = self.call(command, self.follower)
+            self.assertIsInstance(refusal, LimitReached)
+            self.assertRegex(str(refusal), "deleting 1200 keys at once exceeds .* at most 1000 at a time")
+        self.assertEqual(self.call(delete_range(b"", b"2"))[2], 312)
+        self.assertEqual(self.call(delete_range(b"", b""))[2], 888)
+
+    def test_large_delete_with_room(self):
+        """With enough memory, it passes."""
+        for memory in self.memories.values():
+            memory.size_bytes = 8 * LIMIT_BYTES
+        self.run_for(11)
+        self.add_keys(24)
+        self.assertEqual(self.call(delete_range(b"", b""))[2], 1200)
+
+    def test_one_state_at_a_time(self):
+        """A node frees its state before its engine loads a snapshot, if both do not fit."""
+        self.add_keys(16)
+        store = self.replica(self.follower).state()
+        self.cluster.network.partition([self.follower], [self.leader, self.other])
+        self.add_keys(2)
+        self.run_in(self.leader, self.replica(self.leader).backups.defragment)
+        self.run_for(3)
+        self.cluster.network.heal()
+        self.cluster.clock.run_while(lambda: store.key_count, limit_seconds=10)
+        self.assertIs(self.replica(self.follower).state(), store)
+        self.assertRaises(NoLeader, store.get, b"0")
+        self.assert_all_serve()
+        self.assertEqual(self.read(self.follower, b"0")[0], b"")
 
 
 class RightLimitTests(MemoryTestCase):

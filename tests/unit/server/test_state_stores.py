@@ -10,6 +10,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from raftkv.errors import SnapshotFailed
+from raftkv.kvstore import commit_chunks
+from raftkv.kvstore.commands import compact
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots.state_store import StateStore
 from raftkv.snapshot.snapshot_file import SnapshotInfo
@@ -120,3 +122,19 @@ class FileStoreTests(EngineTestCase):
 class EngineStoreTests(FileStoreTests):
     engine = "rocksdb"
     folder = "commits"
+
+    def test_long_history(self) -> None:
+        """The job fetches a long history itself, and gets that of the capture, even if it is compacted meanwhile."""
+        self.begin(snapshot_threshold_bytes=10**6, history_max_revisions=1000)
+        self.write(100)
+        store, meta, worker = self.replica().state(), self.meta(), self.cluster.nodes["n1"].life.workers[3]
+        self.patch(commit_chunks, "SEGMENT_REVISIONS", 10)
+        worker.stall()
+        saving = self.save()
+        self.write(3)
+        self.replica().write([compact(store.revision)], lambda outcome: None)
+        self.advance(1)
+        worker.resume()
+        self.result(saving)
+        loaded = self.load(meta).records.history
+        self.assertEqual([key for key, _, _ in loaded.slots_after(0)], self.acknowledged[:-3])

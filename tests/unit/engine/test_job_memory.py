@@ -1,0 +1,49 @@
+"""Commits and exports need no second copy of the history, the leased keys and the sessions."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+from collections.abc import Callable
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.engine.commit_files import write_commit
+from raftkv.kvstore import Store
+from raftkv.kvstore.commands import grant, put, transaction
+from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
+from tests.unit.engine.engine_stores import Commits, head_of, real_engine
+from tests.unit.kvstore.helpers import apply
+
+MIB = 1024 * 1024
+
+
+def peak_bytes(function: Callable[[], object]) -> int:
+    tracemalloc.start()
+    try:
+        function()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+class JobMemoryTests(SynchronousTestCase):
+    """The state has 16 MB of leased keys, which are in the history too."""
+
+    def setUp(self) -> None:
+        self.store, self.commits = Store(OverlayRecords), Commits(real_engine("rocksdb", self.mktemp()))
+        apply(self.store, grant(10**6))
+        chance = random.Random(1)
+        for _ in range(125):
+            apply(self.store, transaction([], [put(chance.randbytes(1000), b"", lease=1) for _ in range(128)]))
+        self.commits.commit(self.store)
+
+    def test_commit(self) -> None:
+        """A commit takes the rest of the state chunk by chunk."""
+        rest = ([chunk] for chunk in CommitView(self.store) if chunk)
+        arguments = ("next", self.commits.newest, head_of(self.store), [], self.commits.engine)
+        self.assertLess(peak_bytes(lambda: write_commit(*arguments, rest=rest)), 10 * MIB)
+
+    def test_export(self) -> None:
+        """An export does not load the state."""
+        self.assertLess(peak_bytes(self.commits.export), 10 * MIB)
