@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater, react
+from twisted.internet.threads import blockingCallFromThread
 from twisted.python.failure import Failure
 
 from benchmarks.large_state import copy_node, key_of, saved_states
@@ -37,7 +38,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.commands import compact, pack_batch, put
 from raftkv.kvstore.commit_chunks import CommitView, overlay_of
 from raftkv.persistence.data_directory import load_existing_meta
-from raftkv.persistence.worker import BlockingCalls, ThreadWorker, wait_for
+from raftkv.persistence.worker import BlockingCalls, ThreadWorker
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment, EngineJobs
@@ -134,7 +135,7 @@ class EngineRun(StoreRun):
                 engine=engine,
                 commit_worker=ThreadWorker(reactor, "commit"),
                 export_worker=ThreadWorker(reactor, "export"),
-                in_reactor=partial(wait_for, reactor),
+                in_reactor=partial(blockingCallFromThread, reactor),
             ),
             saved=self._saved,
             calls=self._calls,

@@ -19,7 +19,7 @@ from typing import Any, Final
 from prometheus_client import ProcessCollector
 from twisted.application.service import IService
 from twisted.internet.defer import Deferred, execute
-from twisted.internet.threads import deferToThreadPool
+from twisted.internet.threads import blockingCallFromThread, deferToThreadPool
 from twisted.logger import Logger
 
 from raftkv import checksums
@@ -64,7 +64,7 @@ from raftkv.persistence.key_file import MasterKeys, load_keys
 from raftkv.persistence.key_file_watch import KeyFileWatch
 from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
-from raftkv.persistence.worker import SyncLatency, ThreadWorker, wait_for
+from raftkv.persistence.worker import SyncLatency, ThreadWorker
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.server.background_work import ProgressLog
@@ -403,7 +403,7 @@ def _engine(name: str, config: NodeConfig, reactor: Any, open_files: int) -> Eng
         engine=load_engine(name, config.data_dir, cache_bytes=config.engine_cache_bytes, open_files=table_files),
         commit_worker=ThreadWorker(reactor, "raftkv-commit"),
         export_worker=ThreadWorker(reactor, "raftkv-export"),
-        in_reactor=partial(wait_for, reactor),
+        in_reactor=partial(blockingCallFromThread, reactor),
     )
 
 

@@ -67,7 +67,8 @@ class CommitExport:
     def _history(self) -> Iterator[tuple[int, Slot | None]]:
         # A commit of revision ad3ab6f may divide a change between two chunks.
         parts = chain.from_iterable(reversed(_unpacked(self._reader.chunk_at(at))[1]) for at in reversed(self._past))
-        slots: Iterator[Any] = (slot[::-1] for slot in slots_in(parts) if type(slot[2]) is bytes)
+        backwards: Iterator[Any] = slots_in(parts)
+        slots = ((key, new, old) for old, new, key in backwards if type(key) is bytes)
         for age, count in enumerate(reversed(self._counts)):
             for slot in islice(slots, count) if count else [None]:
                 yield self._header.revision - age, slot

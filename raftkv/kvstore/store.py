@@ -336,6 +336,11 @@ class Store:
         """
         return complete(self.count_in_steps(start, end, revision))
 
+    def count_latest(self, start: bytes, end: bytes) -> int:
+        """Do the same with the changes of an incomplete revision, which is always quick."""
+        self._revision_to_read(0)
+        return self._records.count(start, end or None)
+
     def count_in_steps(self, start: bytes, end: bytes | None, revision: int) -> Steps[int]:
         """Do the same as :meth:`count`. Entries may be applied between two steps.
 

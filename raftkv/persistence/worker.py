@@ -4,7 +4,6 @@
 * :class:`SyncLatency` decides whether the reactor thread may do the work itself. To pass a small write to a thread and
   to receive the report takes two thread switches and about twelve system calls, as long as the sync of a fast disk.
 * :class:`BlockingCalls` runs single functions, with a Deferred for each.
-* :func:`wait_for` lets such a function use the reactor's data.
 """
 
 from __future__ import annotations
@@ -14,9 +13,9 @@ import time
 import traceback
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, fail
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -29,7 +28,6 @@ Done = Callable[[list[Any], BaseException | None], None]
 _THE_END: Final = object()  # the last item before a stop
 _WEIGHT: Final = 1 / 32  # weight of the newest duration in the average
 _AT_FIRST_SECONDS: Final = 1.0  # a disk counts as slow until about two hundred fast operations
-_CANCEL_CHECK_SECONDS: Final = 0.05
 T = TypeVar("T")
 
 
@@ -248,26 +246,6 @@ class BlockingCalls:
         """Refuse new calls; the Deferred fires when all earlier ones are reported."""
         self._is_stopping = True
         return self._worker.stop()
-
-
-def wait_for(reactor: IReactorFromThreads, function: Callable[[], T], is_cancelled: Callable[[], bool]) -> T:
-    """Like ``blockingCallFromThread``, but do not keep the process alive if the reactor never makes the call.
-
-    :raises CancelledError: the wait was cancelled, or the main thread has ended.
-    """
-    call, ended = _Call(function), threading.Event()
-
-    def run() -> None:
-        call.run()
-        ended.set()
-
-    reactor.callFromThread(run)
-    while not ended.wait(_CANCEL_CHECK_SECONDS):
-        if is_cancelled() or not threading.main_thread().is_alive():
-            raise CancelledError("the reactor has not made a call")
-    if call.failure is not None:
-        call.failure.raiseException()
-    return cast(T, call.result)
 
 
 def _process(calls: list[Any]) -> None:

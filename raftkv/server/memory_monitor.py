@@ -33,7 +33,7 @@ _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
 _OVERLAY_SHARE: Final = 1 / 16  # if commits are slow, a node and its child process each take three times the overlay
-_MOST_JOB_SHARE: Final = 1 / 8  # with more, writes would be refused below 70 %
+_MOST_JOB_SHARE: Final = 1 / 8
 _LEAST_CACHE_SHARE: Final = 1 / 8
 _LEAST_ACCOUNT_SHARE: Final = 1 / 16
 
@@ -283,9 +283,11 @@ class MemoryMonitor:
         passing_bytes = held_bytes - self.account.writes.held_bytes()
         used_bytes = resident_bytes - self._reusable_bytes - passing_bytes
         # The least account may end above the exhausted level. A node that lags for it would refuse all reads.
-        lasting_bytes = resident_bytes + job_bytes - min(passing_bytes, least_bytes)
+        lasting_bytes = resident_bytes - min(passing_bytes, least_bytes)
         # Freed memory is no help near the limit, since objects of another size may not fit into it.
         is_nearly_exhausted = reaches(lasting_bytes, self._exhausted_bytes, True)
+        # With all of it, a small node would be exhausted almost as soon as it is full.
+        lasting_bytes += min(job_bytes, (self._exhausted_bytes - self._full_bytes) // 2)
         refused = self._refused
         if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.last_index):
             self._refused = None

@@ -126,7 +126,7 @@ class FullReaderTests(SupervisedTestCase):
             return len(self.acknowledged) == written and not any(map(is_committing, self.nodes))
 
         def is_committing(node: Node) -> bool:
-            return len(family(node.process.pid)) > 1 + node.settings.get("httpWorkers", 0)
+            return len([*family(node.process.pid)]) > 1 + node.settings.get("httpWorkers", 0)
 
         # The buffers of many writers would fill the nodes, and their writes would time out with an engine.
         connections = itertools.chain([2 if self.has_engine else 16], itertools.repeat(2))

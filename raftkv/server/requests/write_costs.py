@@ -139,7 +139,7 @@ class WriteCosts:
         :raises BaseUnreadable: the engine failed to read.
         """
         rate, balance = limits.write_bytes_per_second, self._balance(limits, turn, store.applied_index)
-        parts = _Parts(innermost(command), is_repeat=_is_repeat(store, command))
+        parts = _Parts(innermost(command), is_repeat=is_repeat(store, command))
         cost_bytes = size_of(command) + KEY_BYTES * parts.count
         uses_allowance = is_upkeep and not parts.ranges and cost_bytes <= balance.allowance
         if balance.left <= 0 and not uses_allowance:
@@ -178,7 +178,8 @@ class WriteCosts:
         return balance
 
 
-def _is_repeat(store: Store, command: Command) -> bool:
+def is_repeat(store: Store, command: Command) -> bool:
+    """Return whether the session of a command has its answer."""
     if command[0] != SESSION:
         return False
     _, client_id, sequence, _, _ = command

@@ -53,7 +53,7 @@ _KEY_PAUSE_FACTOR: Final = 10  # after a failed change of the key, commits keep 
 class EngineEnvironment:
     """The engine of a node, and the threads that wait for its jobs.
 
-    :ivar in_reactor: lets such a thread call a function in the reactor; see :func:`raftkv.persistence.worker.wait_for`.
+    :ivar in_reactor: lets such a thread call a function in the reactor, and wait for its result.
     :ivar packed_bytes: how much of the state besides its changes is packed before a commit's job starts. The job
         fetches the rest while it writes, so that the history and the sessions are not in memory twice.
     """
@@ -61,7 +61,7 @@ class EngineEnvironment:
     engine: StorageEngine
     commit_worker: IBatchWorker
     export_worker: IBatchWorker
-    in_reactor: Callable[[Callable[[], list[bytes]], Callable[[], bool]], list[bytes]]
+    in_reactor: Callable[[Callable[[], list[bytes]]], list[bytes]]
     packed_bytes: int = 4 * 1024 * 1024
 
 
@@ -217,7 +217,7 @@ class EngineJobs:
 
             def rest() -> Iterator[list[bytes]]:
                 while not slices.has_ended:
-                    yield self._in_reactor(slices.take, lambda: job.is_cancelled)
+                    yield self._in_reactor(slices.take)
 
             async def write(label: bytes, chunks: list[bytes]) -> _Written:
                 if slices.state_bytes > sent_bytes:

@@ -209,7 +209,7 @@ class SimulatedCluster:
                 engine=SimulatedEngine(node.disk),
                 commit_worker=worker(),
                 export_worker=worker(),
-                in_reactor=lambda function, is_cancelled: function(),
+                in_reactor=lambda function: function(),
                 packed_bytes=1024,
             ),
             archive=self.archive_of(name, life.clock),

@@ -41,7 +41,7 @@ MUTANTS = (
         name="lags-for-its-readers",
         rule="The responses in the least account do not make a node lag.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit(MONITOR, "job_bytes - min(passing_bytes, least_bytes)", "job_bytes"),),
+        edits=(Edit(MONITOR, "resident_bytes - min(passing_bytes, least_bytes)", "resident_bytes"),),
         hints=("tests.unit.server.test_memory_monitor",),
     ),
     Mutant(

@@ -85,7 +85,7 @@ MUTANTS = (
     _mutant(
         "repeat-over-scan-limit",
         "The repeat of an applied transaction is not refused for its ranges.",
-        Edit(COSTS, "is_repeat=_is_repeat(store, command)", "is_repeat=False"),
+        Edit(COSTS, "is_repeat=is_repeat(store, command)", "is_repeat=False"),
         LIMITS,
     ),
     _mutant(

@@ -5,17 +5,15 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
-from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
 from raftkv.errors import InvariantViolation, ShuttingDown
 from raftkv.interfaces import IBatchWorker
-from raftkv.persistence.worker import BlockingCalls, SyncLatency, ThreadWorker, wait_for
+from raftkv.persistence.worker import BlockingCalls, SyncLatency, ThreadWorker
 from raftkv.testing.disk import PowerLoss
 from raftkv.testing.worker import ClockWorker
 
@@ -455,18 +453,3 @@ class HereTests(SynchronousTestCase):
         self.assertFalse(self.submit(1, here=False))
         self.worker.submit(2, here=True)
         self.assertEqual((len(self.threads), len(self.reported)), (1, 1))
-
-
-class WaitTests(SynchronousTestCase):
-    """A worker's thread waits for a call in the reactor."""
-
-    def test_outcome(self) -> None:
-        """It gets the result or the error."""
-        reactor = SimpleNamespace(callFromThread=lambda function: function())
-        self.assertEqual(wait_for(reactor, lambda: 1, bool), 1)
-        self.assertRaises(ZeroDivisionError, wait_for, reactor, lambda: 1 / 0, bool)
-
-    def test_stopped_reactor(self) -> None:
-        """A cancelled wait ends, although the call is never made."""
-        reactor = SimpleNamespace(callFromThread=lambda function: None)
-        self.assertRaises(CancelledError, wait_for, reactor, self.fail, lambda: True)

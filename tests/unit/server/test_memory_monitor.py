@@ -6,14 +6,16 @@ import gc
 import weakref
 from dataclasses import replace
 from itertools import count
+from types import SimpleNamespace
 
 from twisted.logger import capturedLogs, formatEvent
 
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.errors import DiskFull, LimitReached, NoLeader, StateBehind
-from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, keepalive, put, transaction
+from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, in_session, keepalive, put, transaction
 from raftkv.kvstore.store_restorer import StartRestorer
 from raftkv.raft.disk_condition import Memory
+from raftkv.server.requests.delete_memory import delete_refusal
 from raftkv.server.state import leader_tasks
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings
@@ -400,7 +402,7 @@ class EngineTests(MemoryTestCase):
 
     def test_lags_before_commit(self):
         """A node is exhausted when its next commit would not fit, but is not full below 70 %."""
-        for share, level in ((0.69, Memory.AMPLE), (0.725, Memory.FULL), (0.75, Memory.EXHAUSTED)):
+        for share, level in ((0.69, Memory.AMPLE), (0.73, Memory.FULL), (0.77, Memory.FULL), (0.8, Memory.EXHAUSTED)):
             self.use(share, [self.follower])
             self.assertIs(self.cluster.nodes[self.follower].raft.memory, level)
 
@@ -415,16 +417,22 @@ class EngineTests(MemoryTestCase):
             refusal = self.call(command, self.follower)
             self.assertIsInstance(refusal, LimitReached)
             self.assertRegex(str(refusal), "deleting 1200 keys at once exceeds .* at most 1000 at a time")
-        self.assertEqual(self.call(delete_range(b"", b"2"))[2], 312)
+        either = transaction([], [delete_range(b"", b"2")], [delete_range(b"2", b"")])
+        self.assertEqual(self.call(either)[0], OK)
         self.assertEqual(self.call(delete_range(b"", b""))[2], 888)
 
     def test_large_delete_with_room(self):
-        """With enough memory, it passes."""
+        """With enough memory, it passes. Its repeat gets the kept answer, even if it would not fit."""
         for memory in self.memories.values():
             memory.size_bytes = 8 * LIMIT_BYTES
         self.run_for(11)
         self.add_keys(24)
-        self.assertEqual(self.call(delete_range(b"", b""))[2], 1200)
+        command = in_session(b"client", 1, delete_range(b"", b""))
+        self.assertEqual(self.call(command)[2], 1200)
+        self.add_keys(24)
+        self.use(0.6)
+        self.assertIsInstance(self.call(delete_range(b"", b"")), LimitReached)
+        self.assertEqual(self.call(command)[2], 1200)
 
     def test_one_state_at_a_time(self):
         """A node frees its state before its engine loads a snapshot, if both do not fit."""
@@ -438,6 +446,8 @@ class EngineTests(MemoryTestCase):
         self.cluster.clock.run_while(lambda: store.key_count, limit_seconds=10)
         self.assertIs(self.replica(self.follower).state(), store)
         self.assertRaises(NoLeader, store.get, b"0")
+        write = SimpleNamespace(proposed=[delete_range(b"1", b"2")], authors=(), callers=())
+        self.assertIsInstance(delete_refusal(store, write, 0), NoLeader)
         self.assert_all_serve()
         self.assertEqual(self.read(self.follower, b"0")[0], b"")
 
