@@ -7,6 +7,7 @@ import os
 import shutil
 from typing import Final
 
+from raftkv.kvstore.revision_slots import LARGE_VALUE_BYTES
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.file_access import storage_errors
@@ -27,7 +28,7 @@ class TableFolders:
     :param root: the data directory.
     """
 
-    large_value_bytes = 1024
+    large_value_bytes = LARGE_VALUE_BYTES
     keyring = NO_KEYS
 
     def __init__(self, root: str) -> None:

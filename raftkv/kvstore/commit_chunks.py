@@ -251,6 +251,7 @@ class CommitRestorer(Restorer):
         self.overlay = cast(OverlayRecords, self._records).overlay
         self._first_revision: int | None = None
         self._past: list[list[Any]] = []
+        self._unpaired: dict[Record, Record] = {}  # each is also the previous record of its key's next change
 
     def feed(self, chunk: bytes) -> None:
         if chunk_kind(chunk) not in (SUMS, PAST, LEASED):
@@ -258,13 +259,7 @@ class CommitRestorer(Restorer):
             return
         kind, *contents = msgpack.unpackb(chunk, use_list=False)
         if kind == PAST:
-            large_bytes = self._records.large_bytes
-            self._past.append(
-                [
-                    without_value(part, large_bytes) if type(part) is tuple and len(part[0]) >= large_bytes else part
-                    for part in contents[0]
-                ]
-            )
+            self._past.append([self._shared(part) if type(part) is tuple else part for part in contents[0]])
         elif kind == SUMS:
             self._records.weight, usage, self._first_revision = contents
             self._records.count_usage().restore(usage)
@@ -272,7 +267,14 @@ class CommitRestorer(Restorer):
             for key, lease in zip(*contents, strict=True):
                 self._leases.attach(lease, key)
 
+    def _shared(self, record: Record) -> Record:
+        """Return one object for both occurrences of a record; two would double the memory of the history."""
+        if len(record[0]) >= self._records.large_bytes:
+            record = without_value(record, self._records.large_bytes)
+        return self._unpaired.pop(record, None) or self._unpaired.setdefault(record, record)
+
     def _finish_history(self) -> None:
+        self._unpaired = {}
         if self._first_revision is None:
             super()._finish_history()
             return

@@ -28,6 +28,7 @@ Slot = tuple[bytes, Record | None, Previous]
 Block = tuple[Any, ...]
 
 RECORD_BYTES: Final = 250  #: memory of the objects of a past record, without the bytes of its key and value
+LARGE_VALUE_BYTES: Final = 1024  #: from this length on, an engine leaves a value of the history on disk
 _TOMBSTONE_BYTES: Final = 100
 
 

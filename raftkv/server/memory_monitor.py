@@ -210,7 +210,7 @@ class MemoryMonitor:
         self._check_setting(self._limits.max_memory_bytes)
         self._size_cache()
         self._children_bytes = gauge.children_bytes()
-        if not self._states.is_writing:
+        if not (self._has_engine and self._states.is_writing):
             self._idle_children_bytes = self._children_bytes
         if not 0 < (_ALARM_SHARE - _END_SHARE) * self._lowest_limit_bytes <= self._resident_bytes:
             self._reusable_bytes = 0
@@ -364,12 +364,13 @@ class MemoryMonitor:
 
         Once the file is installed, each start of the node would load it.
         """
-        if self._has_engine:
+        if self._has_engine and not self.account.is_short:  # no bound would spare it a pass through all records
+            self._refused = None
             return
         info = reader.info
         state_bytes = most_memory_bytes(raw_bytes=info.raw_bytes, chunks=info.chunks)
         if not self._fits_beside_state(state_bytes):
-            state_bytes = memory_bytes(reader.chunks())
+            state_bytes = memory_bytes(reader.chunks(), has_engine=self._has_engine)
         self._received_bytes = state_bytes
         fits = self._fits(state_bytes)
         self._refused = (
@@ -387,7 +388,8 @@ class MemoryMonitor:
         return not 0 < _ALARM_SHARE * limit <= self._resident_bytes + state_bytes
 
     def _fits(self, state_bytes: int) -> bool:
-        return not 0 < self._exhausted_bytes <= self._program_bytes + self._children_bytes + state_bytes
+        children_bytes = max(self._children_bytes, self._idle_children_bytes + self._job_bytes)
+        return not 0 < self._exhausted_bytes <= self._program_bytes + children_bytes + state_bytes
 
     def _require_room(self, state_bytes: int) -> None:
         if not self._fits(state_bytes):

@@ -8,7 +8,16 @@ from typing import Any
 
 from tests.functional.processes import RAFTKV, Node, environment
 from tests.support.released.programs import MixedClusterTestCase
-from tests.support.supervised_nodes import MIB, SMALL_KEYS, TIMING, SupervisedTestCase, Write, write_large, write_small
+from tests.support.supervised_nodes import (
+    MIB,
+    SMALL_KEYS,
+    TIMING,
+    SupervisedTestCase,
+    Write,
+    overwrite,
+    write_large,
+    write_small,
+)
 
 
 class SupervisedTests(SupervisedTestCase):
@@ -65,8 +74,29 @@ class SupervisedTests(SupervisedTestCase):
         self.wait_until(lambda: self.fill(write_large, self.nodes, has_enough) or has_enough(), "700 MB")
         self.assert_recovers(write_large)
 
-    def outgrow_one_node(self, write: Write) -> None:
-        first, second, small = self.start(512, 512, 160, snapshotInterval=5)
+    def test_history_of_engines(self) -> None:
+        """Nodes with an engine that are full of their history restart, and catch up from a snapshot."""
+        first, restarted, absent = self.start(
+            512, 512, 512, engine="lmdb", own={"n2": {"engine": "rocksdb"}}, history={"maxBytes": 0}
+        )
+        self.fill(overwrite, self.nodes, lambda: absent.status(60)["machine"]["memory_used_bytes"] > 280 * MIB, 2)
+        absent.kill()
+        for _ in range(2):
+            self.fill(overwrite, [first, restarted], connections=2)
+            for node in (first, restarted):
+                self.call(node, "POST", "/v3/maintenance/defragment", {})
+        self.report("filled")
+        absent.start()
+        self.wait_ready(absent, limit_seconds=300)
+        self.wait_logged(absent, "n3: restored the snapshot up to")
+        self.restart(restarted)
+        self.assert_same_state(self.nodes)
+        self.report("returned and restarted")
+        self.compact(first)
+        self.assert_recovers(overwrite)
+
+    def outgrow_one_node(self, write: Write, small_mib: int = 160, **settings: Any) -> None:
+        first, second, small = self.start(512, 512, small_mib, snapshotInterval=5, **settings)
         self.fill(write, [first, second], lambda: first.status(60)["machine"]["memory_used_bytes"] > 220 * MIB)
         self.assertEqual(["memory_full" in self.alarms(node) for node in self.nodes], [False, False, True])
         self.wait_until(lambda: "which is too much for n3" in small.log(), "a refused snapshot")
@@ -86,6 +116,10 @@ class SupervisedTests(SupervisedTestCase):
     def test_small_node_with_small_values(self) -> None:
         """The same holds for small values."""
         self.outgrow_one_node(write_small)
+
+    def test_small_node_with_an_engine(self) -> None:
+        """The same holds for the history of nodes with an engine."""
+        self.outgrow_one_node(overwrite, 192, engine="lmdb", history={"maxBytes": 0})
 
 
 class UpgradeTests(MixedClusterTestCase):

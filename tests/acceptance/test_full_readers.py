@@ -26,7 +26,7 @@ from tests.acceptance import full_node_cases as cases
 from tests.acceptance.full_node_cases import KV, WATCH, Case, Data, expect
 from tests.acceptance.port_connections import Connection, Refused, connect
 from tests.functional.processes import Node, Response
-from tests.support.supervised_nodes import MIB, SMALL_KEYS, SupervisedTestCase, write_large, write_small
+from tests.support.supervised_nodes import MIB, SMALL_KEYS, SupervisedTestCase, overwrite, write_large, write_small
 from tests.tools.rehearsal.machine import family
 
 LIMIT_MIB = 512
@@ -48,13 +48,6 @@ BROKEN = (OSError, http.client.HTTPException)
 
 def write_medium(node: Node, number: int, lease: int) -> Response:
     return write_small(node, number, lease, base64.b64encode(random.Random(number).randbytes(7500)).decode())
-
-
-def overwrite(node: Node, number: int, lease: int) -> Response:
-    """Add values to the history that are too short to be left on disk."""
-    value = base64.b64encode(random.Random(number).randbytes(750)).decode()
-    puts = [{"op": "put", "key": f"data/busy/{each}", "value": value, "lease": lease} for each in range(SMALL_KEYS)]
-    return node.request("POST", "/v1/txn", {"success": puts}, limit=60)
 
 
 def write_for_engine(node: Node, number: int, lease: int) -> Response:
@@ -91,11 +84,14 @@ class TableTests(SynchronousTestCase):
 
 
 class FullReaderTests(SupervisedTestCase):
-    """n2 has an HTTP worker. A full node passes on the leadership, so the one with the most room leads."""
+    """A full node passes on the leadership, so the one with the most room leads.
+
+    Without an engine, n2 has an HTTP worker. With one, that would leave it too little for the data, and it would lag.
+    """
 
     def start_full(self, write: Callable[..., Response], data: Data, **settings: Any) -> None:
         """Start and fill the nodes."""
-        own = {"n2": {"httpWorkers": 1}, "n3": {"engine": "rocksdb"} if "engine" in settings else {}}
+        own = {"n3": {"engine": "rocksdb"}} if "engine" in settings else {"n2": {"httpWorkers": 1}}
         history = {"maxBytes": 0}  # so that a watch can read all the data
         first = self.start(LIMIT_MIB, LIMIT_MIB, LIMIT_MIB, own=own, history=history, **settings)[0]
         self.faults: list[str] = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import http.client
 import itertools
@@ -40,6 +41,13 @@ def write_small(node: Node, number: int, lease: int = 0, value: str = "12345678"
         {"op": "put", "key": f"data/{number % 2}/{number}/{each}", "value": value, "lease": lease}
         for each in range(SMALL_KEYS)
     ]
+    return node.request("POST", "/v1/txn", {"success": puts}, limit=60)
+
+
+def overwrite(node: Node, number: int, lease: int = 0) -> Response:
+    """Add values to the history that are too short for an engine to leave on disk."""
+    value = base64.b64encode(random.Random(number).randbytes(750)).decode()
+    puts = [{"op": "put", "key": f"data/busy/{each}", "value": value, "lease": lease} for each in range(SMALL_KEYS)]
     return node.request("POST", "/v1/txn", {"success": puts}, limit=60)
 
 

@@ -1,10 +1,11 @@
-"""Commits and exports need no second copy of the history, the leased keys and the sessions."""
+"""Commits, exports and starts need no second copy of the history, the leased keys and the sessions."""
 
 from __future__ import annotations
 
 import random
 import tracemalloc
 from collections.abc import Callable
+from contextlib import closing
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -12,6 +13,8 @@ from raftkv.engine.commit_files import write_commit
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import grant, put, transaction
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
+from raftkv.kvstore.snapshot_memory import memory_bytes
+from raftkv.snapshot.snapshot_file import SnapshotReader, open_reader
 from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore.helpers import apply
 
@@ -47,3 +50,25 @@ class JobMemoryTests(SynchronousTestCase):
     def test_export(self) -> None:
         """An export does not load the state."""
         self.assertLess(peak_bytes(self.commits.export), 10 * MIB)
+
+
+class LoadedStateTests(SynchronousTestCase):
+    """The history has 4 MB of short values, and as much of long ones."""
+
+    def setUp(self) -> None:
+        store, self.commits = Store(OverlayRecords), Commits(real_engine("rocksdb", self.mktemp()))
+        chance = random.Random(1)
+        for _ in range(40):
+            short = [put(b"%d" % number, chance.randbytes(1000)) for number in range(100)]
+            apply(store, transaction([], [*short, put(b"long", chance.randbytes(10**5))]))
+        self.commits.commit(store)
+
+    def test_start(self) -> None:
+        """A start has each short value in memory once, although the commit has it twice."""
+        self.assertLess(peak_bytes(self.commits.open), 9 * MIB)  # the buffers of the file take 2.5 MiB
+
+    def test_estimate(self) -> None:
+        """The estimate for a snapshot has only what stays in memory."""
+        name = self.commits.export().name
+        with closing(open_reader(SnapshotReader, self.commits.engine.disk, f"snapshots/{name}")) as reader:
+            self.assertApproximates(memory_bytes(reader.chunks(), has_engine=True), 5 * MIB, MIB / 2)
