@@ -41,6 +41,7 @@ _LEAST_ACCOUNT_BYTES: Final = 32 * 1024 * 1024  # for a few of the largest reque
 _REQUEST_GROWTH: Final = 3  # near the limit, leaves room for the copies that requests make between two measurements
 _BESIDE_CACHE_BYTES: Final = 1024**3  # below the alarm, for everything but an engine's cache
 _LEAST_OVERLAY_BYTES: Final = 8 * 1024 * 1024
+_FULL_CACHE_DIVISOR: Final = 8
 _JOB_BYTES: Final = 32 * 1024 * 1024  # of an engine's child process, without the changes that it writes
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
 _KEY_RESERVE_BYTES: Final = 100  # a key takes more memory after a restart, and again after its delete
@@ -244,6 +245,11 @@ class MemoryMonitor:
             size_bytes = min(
                 size_bytes, int(max(_LEAST_CACHE_SHARE * limit, _ALARM_SHARE * limit - _BESIDE_CACHE_BYTES))
             )
+        # Otherwise reads would fill it after the data has filled the node.
+        growth_bytes = size_bytes - self._cache_bytes
+        would_fill = growth_bytes > 0 and 0 < self._full_bytes <= self._resident_bytes + growth_bytes
+        if would_fill or self._node.memory is not Memory.AMPLE:
+            size_bytes //= _FULL_CACHE_DIVISOR
         if size_bytes != self._cache_bytes:
             self._cache_bytes = size_bytes
             self._limit_cache(size_bytes)

@@ -384,6 +384,16 @@ class EngineTests(MemoryTestCase):
             self.run_for(11)
         self.assertEqual(sizes, [LIMIT_BYTES // 8, GIB // 16, 2 * GIB, 4 * GIB])
 
+    def test_cache_of_full_node(self):
+        """A full node has an eighth of its cache, until the whole one fits again."""
+        sizes = []
+        self.patch(SimulatedEngine, "limit_cache", lambda engine, size_bytes: sizes.append(size_bytes))
+        self.cluster.crash(self.follower, power_loss=False)
+        self.cluster.start(self.follower)
+        for share, divisor in ((0.65, 8), (0.73, 64), (0.65, 64), (0.5, 8)):
+            self.use(share, [self.follower])
+            self.assertEqual(sizes[-1], LIMIT_BYTES // divisor)
+
     def test_room_for_commit(self):
         """Requests get no memory that a commit needs, and its process does not count twice."""
         memory, replica = self.memories[self.follower], self.replica(self.follower)
