@@ -54,7 +54,8 @@ from raftkv.persistence.file_access import decode_note, storage_errors, write_no
 
 T = TypeVar("T")
 
-STEP_BYTES: Final = 32 * 1024 * 1024  #: of changed pages, which LMDB keeps in memory until the step ends
+STEP_BYTES: Final = 4 * 1024 * 1024  #: of changed pages and replaced values; a step takes five times as much memory
+UNDO_BYTES: Final = 32 * 1024 * 1024  #: of the deleted values that a commit copies to the undo log
 _MIN_STEP_BYTES: Final = 64 * 1024
 _DATA: Final = "data.mdb"
 _LOCK: Final = "lock.mdb"
@@ -234,14 +235,14 @@ class LmdbEngine(TableFolders):
         written_bytes = max(tree_bytes - before.space.live_bytes, 0)  # by an earlier attempt, at most
         needed_bytes = sum(len(key) + len(value) for key, value in changes if value is not None) - written_bytes
         room_bytes = self.disk.free_bytes() + max(allocated_bytes(os.stat(f"{path}/{_DATA}")) - tree_bytes, 0)
-        if needed_bytes > max(room_bytes - min(room_bytes // 8, STEP_BYTES), _MIN_STEP_BYTES):
+        if needed_bytes > max(room_bytes - min(room_bytes // 8, UNDO_BYTES), _MIN_STEP_BYTES):
             raise NoRoom("write", path, f"the changes need {needed_bytes} bytes, and {room_bytes} are free")
 
     def _write_steps(self, name: str, database: Any, steps: int, changes: Iterator[Change]) -> tuple[int, KeyRanges]:
         """Write changes after so many steps; return the steps and the hidden ranges of the new table."""
         path, others, free_bytes = self._path(name), list(self._notes_of_tables(name)), self.disk.free_bytes()
         step_bytes = min(STEP_BYTES, max(free_bytes // 8, _MIN_STEP_BYTES))
-        undo_limit_bytes = min(STEP_BYTES, free_bytes // 8) if self._may_hide else sys.maxsize
+        undo_limit_bytes = min(UNDO_BYTES, free_bytes // 8) if self._may_hide else sys.maxsize
         hiding = Hiding([other.hidden for other in others], undo_limit_bytes)
         has_more = True
         try:

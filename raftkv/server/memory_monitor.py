@@ -370,9 +370,8 @@ class MemoryMonitor:
 
         Once the file is installed, each start of the node would load it.
         """
-        if self._has_engine and not self.account.is_short:  # no bound would spare it a pass through all records
-            self._refused = None
-            return
+        if self._has_engine and not (self.account.is_short or self._refused):
+            return  # the bound below never fits, so each snapshot would be read once more
         info = reader.info
         state_bytes = most_memory_bytes(raw_bytes=info.raw_bytes, chunks=info.chunks)
         if not self._fits_beside_state(state_bytes):

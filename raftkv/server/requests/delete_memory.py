@@ -67,7 +67,7 @@ def _deleted(store: Store, operations: Iterable[Command]) -> list[_Range]:
 
 
 def _total(ranges: list[_Range]) -> int:
-    return sum([each.keys for each in ranges])
+    return sum([each.keys for each in set(ranges)])
 
 
 def _bytes_per_key(store: Store, deleted: _Range) -> int:

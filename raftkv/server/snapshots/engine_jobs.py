@@ -207,7 +207,7 @@ class EngineJobs:
         function = commit_files.write_defragmented_commit if self._defragments else commit_files.write_commit
         self._defragments = False
         with self._job(head.meta.index, previous) as job, closing(view):
-            slices = _ViewSlices(view, job, clock=self._clock, share=share, most_bytes=self._packed_bytes)
+            slices = _ViewSlices(view, job, clock=self._clock, share=share, most_bytes=self._packed_bytes // 4)
             chunks += slices.take()
             while not slices.has_ended and slices.state_bytes < self._packed_bytes:
                 await deferLater(self._clock, 0)

@@ -52,6 +52,15 @@ class JobMemoryTests(SynchronousTestCase):
         self.assertLess(peak_bytes(self.commits.export), 10 * MIB)
 
 
+class LmdbTests(SynchronousTestCase):
+    def test_large_delete(self) -> None:
+        """The deleted values reach the undo log in small steps."""
+        engine, keys = real_engine("lmdb", self.mktemp()), [b"%05d" % number for number in range(2000)]
+        Commits(engine)
+        engine.write("a", "", [(key, bytes(10_000)) for key in keys])
+        self.assertLess(peak_bytes(lambda: engine.write("b", "a", [(key, None) for key in keys])), 20 * MIB)
+
+
 class LoadedStateTests(SynchronousTestCase):
     """The history has 4 MB of short values, and as much of long ones."""
 

@@ -46,6 +46,7 @@ class LmdbTableTests(SynchronousTestCase):
         self.engine.write("a", "", self.values.items())
         self.data = Path(self.engine.disk.root, "engine/a/data.mdb")
         self.patch(lmdb_engine, "STEP_BYTES", 20_000)
+        self.patch(lmdb_engine, "UNDO_BYTES", 20_000)
 
     def assert_table(self, name: str, values: dict[bytes, bytes]) -> None:
         table = self.engine.open(name)
