@@ -60,6 +60,7 @@ class SpaceReclaimer:
         self._calls = calls
         self._seconds = seconds
         self._working = DeferredLock()
+        self._begun_defragments = self._completed_defragment = 0
         self._next_seconds = 0.0
         self._next_offer_seconds = 0.0
         self._pause_end_seconds = 0.0  # after a long snapshot for an offer
@@ -160,7 +161,15 @@ class SpaceReclaimer:
 
         :return: fails with :exc:`raftkv.errors.SnapshotFailed`, which names the missing bytes, or as a snapshot does.
         """
-        return self._working.run(lambda: ensureDeferred(self._defragment()))
+        earlier = self._begun_defragments
+
+        async def run() -> None:
+            if self._completed_defragment <= earlier:  # otherwise one that began after this call has done its work
+                self._begun_defragments += 1
+                await self._defragment()
+                self._completed_defragment = self._begun_defragments
+
+        return self._working.run(lambda: ensureDeferred(run()))
 
     async def _defragment(self) -> None:
         snapshotter, engine = self._snapshotter, self._engine

@@ -106,6 +106,17 @@ class ReclaimerTests(EngineTestCase):
             self.restart()
             self.assert_has(self.acknowledged)
 
+    def test_simultaneous_defragments(self) -> None:
+        """The calls that arrive during one share the next."""
+        self.fill()
+        snapshotter = self.replica().snapshotter
+        before = snapshotter.taken
+        self.finished(self.replica().backups.defragment())
+        taken, before = snapshotter.taken - before, snapshotter.taken
+        calls = [self.replica().backups.defragment() for _ in range(8)]
+        self.assertEqual([*map(self.finished, calls)], [None] * 8)
+        self.assertEqual(snapshotter.taken - before, 2 * taken)
+
     def test_defragment_lacks_space(self) -> None:
         """The error names the missing bytes, with which it succeeds."""
         for engine in ("memory", "rocksdb"):
