@@ -283,8 +283,9 @@ class MemoryMonitor:
 
         held_bytes = self.account.held_bytes()
         least_bytes = min(_LEAST_ACCOUNT_BYTES, _LEAST_ACCOUNT_SHARE * self._limit_bytes)
-        job_bytes = max(min(self._job_bytes, self._job_bytes + self._idle_children_bytes - self._children_bytes), 0)
-        self._size_account(resident_bytes + job_bytes - held_bytes, least_bytes)
+        # Within its reserve, a job changes no level.
+        resident_bytes -= min(max(self._children_bytes - self._idle_children_bytes, 0), self._job_bytes)
+        self._size_account(resident_bytes + self._job_bytes - held_bytes, least_bytes)
         # Responses give way to data, so that slow readers make no cluster read-only. Pending writes become data.
         passing_bytes = held_bytes - self.account.writes.held_bytes()
         used_bytes = resident_bytes - self._reusable_bytes - passing_bytes
@@ -292,8 +293,8 @@ class MemoryMonitor:
         lasting_bytes = resident_bytes - min(passing_bytes, least_bytes)
         # Freed memory is no help near the limit, since objects of another size may not fit into it.
         is_nearly_exhausted = reaches(lasting_bytes, self._exhausted_bytes, True)
-        # With all of it, a small node would be exhausted almost as soon as it is full.
-        lasting_bytes += min(job_bytes, (self._exhausted_bytes - self._full_bytes) // 2)
+        # With the whole reserve, a small node would be exhausted almost as soon as it is full.
+        lasting_bytes += min(self._job_bytes, (self._exhausted_bytes - self._full_bytes) // 2)
         refused = self._refused
         if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.last_index):
             self._refused = None

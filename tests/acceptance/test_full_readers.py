@@ -55,6 +55,10 @@ def write_for_engine(node: Node, number: int, lease: int) -> Response:
     return (write_medium if number < MEDIUM_WRITES else overwrite)(node, number, lease)
 
 
+def is_committing(node: Node) -> bool:
+    return len([*family(node.process.pid)]) > 1 + node.settings.get("httpWorkers", 0)
+
+
 def processor_ticks(node: Node) -> int:
     return sum(map(int, Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
 
@@ -120,9 +124,6 @@ class FullReaderTests(SupervisedTestCase):
             self.fill(self.write, [self.leader(self.nodes)], connections=next(connections))
             self.settle(self.nodes)
             return len(self.acknowledged) == written and not any(map(is_committing, self.nodes))
-
-        def is_committing(node: Node) -> bool:
-            return len([*family(node.process.pid)]) > 1 + node.settings.get("httpWorkers", 0)
 
         # The buffers of many writers would fill the nodes, and their writes would time out with an engine.
         connections = itertools.chain([2 if self.has_engine else 16], itertools.repeat(2))

@@ -48,7 +48,7 @@ MUTANTS = (
         name="no-room-for-a-commit",
         rule="A node with an engine keeps memory free for the process of its next commit.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit(MONITOR, "resident_bytes + job_bytes - held_bytes", "resident_bytes - held_bytes"),),
+        edits=(Edit(MONITOR, "resident_bytes + self._job_bytes - held_bytes", "resident_bytes - held_bytes"),),
         hints=("tests.unit.server.test_memory_monitor",),
     ),
     Mutant(

@@ -409,6 +409,9 @@ class EngineTests(MemoryTestCase):
         self.assertApproximates(replica.account.size_bytes, room_bytes, 1000)
         self.use(0.15, [self.follower], "child_bytes")
         self.assertLess(replica.account.size_bytes, room_bytes - GIB // 100)
+        self.use(0.1, [self.follower], "child_bytes")
+        self.use(0.78, [self.follower])
+        self.assertIs(self.cluster.nodes[self.follower].raft.memory, Memory.FULL)
 
     def test_lags_before_commit(self):
         """A node is exhausted when its next commit would not fit, but is not full below 70 %."""
