@@ -97,7 +97,8 @@ class SupervisedTests(SupervisedTestCase):
 
     def outgrow_one_node(self, write: Write, small_mib: int = 160, **settings: Any) -> None:
         first, second, small = self.start(512, 512, small_mib, snapshotInterval=5, **settings)
-        self.fill(write, [first, second], lambda: first.status(60)["machine"]["memory_used_bytes"] > 220 * MIB)
+        enough_bytes = max(220, small_mib) * MIB
+        self.fill(write, [first, second], lambda: first.status(60)["machine"]["memory_used_bytes"] > enough_bytes)
         self.assertEqual(["memory_full" in self.alarms(node) for node in self.nodes], [False, False, True])
         self.wait_until(lambda: "which is too much for n3" in small.log(), "a refused snapshot")
         self.report("outgrown")
@@ -118,8 +119,8 @@ class SupervisedTests(SupervisedTestCase):
         self.outgrow_one_node(write_small)
 
     def test_small_node_with_an_engine(self) -> None:
-        """The same holds for the history of nodes with an engine."""
-        self.outgrow_one_node(overwrite, 192, engine="lmdb", history={"maxBytes": 0})
+        """The same holds for the history of nodes with an engine, which need more room for their commits."""
+        self.outgrow_one_node(overwrite, 320, engine="lmdb", history={"maxBytes": 0})
 
 
 class UpgradeTests(MixedClusterTestCase):
