@@ -66,7 +66,7 @@ def _deleted(store: Store, operations: Iterable[Command]) -> list[_Range]:
     return ranges
 
 
-def _total(ranges: list[_Range]) -> int:
+def _total(ranges: Iterable[_Range]) -> int:
     return sum([each.keys for each in set(ranges)])
 
 
