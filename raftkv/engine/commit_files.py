@@ -176,7 +176,7 @@ def write_defragmented_commit(*arguments: Any, **options: Any) -> tuple[Snapshot
 def write_long_commit(
     rest: Iterator[list[bytes]], job: Callable[..., tuple[SnapshotInfo, list[bytes]]], *arguments: Any
 ) -> tuple[SnapshotInfo, list[bytes]]:
-    """Run one of these two jobs with further chunks."""
+    """Run :func:`write_commit` or :func:`write_defragmented_commit` with further chunks."""
     return job(*arguments, rest=rest)
 
 

@@ -33,7 +33,7 @@ _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
 _OVERLAY_SHARE: Final = 1 / 16  # if commits are slow, a node and its child process each take three times the overlay
-_MOST_JOB_SHARE: Final = 1 / 8
+_MOST_JOB_SHARE: Final = 1 / 8  # kept free for an engine's child process
 _LEAST_CACHE_SHARE: Final = 1 / 8
 _LEAST_ACCOUNT_SHARE: Final = 1 / 16
 
@@ -245,7 +245,7 @@ class MemoryMonitor:
             size_bytes = min(
                 size_bytes, int(max(_LEAST_CACHE_SHARE * limit, _ALARM_SHARE * limit - _BESIDE_CACHE_BYTES))
             )
-        # Otherwise reads would fill it after the data has filled the node.
+        # A full node gets a small cache: otherwise reads would fill the cache after the data has filled the node.
         growth_bytes = size_bytes - self._cache_bytes
         would_fill = growth_bytes > 0 and 0 < self._full_bytes <= self._resident_bytes + growth_bytes
         if would_fill or self._node.memory is not Memory.AMPLE:
@@ -283,7 +283,7 @@ class MemoryMonitor:
 
         held_bytes = self.account.held_bytes()
         least_bytes = min(_LEAST_ACCOUNT_BYTES, _LEAST_ACCOUNT_SHARE * self._limit_bytes)
-        # Within its reserve, a job changes no level.
+        # The process of an engine's job does not count while it fits into the room that is kept for it.
         resident_bytes -= min(max(self._children_bytes - self._idle_children_bytes, 0), self._job_bytes)
         self._size_account(resident_bytes + self._job_bytes - held_bytes, least_bytes)
         # Responses give way to data, so that slow readers make no cluster read-only. Pending writes become data.
@@ -293,7 +293,7 @@ class MemoryMonitor:
         lasting_bytes = resident_bytes - min(passing_bytes, least_bytes)
         # Freed memory is no help near the limit, since objects of another size may not fit into it.
         is_nearly_exhausted = reaches(lasting_bytes, self._exhausted_bytes, True)
-        # With the whole reserve, a small node would be exhausted almost as soon as it is full.
+        # If all the room for a job counted, a small node would be exhausted almost as soon as it is full.
         lasting_bytes += min(self._job_bytes, (self._exhausted_bytes - self._full_bytes) // 2)
         refused = self._refused
         if refused and (self._fits(refused.state_bytes) or self._node.commit_index >= refused.last_index):
@@ -372,7 +372,7 @@ class MemoryMonitor:
         Once the file is installed, each start of the node would load it.
         """
         if self._has_engine and not (self.account.is_short or self._refused):
-            return  # the bound below never fits, so each snapshot would be read once more
+            return  # the estimate would read all records, and the node has plenty of room
         info = reader.info
         state_bytes = most_memory_bytes(raw_bytes=info.raw_bytes, chunks=info.chunks)
         if not self._fits_beside_state(state_bytes):
