@@ -12,7 +12,7 @@ from functools import partial
 from typing import NamedTuple
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, DeferredLock, ensureDeferred, fail
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -29,6 +29,7 @@ from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.progress import ProgressState
 from raftkv.server.background_work import BackgroundWork
+from raftkv.server.snapshots.flat_lock import FlatLock
 from raftkv.server.snapshots.snapshot_schedule import SnapshotSchedule
 from raftkv.server.snapshots.state_store import StateStore
 from raftkv.server.snapshots.threshold_cost import ThresholdCost
@@ -145,7 +146,7 @@ class Snapshotter(Service):
         self._waiting: tuple[Deferred[None], IDelayedCall] | None = None  # a captured state waits for the log on disk
         self._postponed: Deferred[None] | None = None  # a snapshot that waits for the end of a long entry
         self._idle: list[Deferred[None]] = []
-        self._exporting = DeferredLock()
+        self._exporting = FlatLock()
         self._min_sent_index = 0
         self._recovered_index = node.last_index
         self._receivers: set[str] = set()  # members that catch up from a snapshot of this node

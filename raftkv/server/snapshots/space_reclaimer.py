@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -18,6 +18,7 @@ from raftkv.kvstore import Store
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.node import RaftNode
 from raftkv.server.snapshots.engine_state_store import EngineStateStore
+from raftkv.server.snapshots.flat_lock import FlatLock
 from raftkv.server.snapshots.snapshotter import Snapshotter
 
 _IDLE_COMMITS: Final = 4  # in a row that free nothing; LMDB frees pages only with the third one
@@ -59,7 +60,7 @@ class SpaceReclaimer:
         self._disk = disk
         self._calls = calls
         self._seconds = seconds
-        self._working = DeferredLock()
+        self._working = FlatLock()
         self._begun_defragments = self._completed_defragment = 0
         self._next_seconds = 0.0
         self._next_offer_seconds = 0.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 import random
 import re
@@ -113,9 +114,19 @@ class ReclaimerTests(EngineTestCase):
         before = snapshotter.taken
         self.finished(self.replica().backups.defragment())
         taken, before = snapshotter.taken - before, snapshotter.taken
-        calls = [self.replica().backups.defragment() for _ in range(8)]
-        self.assertEqual([*map(self.finished, calls)], [None] * 8)
+        calls = [self.replica().backups.defragment() for _ in range(500)]
+        self.assertEqual([*map(self.finished, calls)], [None] * 500)
         self.assertEqual(snapshotter.taken - before, 2 * taken)
+
+    def test_many_refused_snapshots(self) -> None:
+        """All requests that wait behind a failed export are refused, and a later one succeeds."""
+        self.fill()
+        self.write(1)
+        self.disk.fail_next("write", "snapshots/", code=errno.ENOSPC)
+        calls = [self.replica().backups.take("stale") for _ in range(500)]
+        self.assertEqual({self.finished(call).type for call in calls}, {SnapshotFailed})
+        self.advance(self.replica().snapshotter.settings.retry_seconds)
+        self.assertIsInstance(self.finished(self.replica().backups.take("stale")), dict)
 
     def test_defragment_lacks_space(self) -> None:
         """The error names the missing bytes, with which it succeeds."""
