@@ -8,7 +8,7 @@ from tests.unit.costs.crowded_node import CrowdedNode
 
 SNAPSHOTS = "[Ss]napshot|Defragment"
 _REVISIONS = "deleted_keys|versions|late_versions|later_changes|locks"  # each of these has a revision
-_PAST_RANGES = "prefix&revision|/v1/txn|Txn #2|Range #[47]|RPC range"
+_PAST_RANGES = "prefix&revision|/v1/txn|Txn #2|Range(Stream)? #[47]|RPC range"
 #: The costs that may grow: patterns for the things and for the requests, and the reason.
 EXPECTED = (
     (".*", SNAPSHOTS, "it saves the whole state"),
