@@ -543,7 +543,9 @@ async def _pause(engine: Engine, message: str, lock_name: str, error: Exception)
 
 def _leader_of(record: Record | None) -> Leader | None:
     """Return the leader that an election's key shows."""
-    if record is None or not record.lease:  # without a lease, it is a copy that an import has made
+    # A key without a lease is the copy of an import. If the import created the key, there was no leader. If it
+    # overwrote the key, the leader may still be alive.
+    if record is None or (not record.lease and record.version == 1):
         return None
     # The key is created at the revision that is the token, and keeps its create_revision when the leader proclaims.
     return Leader(value=record.value, token=record.create_revision, lease=record.lease)

@@ -456,6 +456,20 @@ class ElectionTests(FlavouredTestCase):
         self.run_call(lambda: self.client.import_lines(lines))
         self.assertIsNone(self.next_of(election.observe()))
 
+    def test_observe_import_over_leader(self) -> None:
+        """A leader is still reported after an import has overwritten its key, and so is its successor."""
+        election = self.client.election("e")
+        leader = self.enter(election.campaign("a"))
+        lines = self.all_of(self.client.export_lines())
+        self.run_call(lambda: self.client.import_lines(lines))
+        leaders = election.observe()
+        self.assertEqual(self.next_of(leaders), Leader(value=b"a", token=leader.token, lease=0))
+        self.leave(leader)
+        successor = self.enter(election.campaign("b"))
+        self.assertEqual(self.next_of(leaders).value, b"b")
+        self.leave(successor)
+        self.assertIsNone(self.next_of(leaders))
+
     def test_observe_past_a_compaction(self) -> None:
         """An observer who comes too late for some leaders hears of the present one."""
         election = self.client.election("e")
