@@ -1,8 +1,10 @@
-"""The manual's way back to 0.3.0, with a real wheel, for a cluster under load that uses all that 0.3.0 lacks."""
+"""The ways back of the release notes, with real wheels, for a cluster under load that uses all that a release lacks."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from raftkv.config import SETTINGS
@@ -26,33 +28,48 @@ def members(node: Node) -> list[dict]:
     return node.request("GET", "/v1/cluster").json.get("members", [])
 
 
+def steps_back_to(version: str) -> list[str]:
+    return re.split(r"\n\d\. ", release_notes(f"Going back to {version}"))[1:]
+
+
 class DowngradeGuideTests(OperatorTestCase):
     timeout = 1200
 
     def test_new_settings(self) -> None:
-        """The other tests use every setting that the release lacks, so the guide has to name them all."""
-        known = Path(released_program("d4a9355"), "raftkv/config/settings_table.py").read_text()
-        self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, set(NEW_SETTINGS))
+        """The other tests use every setting that a release lacks, so its guide has to name them all."""
+        for revision, lacking in (("d4a9355", set(NEW_SETTINGS)), ("b7feff2", set())):
+            known = Path(released_program(revision), "raftkv/config/settings_table.py").read_text()
+            self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, lacking)
+
+    async def test_back_to_0_4(self) -> None:
+        """The cluster leaves level 7, and keeps its settings, its encrypted engines and its tenant."""
+        async with self.going_back("0.4.0", "b7feff2", level=6) as nodes:
+            await self.type(
+                "raftkv namespace set blue --max-scan-keys 1000 --write-bytes-per-second 1000000 -a node1.example"
+            )
+            self.wait_until(lambda: nodes[0].status()["feature_level"] == 7, "level 7")
+            self.assertEqual(nodes[0].request("POST", "/v1/snapshots", limit=60).status, 200)
+            for step in steps_back_to("0.4.0"):
+                await self.type(*commands_in(step))
+            for node in nodes:
+                self.assertEqual(node.request("POST", "/v3/kv/range", {"key": "aw=="}).json["kvs"][0]["value"], "dg==")
+                self.assertEqual(node.status()["encryption"]["in_use"], ["k1"])
+            # The last checks open the cluster, which is refused while it has a tenant.
+            await self.type("raftkv user set blue --etcd-namespace default -a node1.example")
 
     async def test_keeping_encryption(self) -> None:
         """The nodes change to the engine ``memory``, and stay encrypted."""
-        for node in await self.follow_guide(keeps_engines=False):
+        for node in await self.go_back_to_0_3(keeps_engines=False):
             self.assertEqual(node.status()["encryption"]["in_use"], ["k1"])
 
     async def test_keeping_engines(self) -> None:
         """The nodes turn encryption off, and keep RocksDB and LMDB."""
-        for node in await self.follow_guide(keeps_engines=True):
+        for node in await self.go_back_to_0_3(keeps_engines=True):
             self.assertIn(node.status()["engine"]["name"], ("rocksdb", "lmdb"))
 
-    async def follow_guide(self, *, keeps_engines: bool) -> list[Node]:
-        (self.folder / "raftkv").symlink_to(ROOT)
-        await self.type(commands_in(section("Releases"))[1])
-        nodes = await self.start_with_former_member()
-        load = Load(nodes, writers=2, pause_seconds=0.1, token=self.add_tenant(nodes))
-        steps = re.split(r"\n\d\. ", release_notes("Going back to 0.3.0"))[1:]
-        former, tenants, encryption, level, settings, wheel = steps
-        try:
-            await load.wait_for_writes(10)
+    async def go_back_to_0_3(self, *, keeps_engines: bool) -> list[Node]:
+        former, tenants, encryption, level, settings, wheel = steps_back_to("0.3.0")
+        async with self.going_back("0.3.0", "d4a9355", level=5) as nodes:
             await self.type(*commands_in(former), *commands_in(tenants))
             if keeps_engines:
                 await self.type(*commands_in(encryption))
@@ -65,17 +82,28 @@ class DowngradeGuideTests(OperatorTestCase):
             for node in nodes:
                 node.configure(**dict.fromkeys(names))
             await self.type(*commands_in(wheel))
+        return nodes
+
+    @asynccontextmanager
+    async def going_back(self, version: str, revision: str, *, level: int) -> AsyncIterator[list[Node]]:
+        """Build the wheel of a release, and yield a cluster under load; then check that the release has all data."""
+        (self.folder / "raftkv").symlink_to(ROOT)
+        await self.type(commands_in(section("Releases"))[1].replace("0.4.0", version).replace("b7feff2", revision))
+        nodes = await self.start_with_former_member()
+        load = Load(nodes, writers=2, pause_seconds=0.1, token=self.add_tenant(nodes))
+        try:
+            await load.wait_for_writes(10)
+            yield nodes
             await load.wait_for_writes(10)
         finally:
             await load.stop()
-        self.assertEqual([each["feature_level"] for each in members(nodes[0])], [5, 5, 5])
+        self.assertEqual([each["feature_level"] for each in members(nodes[0])], [level] * 3)
         self.assertEqual(nodes[0].control("POST", "/v1/auth/open").status, 200)
         for node in nodes:
             self.assertEqual(node.request("GET", "/ns/blue/v1/kv/k").json["value"], "v")
             await self.verify(node, load)
             self.assertNotIn("Traceback", node.log())
         self.assert_same_state(nodes)
-        return nodes
 
     async def start_with_former_member(self) -> list[Node]:
         """Start encrypted engines with the new settings, and let discovery drop ``node0``; return the others."""

@@ -1,1 +1,0 @@
-Simultaneous requests to ``POST /set`` share their writes, which saves CPU time.

@@ -1,1 +1,0 @@
-A write needs a third fewer messages and less CPU time while the followers have no clients. A follower with watches, waiters, forwarded writes or recent reads still learns of each commit at once; any other one within 8 ms.

@@ -1,1 +1,0 @@
-``raftkv status``, ``raftkv doctor`` and the dashboard first say whether the cluster can lose a node now, judged by the progress of each voter; so does ``GET /v1/cluster/fault-tolerance``. Both commands print this as a new first line, and take three seconds longer if a voter lags. ``doctor`` fails for a voter that makes no progress.

@@ -1,1 +1,0 @@
-Members compare their encryption keys by a check value, ``key_checks`` in ``/v1/status``. The alarm ``keys_differ`` and ``raftkv doctor`` report different keys under one ID, as after ``raftkv keys add`` on each machine, and an active key that a member lacks. The keys of nodes up to 0.4.0 are not compared.

@@ -1,1 +1,0 @@
-A node whose process did not run for longer than ``limits.slowRequest`` says so: in its log, in ``pauses`` of ``/v1/status``, and in ``raftkv doctor``. So does one that was busy or blocked by its disk for that long.

@@ -1,1 +1,0 @@
-``raftkv lock --list`` and the dashboard show a semaphore as one row, with its limit, holders and waiters. With ``--json``, each of its locks keeps its line, and has the new field ``semaphore``. The clients have ``semaphore_info``, and ``raftkv.client`` exports ``SemaphoreFull``.
