@@ -132,11 +132,11 @@ stalls: $(VENV)/.tests ## Find quick tests that fail if their process stops for 
 mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
-bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 35 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
+bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 45 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(PIP) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
-	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart benchmarks/comparison.svg \
+	@$(BIN)/python -m benchmarks --brief --rounds 7 --data data --json docs/performance.json --chart benchmarks/comparison.svg \
 		--details benchmarks/README.md --page docs/performance.md --readme README.md $(BENCH)
 
 docs: $(VENV)/.docs ## Build the manual into docs/_build
