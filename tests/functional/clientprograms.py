@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 import traceback
+import warnings
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
@@ -106,6 +107,8 @@ def interrupted() -> Any:
             sys.__unraisablehook__(ignored)
 
     sys.unraisablehook = unraisable
+    # A signal between lock() and the start of its block discards a lock that was never started.
+    warnings.filterwarnings("ignore", r"lock\(\) had no effect", RuntimeWarning)
     signal.signal(signal.SIGALRM, handle)
     threads = [threading.Thread(target=read, args=(number,)) for number in range(3)]
     for thread in threads:
