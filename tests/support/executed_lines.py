@@ -1,4 +1,4 @@
-"""Measures work without a clock, as the number of lines of raftkv that are executed."""
+"""Measures work without a clock, as the number of lines or instructions of raftkv that are executed."""
 
 from __future__ import annotations
 
@@ -26,25 +26,28 @@ def executed_lines(work: Callable[[], object]) -> int:
     return count
 
 
-def lines_by_function(work: Callable[[], object]) -> Counter[str]:
-    """Return how many lines a call executes in each function, by a name such as ``raft/log.py:Log.append``."""
+def instructions_by_function(work: Callable[[], object]) -> Counter[str]:
+    """Return the executed bytecode instructions of each function, by a name such as ``raft/log.py:Log.append``."""
     counts = Counter()
 
-    def in_line(frame, event, argument):
-        counts[frame.f_code.co_filename, frame.f_code.co_qualname] += event == "line"
-        return in_line
+    def in_instruction(frame, event, argument):
+        counts[frame.f_code.co_filename, frame.f_code.co_qualname] += event == "opcode"
+        return in_instruction
 
-    _trace(work, in_line)
+    _trace(work, in_instruction, instructions=True)
     by_name = Counter()
     for (path, name), count in counts.items():
         by_name[f"{path[len(_PRODUCT) + 1 :]}:{name.partition('.<locals>')[0]}"] += count
     return by_name
 
 
-def _trace(work, in_line):
+def _trace(work, in_frame, *, instructions=False):
     def in_call(frame, event, argument):
         path = frame.f_code.co_filename
-        return in_line if path.startswith(_PRODUCT) and not path.startswith(_RIG) else None
+        if not path.startswith(_PRODUCT) or path.startswith(_RIG):
+            return None
+        frame.f_trace_opcodes = instructions
+        return in_frame
 
     previous = sys.gettrace()
     sys.settrace(in_call)

@@ -24,12 +24,15 @@ class SteadyClusterTestCase(ServedClusterTestCase):
     :ivar node: a follower.
     """
 
+    tick_seconds = TICK_SECONDS
+    election_ticks = ELECTION_TICKS
+
     def setUp(self):
         self.nodes = {}
         self.cluster = SimulatedCluster(
             settings=ClusterSettings(
-                heartbeat_interval_seconds=TICK_SECONDS,
-                election_timeout_seconds=ELECTION_TICKS * TICK_SECONDS,
+                heartbeat_interval_seconds=self.tick_seconds,
+                election_timeout_seconds=self.election_ticks * self.tick_seconds,
                 history_max_revisions=10_000,
                 snapshot_threshold_bytes=2**30,
                 segment_bytes=2**18,
@@ -55,7 +58,8 @@ class SteadyClusterTestCase(ServedClusterTestCase):
 
     def rest(self, ticks=ELECTION_TICKS + 3):
         """Let ticks pass, by default until no request is recent, and stop between two of them."""
-        self.cluster.clock.run_until((floor(self.cluster.clock.seconds() / TICK_SECONDS) + ticks + 0.3) * TICK_SECONDS)
+        clock = self.cluster.clock
+        clock.run_until((floor(clock.seconds() / self.tick_seconds) + ticks + 0.3) * self.tick_seconds)
 
     def write(self, command, node=None, caller=ANONYMOUS):
         """Return the result of a command that reaches a node, by default the leader, without a port."""

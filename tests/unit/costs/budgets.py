@@ -1,7 +1,7 @@
 """The recorded costs of the ordinary requests. ``python -m tests.unit.costs.budgets`` records them again.
 
-``budgets.csv`` has a column for each request. Its first rows are the budgets; the others are the lines of each
-function, and only serve to explain a failure. A commit that raises a budget gives the reason.
+``budgets.csv`` has a column for each request. Its first rows are the budgets; the others are the instructions
+of each function, and only serve to explain a failure. A commit that raises a budget gives the reason.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from tests.unit.costs.ordinary_requests import TOTALS, OrdinaryRequests
+from tests.unit.costs.ordinary_requests import TOTALS, measure
 
-PYTHON = (3, 11)  #: other versions count the lines of the same code differently
+PYTHON = (3, 11)  #: other versions compile the same code to other instructions
 _TOLERANCE = 1.03
 _FILE = Path(__file__).with_name("budgets.csv")
 _NAMED_FUNCTIONS = 8
 
 
 def load():
-    """Return the recorded costs, in the form of :meth:`OrdinaryRequests.measure`."""
+    """Return the recorded costs, in the form of :func:`measure`."""
     (_, *requests), *rows = csv.reader(_FILE.read_text().splitlines())
     return {
         request: Counter({name: float(cells[column] or 0) for name, *cells in rows})
@@ -35,8 +35,8 @@ def excesses(costs, budgets, total):
         budget = budgets[request]
         if cost[total] > budget[total] * _TOLERANCE:
             found.append(f"{request}: {cost[total]:g} {total}, the budget is {budget[total]:g}")
-            grown = [(name, lines) for name, lines in (cost - budget).most_common() if name not in TOTALS]
-            found += [f"    +{lines:.0f} lines in {name}" for name, lines in grown[:_NAMED_FUNCTIONS]]
+            grown = [(name, count) for name, count in (cost - budget).most_common() if name not in TOTALS]
+            found += [f"    +{count:.0f} instructions in {name}" for name, count in grown[:_NAMED_FUNCTIONS]]
     return found
 
 
@@ -44,10 +44,10 @@ def main():
     """Measure all requests, print the changes, and write the file."""
     if sys.version_info[:2] != PYTHON:
         sys.exit("the budgets are recorded with Python {}.{}".format(*PYTHON))
-    before, costs = load(), OrdinaryRequests().measure()
+    before, costs = load(), measure()
     for request, cost in costs.items():
         old = before.get(request, Counter())
-        print(f"{request:15}", *(f"{total} {old[total]:6g} -> {cost[total]:<6g}" for total in TOTALS))
+        print(f"{request:15}", *(f"{total} {old[total]:7g} -> {cost[total]:<7g}" for total in TOTALS))
     functions = sorted({name for cost in costs.values() for name in +cost}.difference(TOTALS))
     with _FILE.open("w", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")

@@ -1,4 +1,7 @@
-"""The ordinary requests on each port, and what one of them costs all three nodes when they follow each other."""
+"""The ordinary requests on each port, and what one of them costs all three nodes when they follow each other.
+
+An idle second is measured like a request.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,16 @@ from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
 from raftkv.testing.disk import MemoryFile
-from tests.support.executed_lines import lines_by_function
+from tests.support.executed_lines import instructions_by_function
 from tests.support.steady_cluster import SteadyClusterTestCase
 from tests.unit.ports import request_paths
 from tests.unit.ports.connections import GrpcClient, RpcClient, connect
 from tests.unit.web.api_test_case import parse_responses, request
 from tests.unit.web.grpc_test_case import message
 
-TOTALS = ("lines", "messages", "syncs")
+TOTALS = ("instructions", "messages", "syncs")
 _WARM_UP, _REPEATS = 3, 6  # a simulated follower syncs every third entry in its reactor
+_IDLE_SECONDS = 10
 _LEASE = 7
 _GET, _PUT, _SWAP = request_paths.get("k"), request_paths.put("k"), request_paths.swap("k")
 _KEEPALIVE = request_paths.keepalive(_LEASE)
@@ -27,13 +31,41 @@ _LOCK_SERVICE = "/v3lockpb.Lock/"
 _KEEPALIVES = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 
+def measure():
+    """Return, by the name of each request, its ``TOTALS`` and the instructions of each function."""
+    return OrdinaryRequests().measure() | {"idle second": IdleNodes().measure()}
+
+
+def _average_cost(case, work, repeats):
+    messages = case.messages_sent()
+    with patch.object(MemoryFile, "sync", autospec=True, side_effect=MemoryFile.sync) as sync:
+        executed = instructions_by_function(lambda: [work() for _ in range(repeats)])
+    totals = dict(zip(TOTALS, (executed.total(), case.messages_sent() - messages, sync.call_count), strict=True))
+    return Counter({name: round(count / repeats, 1) for name, count in (totals | executed).items()})
+
+
+class IdleNodes(SteadyClusterTestCase):
+    """Three nodes with the default timers, and without clients."""
+
+    __test__ = False  # pytest would create one with the name of a test
+    tick_seconds = 0.1
+    election_ticks = 10
+
+    def measure(self):
+        self.setUp()
+        self.write(commands.set_feature_level(HIGHEST_LEVEL), caller=NODE)
+        self.advance(_IDLE_SECONDS)
+        cost = _average_cost(self, lambda: self.advance(1), _IDLE_SECONDS)
+        self.tearDown()
+        return cost
+
+
 class OrdinaryRequests(SteadyClusterTestCase):
     """Requests go to the leader, and events come from a follower."""
 
-    __test__ = False  # pytest would create one with the name of a test
+    __test__ = False
 
     def measure(self):
-        """Return, by the name of each request, its ``TOTALS`` and the lines of each function."""
         self.setUp()
         self.write(commands.set_feature_level(HIGHEST_LEVEL), caller=NODE)
         self.write(commands.grant(3_600_000, _LEASE))
@@ -51,11 +83,7 @@ class OrdinaryRequests(SteadyClusterTestCase):
         self.rest(1)
         for _ in range(_WARM_UP):
             send()
-        messages = self.messages_sent()
-        with patch.object(MemoryFile, "sync", autospec=True, side_effect=MemoryFile.sync) as sync:
-            lines = lines_by_function(lambda: [send() for _ in range(_REPEATS)])
-        totals = dict(zip(TOTALS, (lines.total(), self.messages_sent() - messages, sync.call_count), strict=True))
-        return Counter({name: round(count / _REPEATS, 1) for name, count in (totals | lines).items()})
+        return _average_cost(self, send, _REPEATS)
 
     def _http(self):
         connection = self.leader.site.buildProtocol(None)

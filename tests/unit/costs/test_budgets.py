@@ -1,4 +1,4 @@
-"""The ordinary requests cost no more than ``budgets.csv`` records."""
+"""The ordinary requests and an idle second cost no more than ``budgets.csv`` records."""
 
 from __future__ import annotations
 
@@ -9,14 +9,10 @@ from functools import cache
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.unit.costs import budgets
-from tests.unit.costs.ordinary_requests import OrdinaryRequests
+from tests.unit.costs.ordinary_requests import measure
 
 _ADVICE = "Remove the work, or run 'python -m tests.unit.costs.budgets' and give the reason in the commit."
-
-
-@cache
-def _costs():
-    return OrdinaryRequests().measure()
+_costs = cache(measure)
 
 
 class BudgetTests(SynchronousTestCase):
@@ -24,12 +20,12 @@ class BudgetTests(SynchronousTestCase):
         if found := budgets.excesses(_costs(), budgets.load(), total):
             self.fail("\n".join([*found, _ADVICE]))
 
-    def test_lines(self):
-        """No request executes 3 % more lines on the three nodes than its budget."""
-        self.assert_within_budgets("lines")
+    def test_instructions(self):
+        """No request executes 3 % more instructions on the three nodes than its budget."""
+        self.assert_within_budgets("instructions")
 
     if sys.version_info[:2] != budgets.PYTHON:
-        test_lines.skip = "the lines are recorded for Python {}.{}".format(*budgets.PYTHON)
+        test_instructions.skip = "the instructions are recorded for Python {}.{}".format(*budgets.PYTHON)
 
     def test_messages(self):
         """No request needs more of Raft's messages."""
@@ -41,10 +37,10 @@ class BudgetTests(SynchronousTestCase):
 
     def test_report(self):
         """A request is reported from 3 % over its budget on, with the functions that grew."""
-        budget = {"put": Counter({"lines": 100, "same": 50, "grown": 40, "shrunk": 10})}
-        cost = Counter({"lines": 104, "same": 50, "grown": 45, "new": 2, "shrunk": 7})
+        budget = {"put": Counter({"instructions": 100, "same": 50, "grown": 40, "shrunk": 10})}
+        cost = Counter({"instructions": 104, "same": 50, "grown": 45, "new": 2, "shrunk": 7})
         self.assertEqual(
-            budgets.excesses({"put": cost}, budget, "lines"),
-            ["put: 104 lines, the budget is 100", "    +5 lines in grown", "    +2 lines in new"],
+            budgets.excesses({"put": cost}, budget, "instructions"),
+            ["put: 104 instructions, the budget is 100", "    +5 instructions in grown", "    +2 instructions in new"],
         )
-        self.assertEqual(budgets.excesses({"put": cost - Counter(lines=2)}, budget, "lines"), [])
+        self.assertEqual(budgets.excesses({"put": cost - Counter(instructions=2)}, budget, "instructions"), [])
