@@ -9,6 +9,8 @@ from functools import partial
 from itertools import accumulate, chain
 from typing import Final, TypeVar
 
+from twisted.internet.task import LoopingCall
+
 from raftkv.errors import NotFound
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, EtcdError, server_error
@@ -31,7 +33,7 @@ from raftkv.kvstore.commands import (
     Operation,
 )
 from raftkv.kvstore.page_cache import PAGE_BYTES, Encoding
-from raftkv.kvstore.ranges import Item, RecordSorter, Selection
+from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS, Item, RecordSorter, Selection
 from raftkv.kvstore.work_steps import Pauses
 from raftkv.reading.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
 from raftkv.transport.memory_account import SHORTAGE
@@ -43,6 +45,7 @@ _RECORD_BYTES: Final = 128  # of a record in a response, besides key and value; 
 _REMEMBERED_COUNTS: Final = 256
 _PIECE_BYTES: Final = 128 * 1024  # after this, a response continues in a new piece: growing one would copy all of it
 _MAX_MESSAGE_BYTES: Final = 2**31 - 1024  # protobuf's limit, with room for the fields after the records
+_ABANDONED_SECONDS: Final = 3600.0  # after this, a stream that is not read does not delay compactions
 _RESPONSE: Final = MESSAGES["RangeResponse"]
 
 
@@ -282,8 +285,27 @@ class RevisionReader:
                 return
             if part["records"]:
                 _send_part(stream, part.pop("records"))  # only the transport keeps them during the wait
-            await stream.until(lambda: stream.is_writable)
+            if not stream.is_writable:
+                await self._wait_for_client(stream, steps.revision)
             await call.pause()
+
+    async def _wait_for_client(self, stream: EtcdStream, revision: int) -> None:
+        """Keep the revision meanwhile: clients buffer megabytes, so a steady one may take nothing for minutes."""
+        clock = self._call.member.clock
+        abandoned_seconds = clock.seconds() + _ABANDONED_SECONDS
+
+        def keep_revision() -> None:
+            state = self._call.store.state()
+            if clock.seconds() < abandoned_seconds and revision >= state.compact_revision:
+                state.will_continue(revision)
+
+        keeping = LoopingCall(keep_revision)
+        keeping.clock = clock
+        keeping.start(NEXT_PAGE_SECONDS / 4, now=False)  # a follower's report may be lost
+        try:
+            await stream.until(lambda: stream.is_writable)
+        finally:
+            keeping.stop()
 
     async def _begin_encoded(self, found: SortedRange) -> tuple[RangeSteps, Encoding]:
         call = self._call

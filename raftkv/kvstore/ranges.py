@@ -24,6 +24,8 @@ from raftkv.kvstore.work_steps import Steps, WorkBudget
 
 Item = tuple[bytes, Record]
 
+NEXT_PAGE_SECONDS = 60.0  #: for which the leader keeps the revision of a page that is not the last
+
 _FEW_KEYS = 8  # are read quickly, whatever their values
 _CHANGES_AS_KEY = 8  # so many changes are counted in the time that a key is looked up,
 _CHANGES_AS_LARGE_KEY = 1024  # or a key whose large value is read from the disk

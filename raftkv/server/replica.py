@@ -68,6 +68,7 @@ from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.server.state.encryption_check import EncryptionCheck
 from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.server.state.quarantine import Quarantine
+from raftkv.server.state.reader_reports import ReaderReports
 from raftkv.server.state.resync import Resync
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.server.state.token_cleanup import TokenCleanup
@@ -132,6 +133,7 @@ class NodeParts:
     quarantine: Quarantine
     resync: Resync
     tokens: TokenCleanup
+    readers: ReaderReports
     encryption_check: EncryptionCheck
     participants: tuple[Participant, ...]
     entries: LogEntriesSource
@@ -625,6 +627,7 @@ class Replica(Service):
         """Return the calls that other nodes make: about members, states and the log."""
         calls = {**self._parts.membership.calls(), **self.quarantine.calls(), **self._parts.resync.calls()}
         calls |= self._parts.tokens.calls() | self._parts.encryption_check.calls() | self._parts.successors.calls()
+        calls |= self._parts.readers.calls()
         calls = {name: self._unless_removed(call) for name, call in calls.items()}
         # A removed node still answers these two: others may learn from it that they were removed, and its log entries
         # are valid.

@@ -28,6 +28,7 @@ from raftkv.membership.successor_check import UNREACHED
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
 from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.encryption_check import EXPECT_ENCRYPTION
+from raftkv.server.state.reader_reports import KEEP_REVISION
 from raftkv.server.state.resync import SEND_STATE
 from raftkv.server.state.token_cleanup import TOKEN_USES
 from raftkv.transport.memory_account import MemoryAccount
@@ -43,6 +44,7 @@ _CALLS: Final = (
     "compare_state",
     SEND_STATE,
     TOKEN_USES,
+    KEEP_REVISION,
     EXPECT_ENCRYPTION,
     UNREACHED,
     LOG_ENTRIES,

@@ -22,6 +22,7 @@ from raftkv.kvstore.account_commands import free_namespace
 from raftkv.kvstore.commands import OK, compact, expire, expire_sessions, forget_answers
 from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
 from raftkv.kvstore.history import WrongHistory
+from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.requests.write_batches import EMPTY_REVISION
@@ -31,8 +32,7 @@ _TIME_MARK_MS = 1_000  # while there are leases, the time is written to the log 
 _COMPACTION_LOOK_SECONDS = 1.0
 _COMPACTION_SLACK = 16  # compaction waits until at least this fraction of the history can go
 _UNDO_SECONDS = 300.0  # for how long the values that a revision has replaced are kept, whatever their size
-_NEXT_PAGE_SECONDS = 60.0  # how long the revision of a page is kept for the next page,
-_READING_FACTOR = 4  # unless the history exceeds this multiple of its limits
+_READING_FACTOR = 4  # the revision of a page is kept, unless the history exceeds this multiple of its limits
 _REVISION_BYTES = 640  # of the ceiling, for each revision that it allows; about as in the default limits
 _TIDIED_AT_ONCE = 2_000  # compacted revisions that are freed in a tick: a millisecond or two
 _SMALL_REVISION_BYTES = 256 * 1024
@@ -272,8 +272,8 @@ class Compaction(LeaderTask):
     """Compacts old revisions.
 
     A range that is read page by page needs the revision of its first page until the end. So the leader keeps a revision
-    for a while after it has sent one of its pages, unless that was the last page. It does not know the pages that other
-    nodes send; clients that read large ranges ask the leader.
+    for a while after it has sent one of its pages, unless that was the last page. Followers report their pages:
+    :mod:`raftkv.server.state.reader_reports`.
 
     A client that compacts regularly through etcd's API relies on the revisions since its last call. Meanwhile, only the
     ceiling applies, unless a full memory stops writes: Kubernetes needs a put before each compaction.
@@ -308,7 +308,7 @@ class Compaction(LeaderTask):
         self._ceiling_bytes = ceiling_bytes
         self._ceiling_reached_ms: int | None = None
         self._ticks_between_looks = max(1, round(_COMPACTION_LOOK_SECONDS / tick_interval_seconds))
-        self._next_page_ticks = round(_NEXT_PAGE_SECONDS / tick_interval_seconds)
+        self._next_page_ticks = round(NEXT_PAGE_SECONDS / tick_interval_seconds)
         self._ticks = 0
         # The revision at each check; the first one is old enough once the queue is full.
         self._seen: deque[int] = deque(
@@ -331,8 +331,7 @@ class Compaction(LeaderTask):
         store = self._store()
         store.tidy(_TIDIED_AT_ONCE)
         self._ticks += 1
-        continued = store.take_continued()
-        if continued:
+        if self._node.role is Role.LEADER and (continued := store.take_continued()):
             self._continued.append((self._ticks, continued))
         while self._continued and self._continued[0][0] <= self._ticks - self._next_page_ticks:
             self._continued.popleft()

@@ -21,6 +21,7 @@ from raftkv.etcd import etcd_errors as codes
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_errors import EtcdError, server_error
+from raftkv.etcd.etcd_messages import RANGE_STREAM
 from raftkv.http2.http2_frames import FRAME_BYTES, Http2Code, Http2Error
 from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session
 from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
@@ -333,9 +334,7 @@ class GrpcConnection(Protocol):
             self._reject(error)
             return
         if self._unread_since is not None:
-            seconds = self.limits.idle_timeout_seconds
-            if stalled := [call for call in self._calls.values() if call.stalled_seconds(now_seconds) >= seconds]:
-                self._drop_output(stalled)
+            self._drop_stalled(now_seconds)
         if self.session.answer_held_ping():
             self._flush()
         if len(self._calls) >= self.session.max_streams:
@@ -344,11 +343,29 @@ class GrpcConnection(Protocol):
         if now_seconds >= self._active_seconds + idle_seconds and self.is_idle:
             self.close()
 
+    def _drop_stalled(self, now_seconds: float) -> None:
+        """End the calls whose windows have stayed closed, except ``RangeStream``.
+
+        gRPC's clients buffer megabytes, and reopen a window only after the program has used much of that. So a program
+        that works on each record seems not to read. Its stream holds one part, and cannot be resumed like a watch.
+        """
+        seconds = self.limits.idle_timeout_seconds
+        stalled = [call for call in self._calls.values() if call.stalled_seconds(now_seconds) >= seconds]
+        if stalled := [call for call in stalled if call.route != RANGE_STREAM]:
+            for route in sorted({call.route for call in stalled}):
+                self._site.note_unread(self.host, route)
+            self._drop_output(stalled)
+
     def _check_age(self, since: float | None, setting: str, what: str) -> None:
         if since is not None and self._site.now_seconds >= since + (seconds := getattr(self.limits, setting)):
             raise Http2Error(Http2Code.ENHANCE_YOUR_CALM, f"{what} within {seconds:g} seconds ({LIMIT_KEYS[setting]})")
 
     # -- closing ------------------------------------------------------------------------------------------------------
+
+    @property
+    def host(self) -> str:
+        """The client's address."""
+        return self.last_context.peer.host
 
     @property
     def spared_until(self) -> float:

@@ -91,6 +91,9 @@ class SiteConnection(typing.Protocol):
     deadline: float | None
 
     @property
+    def host(self) -> str: ...
+
+    @property
     def spared_until(self) -> float: ...
 
     @property
@@ -155,6 +158,9 @@ class ConnectionSite(typing.Protocol):
 
     def note_violation(self, host: str, reason: str) -> None:
         """Log, at most once an hour for a host, why its HTTP/2 connection is closed."""
+
+    def note_unread(self, host: str, what: str) -> None:
+        """Log, at most once an hour for a host, that a response ends since it was not read in time."""
 
     def note_full(self, host: str, streams: int) -> None:
         """Log, at most once an hour for a host, that its HTTP/2 connection has as many streams as are allowed."""
@@ -301,7 +307,7 @@ class HttpConnection(Protocol):
         if self._channel is not None:
             self._channel.pause()
         if self.deadline is None or self._expired == self.close:
-            self._wait(self._limits.idle_timeout_seconds, self.abort)
+            self._wait(self._limits.idle_timeout_seconds, self._abort_unread)
         self._choose_to_read()
 
     def resumeProducing(self) -> None:
@@ -625,7 +631,7 @@ class HttpConnection(Protocol):
         self._read = self._read_head
         self.deadline = self._site.now_seconds + self._limits.idle_timeout_seconds
         self.spared_until = self._site.api.seconds() + NEXT_REQUEST_SECONDS
-        self._expired = self.abort if self._is_choked else self.close
+        self._expired = self._abort_unread if self._is_choked else self.close
 
     def _refuse(self, error: RaftKVError) -> None:
         """Respond to a request that is not read to its end, and close."""
@@ -815,6 +821,15 @@ class HttpConnection(Protocol):
         """Close after everything has been sent."""
         self._end()
         self._flush()
+
+    def _abort_unread(self) -> None:
+        self._site.note_unread(self.host, "an HTTP response")
+        self.abort()
+
+    @property
+    def host(self) -> str:
+        """The client's address."""
+        return (self._peer or facts_of(self._tcp)).host
 
     def _end(self) -> None:
         self._read = self._discard

@@ -6,6 +6,7 @@ and responses, and their deadlines.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from heapq import nsmallest
 from typing import Final
@@ -75,7 +76,7 @@ class ApiSite(Factory):
             api.etcd.memory.unread_bytes = lambda: self.unread.total_bytes
             self.unread.make_room = api.etcd.memory.pages.trim
         self.puts = PlainPuts(api, reactor_calls(reactor).after_events)
-        self._dropped_readers = 0
+        self._dropped_readers: Counter[str] = Counter()  # by host
         self._limit_log = LimitLog(reactor.seconds)
         self._protocol_log = SeldomLog()
         self._turns = TurnBudget(reactor)
@@ -130,6 +131,7 @@ class ApiSite(Factory):
         if not self._connections:
             if self._sweeping.running:
                 self._sweeping.stop()
+            self._log_dropped_readers()
             drained, self._drained = self._drained, []
             for waiter in drained:
                 waiter.callback(None)
@@ -158,6 +160,16 @@ class ApiSite(Factory):
     def note_violation(self, host: str, reason: str) -> None:
         if self._protocol_log.is_due("HTTP/2", host, now=self._reactor.seconds()):
             self._log.warn("closed an HTTP/2 connection of {peer}: {reason}", peer=host, reason=reason)
+
+    def note_unread(self, host: str, what: str) -> None:
+        if self._protocol_log.is_due(what, host, now=self._reactor.seconds()):
+            self._log.warn(
+                "ended {what} for {peer}, which has not read it for {limit:g} s; see {setting}",
+                what=what,
+                peer=host,
+                limit=self.api.limits.idle_timeout_seconds,
+                setting=LIMIT_KEYS["idle_timeout_seconds"],
+            )
 
     def note_full(self, host: str, streams: int) -> None:
         if self._protocol_log.is_due("HTTP/2 streams", host, now=self._reactor.seconds()):
@@ -188,7 +200,7 @@ class ApiSite(Factory):
             connection.close()
 
     def _drop_reader(self, connection: SiteConnection) -> None:
-        self._dropped_readers += 1
+        self._dropped_readers[connection.host] += 1
         if isinstance(connection, GrpcConnection):
             connection.free_output()
         else:
@@ -200,14 +212,18 @@ class ApiSite(Factory):
             deadline = connection.deadline
             if deadline is not None and deadline <= now_seconds:
                 connection.expire()
+        self._log_dropped_readers()
+
+    def _log_dropped_readers(self) -> None:
         if self._dropped_readers:
             api = self.api
             self._log.warn(
-                "dropped {count} HTTP connections or their unread calls: unread responses exceed {setting}",
-                count=self._dropped_readers,
+                "dropped {count} HTTP connections or their unread calls, of {peer}: unread responses exceed {setting}",
+                count=self._dropped_readers.total(),
+                peer=", ".join(host for host, _ in self._dropped_readers.most_common(10)),
                 setting=api.account.responses.bound(api.limits.max_unread_bytes, LIMIT_KEYS["max_unread_bytes"])[1],
             )
-            self._dropped_readers = 0
+            self._dropped_readers.clear()
 
     # -- start and stop -----------------------------------------------------------------------------------------------
 

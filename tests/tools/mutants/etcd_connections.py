@@ -50,6 +50,18 @@ MUTANTS = (
         LARGE_READS,
     ),
     _mutant(
+        "follower-keeps-readers-to-itself",
+        "The leader keeps the revision of a range that is read at a follower.",
+        Edit("raftkv/server/state/reader_reports.py", "self._store().will_continue(revision)", "pass"),
+        "tests.unit.server.test_reader_reports",
+    ),
+    _mutant(
+        "steady-reader-is-cut-off",
+        "A closed window does not end a RangeStream.",
+        Edit("raftkv/web/http/grpc_connection.py", " if call.route != RANGE_STREAM]", "]"),
+        "tests.unit.etcd.test_range_stream",
+    ),
+    _mutant(
         "reads-wait-for-stalled-clients",
         "A client that does not read delays large reads only for a while.",
         Edit(MEMORY, "self._are_clients_stalled(others_bytes, patience_seconds)", "False"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
+from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
@@ -140,10 +141,38 @@ class SlowReaderTests(StreamTestCase):
         self.read_on()
         self.assertEqual((self.stream.status, keys_of(self.stream)), (COMPACTED, KEYS[:3]))
 
-    def test_never_read(self):
-        """A stream that is not read ends after ``limits.idleTimeout``; its connection stays open."""
+    def test_steady_reader(self):
+        """A client whose library leaves the window closed for longer than ``limits.idleTimeout`` gets all records."""
+        self.run_for(3 * Limits().idle_timeout_seconds)
+        self.assertIsNone(self.stream.status)
+        self.read_on()
+        self.assertEqual((self.stream.status, keys_of(self.stream)), ((0, ""), KEYS))
+
+    def test_revision_is_kept(self):
+        """A stream asks for its revision while it waits, but not after an hour."""
+        for seconds, revision in ((100, len(KEYS)), (3600, 0)):
+            self.run_for(seconds)
+            self.server.node.store.take_continued()
+            self.run_for(30)
+            self.assertEqual(self.server.node.store.take_continued(), revision)
+
+    def test_ends_are_logged(self):
+        """The node logs the client and the setting if it ends a call at its time limit, or at the limit of memory."""
+        events = []
+        globalLogPublisher.addObserver(events.append)
+        self.addCleanup(globalLogPublisher.removeObserver, events.append)
+        single = self.client.call(RANGE, key=b"k", range_end=b"k05")
         self.run_for(1.3 * Limits().idle_timeout_seconds)
-        self.assertEqual((self.stream.status[0], self.client.transport.aborted), (14, False))
+        self.server.site.unread.limit_bytes = lambda: 1000
+        self.assertEqual((single.status[0], self.stream.status), (14, None))
+        self.client.call(RANGE, key=b"k", range_end=b"k02")
+        self.run_for(3)
+        self.assertEqual(self.stream.status[0], 14)
+        host = self.client.transport.getPeer().host
+        self.assertEqual(
+            {(event.get("peer"), event["setting"]) for event in events if "setting" in event},
+            {(host, "limits.idleTimeout"), (host, "limits.maxUnreadBytes")},
+        )
 
     def test_cancelled(self):
         """A cancelled stream frees its memory."""
