@@ -81,8 +81,12 @@ class ProcessTests(WorkerTestCase):
         stop = threading.Event()
 
         def count() -> list[int]:
-            with KVClient([node.url]) as client:
-                return [client.increment("n").value for _ in iter(stop.is_set, True)]
+            values: list[int] = []
+            # While no worker responds, the node takes new connections itself, and keeps them.
+            while not stop.is_set():
+                with KVClient([node.url]) as client:
+                    values += (client.increment("n").value for _ in range(50))
+            return values
 
         with ThreadPoolExecutor() as pool:
             counting = [pool.submit(count) for _ in range(4)]
