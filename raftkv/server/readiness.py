@@ -131,10 +131,13 @@ class Reachability:
 
     def _ask(self) -> None:
         """Ask one member, a different one each time, for newer addresses and a later configuration."""
-        node, directory = self._node, self._directory
+        node, directory, known_peers = self._node, self._directory, self._transport.known_peers()
         members = (directory.addresses(name).rpc_addr for name in sorted(node.configuration.members))
         own = directory.addresses(node.node_id).rpc_addr
-        addresses = [address for address in (*members, *self._join_addresses) if address not in ("", own)]
+        # The directory ignores the hello of a member that has got a new disk since. Our log may have no other address.
+        announced = (hello.rpc_addr for name, hello in known_peers.items() if name in node.configuration.members)
+        candidates = dict.fromkeys((*members, *self._join_addresses, *announced))
+        addresses = [address for address in candidates if address not in ("", own)]
         if not self._asking and addresses:
             self._asking = True
             self._asked += 1

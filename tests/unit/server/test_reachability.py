@@ -33,6 +33,9 @@ class Others:
     def problems(self) -> Mapping[str, str]:
         return self.unreached
 
+    def known_peers(self) -> Mapping[str, Any]:
+        return {}
+
     def suggest(self, addresses: Mapping[str, str]) -> None:
         self.suggested.update(addresses)
 
