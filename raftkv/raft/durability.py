@@ -49,6 +49,10 @@ class Durability:
         """Keep a message until everything that the node knows now is on disk. Something must be pending."""
         self._held.append((self.last_write_id + self.write_wanted, message))
 
+    def discard_held(self) -> None:
+        """Discard the messages that wait for a write."""
+        self._held.clear()
+
     def take_write(self) -> Write:
         """Return everything that was not written yet, as the next write. A write must be wanted."""
         write_id = self.last_write_id = self.last_write_id + 1

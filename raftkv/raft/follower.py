@@ -47,12 +47,9 @@ def accept_heartbeat(state: ServerState, message: Heartbeat, *, promised_seconds
 
     :param promised_seconds: how long this server will not vote for others; 0 for no promise.
     """
-    if message.commit_index > state.commit_index:
-        if _shows_loss(state, message):
-            state.note_loss()
-        elif state.log.last_term == message.term:
-            # Otherwise our log may be an old copy that ends with entries of a former leader. AppendEntries checks that.
-            state.commit_to(message.commit_index)
+    # A log that ends with entries of a former leader may be an old copy. AppendEntries checks that.
+    if message.commit_index > state.commit_index and state.log.last_term == message.term:
+        state.commit_to(message.commit_index)
     _report(state, message.sender, message.read_round, message.sent_at, promised_seconds)
 
 
@@ -130,7 +127,7 @@ def _matches(state: ServerState, prev_log_index: int, prev_log_term: int) -> boo
     return True  # committed, perhaps compacted: the leader has the same (section 5.4.3)
 
 
-def _shows_loss(state: ServerState, message: Heartbeat) -> bool:
+def shows_loss(state: ServerState, message: Heartbeat) -> bool:
     """Return whether our log lacks an entry that we have acknowledged to this leader: one up to the commit index."""
     term, index, entry_term = state.last_rejection
     if term == message.term and index <= message.commit_index and not _matches(state, index, entry_term):
@@ -175,6 +172,7 @@ def _append_new(state: ServerState, entries: tuple[Entry, ...]) -> int:
 
 
 def _reject(state: ServerState, message: AppendEntries) -> None:
+    """Respond without the read round: the mismatch may be a loss that the next heartbeat shows."""
     state.last_rejection = message.term, message.prev_log_index, message.prev_log_term
     hint = state.log.last_index_of_term(
         message.prev_log_term, not_after=min(message.prev_log_index, state.log.last_index)
@@ -189,6 +187,5 @@ def _reject(state: ServerState, message: AppendEntries) -> None:
             rejected_index=message.prev_log_index,
             hint_index=hint,
             hint_term=state.log.term_at(hint) or 0,
-            read_round=message.read_round,
         )
     )

@@ -136,7 +136,7 @@ class AppendEntriesResponse(Message):
     :ivar rejected_index: on failure, the ``prev_log_index`` that did not match.
     :ivar hint_index: on failure, the largest index at which the logs may match.
     :ivar hint_term: on failure, the follower's term at ``hint_index``, to skip a whole term (end of section 5.3).
-    :ivar read_round: that of the request.
+    :ivar read_round: on success, that of the request.
     """
 
     success: bool

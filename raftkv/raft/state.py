@@ -145,10 +145,20 @@ class ServerState:
         return self.lost_term > 0 and self.log.last_term <= self.lost_term
 
     def note_loss(self) -> None:
-        """Stay out of elections, since the leader of this term has shown that we lack acknowledged entries."""
-        if self.lost_term < self.current_term:
-            self.lost_term = self.durability.lost_term = self.current_term
-            self._set_hard_state(HardState(term=self.current_term, voted_for=self.voted_for))  # its write has the loss
+        """Note that the leader of this term has shown that we lack acknowledged entries. Unsent messages are void."""
+        self.lost_term = self.durability.lost_term = self.current_term
+        self._set_hard_state(HardState(term=self.current_term, voted_for=self.voted_for))  # its write has the loss
+        self.messages.clear()
+        self.durability.discard_held()
+
+    @property
+    def is_in_lost_term(self) -> bool:
+        """Whether entries of the current term were lost. Then this server follows no leader, and sends it nothing.
+
+        It may also have forgotten a vote that has deposed this leader. Any response would count towards a majority:
+        for a commit, a read, a lease or the check of the quorum.
+        """
+        return self.lost_term > 0 and self.current_term <= self.lost_term
 
     @property
     def must_leave_lost_term(self) -> bool:
@@ -156,7 +166,7 @@ class ServerState:
 
         The loss must be on disk first. After a restart, the next leader would not show it again.
         """
-        return self.lost_term > 0 and self.current_term <= self.lost_term and self.durability.hard_state_is_durable
+        return self.is_in_lost_term and self.durability.hard_state_is_durable
 
     # -- time --------------------------------------------------------------------------------------------------------
 

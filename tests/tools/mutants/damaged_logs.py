@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.tools.mutants.mutant import Edit, Mutant
 
 FOLLOWER = "raftkv/raft/follower.py"
+NODE = "raftkv/raft/node.py"
 REPAIR = "raftkv/persistence/log_repair.py"
 REPAIRING = "raftkv/server/log_repair_service.py"
 STATE = "raftkv/raft/state.py"
@@ -182,7 +183,35 @@ MUTANTS = (
         name="old-copy-votes",
         rule="A node stays out of elections once a leader has shown that it lacks acknowledged entries.",
         reference="our design, B42",
-        edits=(Edit(FOLLOWER, "state.note_loss()", "pass"),),
+        edits=(Edit(NODE, "self._state.note_loss()", "pass"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="old-copy-confirms-its-leader",
+        rule="A node follows no leader of the term of which it has lost entries.",
+        reference="our design, B42",
+        edits=(Edit(NODE, "if state.is_in_lost_term:", "if False:"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="old-copy-acknowledges-a-snapshot",
+        rule="A node acknowledges no snapshot in the term of which it has lost entries.",
+        reference="our design, B42",
+        edits=(Edit(NODE, " and not self._state.is_in_lost_term:", ":"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="old-copy-sends-held-responses",
+        rule="A node that finds a loss discards the responses that wait for its disk.",
+        reference="our design, B42",
+        edits=(Edit(STATE, "self.durability.discard_held()", "pass"),),
+        hints=OLD_COPY_TESTS,
+    ),
+    Mutant(
+        name="rejection-confirms-a-read",
+        rule="A rejection confirms no read round, since its cause may be a loss.",
+        reference="our design, B42",
+        edits=(Edit(FOLLOWER, "hint_index=hint,", "hint_index=hint, read_round=message.read_round,"),),
         hints=OLD_COPY_TESTS,
     ),
     Mutant(
@@ -196,7 +225,7 @@ MUTANTS = (
         name="old-copy-stays-in-its-term",
         rule="A node that lacks acknowledged entries enters the next term, so that a new leader fills it.",
         reference="our design, B42",
-        edits=(Edit(STATE, "self.current_term <= self.lost_term and ", "False and "),),
+        edits=(Edit(STATE, "return self.is_in_lost_term and ", "return False and "),),
         hints=OLD_COPY_TESTS,
     ),
     Mutant(
@@ -210,14 +239,14 @@ MUTANTS = (
         name="old-copy-deposes-every-leader",
         rule="A copy that runs beside its original causes few elections.",
         reference="our design",
-        edits=(Edit("raftkv/raft/node.py", "if self._lost_term_wait_ticks:", "if False:"),),
+        edits=(Edit(NODE, "if self._lost_term_wait_ticks:", "if False:"),),
         hints=OLD_COPY_TESTS,
     ),
     Mutant(
         name="old-copy-commits-replaced-entries",
         rule="A heartbeat commits nothing in a log that ends with entries of a former leader.",
         reference="our design, B42",
-        edits=(Edit(FOLLOWER, "elif state.log.last_term == message.term:", "else:"),),
+        edits=(Edit(FOLLOWER, " and state.log.last_term == message.term:", ":"),),
         hints=OLD_COPY_TESTS,
     ),
     Mutant(

@@ -55,11 +55,10 @@ MUTANTS = (
         edits=(
             Edit(
                 NODE,
-                "        self._follow(message.sender)\n        accept_entries(self._state, message)",
-                "        self._follow(message.sender)\n"
-                "        self._state.durability.hard_state = HardState(term=self.current_term)\n"
-                "        self._state.leader = None\n"
-                "        accept_entries(self._state, message)",
+                "            accept_entries(self._state, message)",
+                "            self._state.durability.hard_state = HardState(term=self.current_term)\n"
+                "            self._state.leader = None\n"
+                "            accept_entries(self._state, message)",
             ),
         ),
         hints=BUGS,

@@ -135,8 +135,12 @@ MUTANTS = (
                 "commit_index = min(state.commit_index, progress.match_index)",
                 "commit_index = state.commit_index",
             ),
-            Edit(FOLLOWER, "state.note_loss()", "state.commit_to(state.log.last_index)"),
-            Edit(FOLLOWER, "elif state.log.last_term == message.term:", "else:"),
+            Edit(NODE, "shows_loss(self._state, message):", "self._state.commit_to(self.last_index):"),
+            Edit(
+                FOLLOWER,
+                "state.commit_index and state.log.last_term == message.term:",
+                "state.commit_index and message.commit_index <= state.log.last_index:",
+            ),
         ),
         hints=(*PAPER, *BUGS),
     ),
@@ -144,7 +148,7 @@ MUTANTS = (
         name="heartbeat-believed-blindly",
         rule="A follower never commits entries that it does not have, whatever commit index a heartbeat has.",
         reference="B24",
-        edits=(Edit(FOLLOWER, "if _shows_loss(state, message):", "if state.commit_to(message.commit_index):"),),
+        edits=(Edit(NODE, "shows_loss(self._state, message):", "self._state.commit_to(message.commit_index):"),),
         hints=BUGS,
     ),
     Mutant(

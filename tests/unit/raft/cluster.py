@@ -6,6 +6,7 @@ also checks that committed entries are on a majority of the disks, and that no r
 
 from __future__ import annotations
 
+import copy
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -80,6 +81,7 @@ class MemoryDisk:
 
     def __init__(self) -> None:
         self.hard_state = HardState()
+        self.lost_term = 0
         self.snapshot: SnapshotMeta | None = None
         self.entries: list[Entry] = []
         self.previous = (0, 0)  # index and term of the entry before the first one
@@ -97,6 +99,7 @@ class MemoryDisk:
     def write(self, write: Write) -> None:
         if write.hard_state is not None:
             self.hard_state = write.hard_state
+            self.lost_term = max(self.lost_term, write.lost_term)
         if write.snapshot is not None:
             if self.term_at(write.snapshot.index) == write.snapshot.term:
                 self.compact(write.snapshot.index)
@@ -168,6 +171,24 @@ class Server:
         self.questions: deque[EntriesWanted] = deque()  # to the disk, about entries that are not in memory
         self.reads: dict[int, int | None] = {}
         self.events: list[str] = []
+        self.lost: list[Server] = []  # with what its disk had before each loss
+
+    @property
+    def last_index(self) -> int:
+        """The last entry on its disk."""
+        return max(self.disk.previous[0] + len(self.disk.entries), self.snapshot[0].index if self.snapshot else 0)
+
+    @property
+    def last_term(self) -> int:
+        """The latest term that it may have voted in, or acknowledged entries of."""
+        return max(self.disk.hard_state.term, self.snapshot[0].term if self.snapshot else 0)
+
+    def copy(self) -> Server:
+        """Return a stopped server with the same files."""
+        other = Server(self.name)
+        other.disk, other.snapshot = copy.copy(self.disk), self.snapshot
+        other.disk.entries = list(self.disk.entries)
+        return other
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether the disk has an entry, in the log or in a snapshot that was taken or received."""
@@ -242,6 +263,7 @@ class Cluster:
             first_previous_term=disk.previous[1] if entries and on_disk is None else 0,
             on_disk=on_disk,
             configuration=self.initial,
+            lost_term=disk.lost_term,
         )
         self.drain(name)
         return server.node
@@ -260,6 +282,13 @@ class Cluster:
         self.crash(name)
         self.start(name)
 
+    def replace_files(self, name: str, files: Server) -> None:
+        """Stop a server, and give it the files of a :meth:`Server.copy`."""
+        server = self.servers[name]
+        self.crash(name)
+        server.lost.append(server.copy())
+        server.disk, server.snapshot = files.disk, files.snapshot
+
     # -- one step of one server --------------------------------------------------------------------------------------
 
     def do(self, name: str, action: Callable[[RaftNode], Any]) -> Any:
@@ -272,7 +301,7 @@ class Cluster:
 
     def drain(self, name: str) -> None:
         server, node = self.servers[name], self[name]
-        for _ in range(100):
+        for _ in range(1000):
             if not node.has_ready():
                 return
             ready = node.take_ready()
@@ -472,7 +501,9 @@ class Cluster:
             raise AssertionError(f"leader {server.name} ends before {last}, which is committed")
         index, term = node.commit_index, node.term_at(node.commit_index)
         if term == node.current_term:
-            holders = [name for name, other in self.servers.items() if other.holds(index, term)]
+            holders = [
+                each.name for other in self.servers.values() for each in (other, *other.lost) if each.holds(index, term)
+            ]
             # A change may be appended since: the majority that committed is one of either configuration.
             sides = [node.configuration, node.committed_configuration()[0]]
             if not any(quorum.has_quorum(side.voters, side.outgoing_voters, holders) for side in sides):

@@ -1,6 +1,7 @@
 """Checks the rule of linearizable reads itself; a stale value would also need a second leader at the right moment.
 
 When a leader answers a read without a lease, a majority must have sent it a message of its term after that read began.
+A server that may have forgotten a vote of a later term is no such witness.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from collections import defaultdict
 from typing import Any, NamedTuple
 
 from raftkv.raft.configuration import Configuration
-from raftkv.raft.messages import Message, ReadIndexResponse
+from raftkv.raft.messages import Message, ReadIndexResponse, RequestVoteResponse
 from raftkv.raft.ready import Ready
 from tests.unit.raft.cluster import Cluster
 
@@ -51,7 +52,12 @@ class ReadCheckedCluster(Cluster):
     def _check_reads(self, name: str, ready: Ready) -> None:
         node = self[name]
         own = _Evidence(node.configuration, {**self._heard[name, node.current_term], name: self._next_read})
+        if any(before.disk.hard_state.term > node.current_term for before in self.servers[name].lost):
+            own.newest_reads[name] = 0
         self._sent.update((id(message), (message, own)) for message in ready.messages)
+        for message in ready.messages:
+            if message.term <= node.lost_term and not isinstance(message, RequestVoteResponse):
+                raise AssertionError(f"{name} has lost entries of term {node.lost_term}, but sends {message}")
         configuration, newest_reads = self._response or own
         for read in ready.reads:
             if read.index is not None and read.context not in self._by_lease:

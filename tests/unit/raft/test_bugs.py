@@ -420,7 +420,7 @@ class ReplicationBugs(SynchronousTestCase):
         """B16: a heartbeat with a commit index after the end of the log commits nothing."""
         node = make_node()
         node.step(Heartbeat(term=1, sender="b", to="a", commit_index=7))
-        self.assertEqual((node.commit_index, len(taken(node).messages)), (0, 1))
+        self.assertEqual((node.commit_index, node.may_lack_entries), (0, True))
 
     def test_apply_never_passes_commit(self) -> None:
         """B17: after a truncation and new entries in one turn, only committed entries are applied."""

@@ -1,6 +1,6 @@
 """Random histories of bare cores over a network and disks that lose, delay, repeat and reorder.
 
-Each ends with two episodes in which the quorum shrinks: leases must hold, and reads must go on.
+Those without lost entries end with two episodes in which the quorum shrinks: leases must hold, and reads must go on.
 
 Every choice comes from one seed, which a failure prints; the checkers of :mod:`tests.unit.raft.cluster` and
 :mod:`tests.unit.raft.read_rule` look on after each step. ``RAFTKV_FUZZ_SEEDS=FIRST:COUNT`` runs other seeds.
@@ -8,8 +8,11 @@ Every choice comes from one seed, which a failure prints; the checkers of :mod:`
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
+from collections import Counter, deque
+from collections.abc import Iterator
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -17,13 +20,16 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.errors import RaftKVError
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.leadership import LeaderState
+from raftkv.raft.messages import AppendEntries, HardState
 from raftkv.raft.node import RaftNode
+from raftkv.raft.quorum import has_quorum
 from raftkv.raft.reads import ForwardedReads
 from raftkv.raft.ready import Role
-from tests.unit.raft.cluster import configuration
+from tests.unit.raft.cluster import Server, configuration
 from tests.unit.raft.read_rule import ReadCheckedCluster
 
 SEEDS = (0, 60)
+LOSS_SEEDS = (0, 20)
 STEPS = 3000
 ELECTION_TICKS = 5
 TICK_SECONDS = 0.1
@@ -36,6 +42,10 @@ LEASES: dict[str, Any] = {
     "vote_grace_ticks": ELECTION_TICKS,
     "clock_drift_bound": 0.0,
 }
+
+
+class NoProgress(AssertionError):
+    """The faults have ended, but the cluster does not work."""
 
 
 class Fuzz:
@@ -256,7 +266,7 @@ class Fuzz:
             for name in cluster.running:
                 self.tick_of(name)
         waiting = [name for name in cluster.running if cluster.awaits_reads(name)]
-        raise AssertionError(f"no progress: {[(n, cluster[n].role) for n in cluster.running]}, {waiting=} for reads")
+        raise NoProgress(f"no progress: {[(n, cluster[n].role) for n in cluster.running]}, {waiting=} for reads")
 
     def leave_alone(self, leader: str) -> None:
         """Shrink to the leader while it is read, and switch the others off as soon as it is alone."""
@@ -297,17 +307,152 @@ class Fuzz:
         )
 
 
+class LossFuzz(Fuzz):
+    """A history in which servers also lose entries that they have acknowledged, in the ways that a node detects.
+
+    :ivar counts: of the losses by kind.
+    """
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.copies = {name: [server.copy()] for name, server in self.cluster.servers.items()}
+        self.counts: Counter[str] = Counter()
+        self.actions += [self.copy_disk]
+        self.rare += [self.damage, self.revert, self.revert, self.revert_beside_deposed, self.settle, self.settle]
+
+    def run(self, steps: int) -> None:
+        for _ in range(steps):
+            self.random.choice(self.rare if self.random.random() < 0.03 else self.actions)()
+        try:
+            self.recover()
+        except NoProgress:
+            if self.has_majorities():
+                raise
+            self.counts["lost majority"] += 1  # a change of the members has followed a loss
+
+    def has_majorities(self, *, without: str = "") -> bool:
+        """Return whether the servers with whole logs are a majority of each configuration that is in force."""
+        cluster = self.cluster
+        whole = [name for name in cluster.running if name != without and not cluster[name].may_lack_entries]
+        return all(
+            has_quorum(each.voters, each.outgoing_voters, whole)
+            for each in (cluster[name].configuration for name in cluster.running)
+        )
+
+    def settle(self) -> None:
+        """End the faults of the network for a moment, so that there are commits to lose."""
+        self.cluster.heal()
+        for _ in range(3 * ELECTION_TICKS):
+            for name in self.cluster.running:
+                self.tick_of(name)
+            self.propose()
+            self.cluster.stabilize()
+
+    def copy_disk(self) -> None:
+        name = self.any_running()
+        self.copies[name].append(self.cluster.servers[name].copy())
+
+    def damage(self) -> None:
+        """Cut a log anywhere after its snapshot, as the repair of a damaged one does."""
+        name = self.any_running()
+        if self.has_majorities(without=name):
+            files = self.cluster.servers[name].copy()
+            disk, snapshot = files.disk, files.snapshot and files.snapshot[0]
+            disk.reconcile(snapshot)
+            first = snapshot.index - disk.previous[0] if snapshot else 0
+            del disk.entries[self.random.randint(first, len(disk.entries)) :]
+            self.start_with_loss(name, files, disk.hard_state.term)
+            self.counts["damaged"] += 1
+
+    def start_with_loss(self, name: str, files: Server, lost_term: int) -> None:
+        files.disk.lost_term, files.disk.hard_state = lost_term, HardState(term=lost_term + 1)
+        self.cluster.replace_files(name, files)
+        self.start(name)
+
+    def revert(self) -> None:
+        for leader in self.cluster.running:
+            if self.cluster[leader].role is Role.LEADER:
+                self.revert_beside(leader)
+                return
+
+    def revert_beside_deposed(self) -> None:
+        """Let the others elect a leader without the knowledge of the present one, which then meets an old copy."""
+        cluster = self.cluster
+        self.settle()
+        for leader in [name for name in cluster.running if cluster[name].role is Role.LEADER][:1]:
+            cluster.isolate(leader)
+            for _ in range(5 * ELECTION_TICKS):
+                for name in cluster.running:
+                    if name != leader:
+                        self.tick_of(name)
+                cluster.stabilize()
+            self.revert_beside(leader)
+
+    def revert_beside(self, leader: str) -> None:
+        """Start a peer from a copy that lacks committed entries, and let it meet only the leader, which is read."""
+        cluster, node = self.cluster, self.cluster[leader]
+        copies = [
+            files
+            for name, progress in node.progress().items()
+            if name in node.configuration.members and self.has_majorities(without=name)
+            for files in self.copies[name]
+            if files.disk.hard_state.term <= node.current_term
+            and files.last_index < min(progress.match_index, node.commit_index)
+        ]
+        if not copies:
+            return
+        files = self.random.choice(copies).copy()
+        name = files.name
+        last_term = cluster.servers[name].last_term
+        cluster.replace_files(name, files)
+        self.start(name)
+        cluster.heal()
+        cluster.isolate(leader, name)
+        cluster.network[:] = [message for message in cluster.network if message.to != name]
+        cluster.read(leader)
+        with contextlib.suppress(RaftKVError):
+            cluster.propose(leader, b"to be rejected")
+        cluster.do(leader, RaftNode.overlap_reads)
+        cluster.tick(leader)
+        if self.random.random() < 0.5:
+            cluster.network.sort(key=lambda message: not isinstance(message, AppendEntries))
+        cluster.deliver_all()
+        cluster.read(leader, lease=True)
+        cluster.read(name)
+        cluster.deliver_all()
+        cluster.finish_writes(name)
+        shown_term = cluster[name].lost_term
+        self.counts["reverted" if shown_term == last_term else "reverted beside a deposed leader"] += 1
+        if shown_term < last_term:
+            # No server is safe until it has met the last leader that counts on it, so assume that it does.
+            self.start_with_loss(name, cluster.servers[name].copy(), last_term)
+        cluster.heal()
+
+
+def run_seeds(kind: type[Fuzz], seeds: tuple[int, int]) -> Iterator[Any]:
+    """Yield each history after it has run."""
+    first, count = map(int, os.environ.get("RAFTKV_FUZZ_SEEDS", f"{seeds[0]}:{seeds[1]}").split(":"))
+    for seed in range(first, first + count):
+        fuzz = kind(seed)
+        try:
+            fuzz.run(STEPS)
+        except Exception as error:
+            raise AssertionError(f"seed {seed}: {error}") from error
+        yield fuzz
+
+
 class FuzzTests(SynchronousTestCase):
     """Figure 3 holds after every step of random histories, and progress of writes and reads follows them."""
 
     def test_random_histories(self) -> None:
         """No history of losses, crashes, changes and slow disks breaks a property of Figure 3."""
-        first, count = map(int, os.environ.get("RAFTKV_FUZZ_SEEDS", f"{SEEDS[0]}:{SEEDS[1]}").split(":"))
-        for seed in range(first, first + count):
-            try:
-                Fuzz(seed).run(STEPS)
-            except Exception as error:
-                raise AssertionError(f"seed {seed}: {error}") from error
+        deque(run_seeds(Fuzz, SEEDS), maxlen=0)
+
+    def test_lost_entries(self) -> None:
+        """Neither does one with damaged logs and old copies, and these count in no majority of the lost term."""
+        counts = sum((each.counts for each in run_seeds(LossFuzz, LOSS_SEEDS)), Counter[str]())
+        self.assertLessEqual({"damaged", "reverted", "reverted beside a deposed leader"}, counts.keys())
+        self.assertLess(counts["lost majority"], counts["damaged"] / 10)
 
     def test_same_seed(self) -> None:
         """The same seed gives the same history, to the last message."""

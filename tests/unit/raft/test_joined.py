@@ -102,9 +102,7 @@ class WipedTests(SynchronousTestCase):
     def test_commit_beyond_its_log(self) -> None:
         """B24: a commit index after the end of its log neither commits anything nor stops it."""
         self.node.step(Heartbeat(term=3, sender="a", to="c", commit_index=40, read_round=7))
-        (answer,) = self.answers()
-        self.assertIsInstance(answer, HeartbeatResponse)
-        self.assertEqual((self.node.commit_index, self.node.current_term), (0, 3))
+        self.assertEqual((self.answers(), self.node.commit_index, self.node.current_term), ([], 0, 3))
 
     def test_entries_beyond_its_log(self) -> None:
         """B24: it refuses entries after a gap, and responds with the end of its log."""

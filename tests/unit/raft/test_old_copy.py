@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.raft.messages import Heartbeat
+from raftkv.raft.messages import Heartbeat, InstallSnapshot, SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role
-from tests.unit.raft.cluster import entry, log_of, make_node
+from tests.unit.raft.cluster import configuration, entry, log_of, make_node
 from tests.unit.raft.single_core import append_entries, persisted, request_vote, taken, votes
 
 
@@ -71,6 +73,41 @@ class ShortLogTests(SynchronousTestCase):
         self.node.step(append_entries(5, entry(6, 5), prev=(5, 3)))
         self.node.step(request_vote(6, sender="c", last=(6, 5), leadership_transfer=True))
         self.assertEqual(votes(self.node), [True])
+
+
+class MajorityTests(SynchronousTestCase):
+    """The copy may have forgotten the vote that has deposed the leader of term 3, which knows of five entries."""
+
+    def setUp(self) -> None:
+        self.node = make_node(term=3, voted_for="b", entries=log_of(1, 3))
+        self.node.time_is(0.0)
+
+    def test_no_response(self) -> None:
+        """After it has seen the loss, that leader gets nothing to count for a read, a lease, a commit or its quorum."""
+        asking = replace(heartbeat(3, 5), read_round=7, lease=True)
+        snapshot = SnapshotMeta(index=5, term=3, configuration=configuration("a", "b", "c"), configuration_index=0)
+        for message in (
+            asking,
+            asking,
+            append_entries(3, entry(3, 3), prev=(2, 3)),
+            InstallSnapshot(term=3, sender="b", to="a", snapshot=snapshot),
+        ):
+            self.node.step(message)
+            self.node.read_index(1)
+            self.node.note_listeners(not self.node.has_listeners)
+            self.assertEqual(persisted(self.node), ())
+
+    def test_unsent_messages(self) -> None:
+        """Responses that wait for the end of the turn, or for the disk, are discarded."""
+        self.node.step(heartbeat(3, 2))
+        self.node.step(append_entries(3, entry(3, 3), prev=(2, 3)))
+        self.node.step(heartbeat(3, 5))
+        self.assertEqual(persisted(self.node), ())
+
+    def test_rejection(self) -> None:
+        """Entries may arrive before the heartbeat that shows the loss, so a rejection confirms no read round."""
+        self.node.step(replace(append_entries(3, entry(6, 3), prev=(5, 3)), read_round=7))
+        self.assertEqual([(each.success, each.read_round) for each in persisted(self.node)], [(False, 0)])
 
 
 class ReplacedEntriesTests(SynchronousTestCase):

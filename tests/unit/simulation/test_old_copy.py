@@ -79,3 +79,35 @@ class MajorityTests(ClusterTestCase):
         for name in copies:
             self.assertIn("log_incomplete", self.replica(name).status()["alarms"])
         self.assertIn("raftkv recover", next(alarm.advice for alarm in ALARMS if alarm.name == "log_incomplete"))
+
+
+class DeposedLeaderTests(ClusterTestCase):
+    """A voter starts from a copy that lacks its vote for the successor of a paused leader."""
+
+    def test_reads(self) -> None:
+        """The former leader serves no read with the help of that voter."""
+        cluster = self.cluster = CheckedCluster(settings=ClusterSettings(), network_settings=NetworkSettings(), seed=1)
+        self.written = 0
+        cluster.start_all()
+        self.wait(lambda: cluster.leader() is not None)
+        first, (reverted, other) = self.leader(), self.followers()
+        self.write(first)
+        copy = cluster.nodes[reverted].disk.copy()
+        self.write(first)
+        cluster.clock.advance(0.2)
+        cluster.pause(first)
+        cluster.network.partition([first], [reverted, other])
+        self.wait(lambda: cluster.leader() not in (None, first))
+        self.write(self.leader())
+        cluster.crash(other, power_loss=True)
+        cluster.revert_disk(reverted, copy)
+        cluster.start(reverted)
+        cluster.network.heal()
+        cluster.clock.advance(1)
+        cluster.resume(first)
+        outcomes: list[RaftKVError | None] = []
+        for consistency in ("linearizable", "lease"):
+            self.replica(first).barrier(consistency, outcomes.append)
+        self.wait(lambda: len(outcomes) == 2)
+        self.assertNotIn(None, outcomes)
+        self.assertIn("log_reverted", self.replica(reverted).status()["alarms"])
