@@ -106,6 +106,7 @@ def client_ports(
         version=config.etcd_version,
         guessed_http_addr=config.guessed_http_addr,
     )
+    etcd.memory.has_values_in_memory = config.engine == "memory"
     hosts = HostCheck(lambda: live.current, is_open=lambda: authorizer.is_open, seconds=clock.seconds)
     api = Api(
         authorizer=authorizer,

@@ -80,6 +80,7 @@ class ResponseMemory:
     :ivar reserved_bytes: for the responses that are being collected or encoded.
     :ivar unread_bytes: returns the size of the output that waits for clients; set by the server.
     :ivar pages: of ranges, in the memory that both leave.
+    :ivar has_values_in_memory: whether a read refers to the store's values, while an engine would return copies.
     """
 
     def __init__(self, limits: Limits, account: MemoryAccount, clock: IReactorTime) -> None:
@@ -88,6 +89,7 @@ class ResponseMemory:
         self._clock = clock
         self.limit_log = LimitLog(clock.seconds)
         self.reserved_bytes = 0
+        self.has_values_in_memory = False
         self.unread_bytes: Callable[[], int] = lambda: 0
         self.pages = PageCache(self._limit_bytes, lambda: self._others_bytes(None))
         self._first: Reservation | None = None
@@ -104,13 +106,16 @@ class ResponseMemory:
     def _limit_bytes(self) -> int:
         return min(self._limits.max_unread_bytes, self._account.responses.size_bytes)
 
-    def largest(self, *, is_encoded: bool) -> tuple[int, str]:
+    def largest(self, *, is_encoded: bool, shared_bytes: int = 0) -> tuple[int, str]:
         """Return the size that no single response may exceed, and the name of that limit. Any single record fits.
 
         :param is_encoded: whether the records are encoded while they are collected.
+        :param shared_bytes: of values that it never copies as a whole. They need no memory now. But they have to fit
+            into the share, since the response keeps them if they are deleted meanwhile.
         """
-        limits = self._limits
-        size_bytes = self._account.responses.size_bytes // (_ENCODED_DIVISOR if is_encoded else _DOCUMENT_DIVISOR)
+        limits, share_bytes = self._limits, self._account.responses.size_bytes
+        own_bytes = share_bytes // (_ENCODED_DIVISOR if is_encoded else _DOCUMENT_DIVISOR)
+        size_bytes = min(own_bytes + shared_bytes, share_bytes)
         size_bytes = max(size_bytes, limits.max_key_bytes + limits.max_value_bytes + FREE_BYTES)
         if size_bytes < limits.max_unread_bytes:
             return size_bytes, SHORTAGE

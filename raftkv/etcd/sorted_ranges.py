@@ -77,6 +77,7 @@ class SortedRange:
     :ivar request: the keys to read, and their order.
     :ivar revision: 0 for the current one.
     :ivar certain_bytes: of the collected records that will be in the result.
+    :ivar value_bytes: of their values.
     :ivar sorted_bytes: of those that it holds to sort them.
     """
 
@@ -86,7 +87,7 @@ class SortedRange:
         self._items: list[Item] = []  # if they are sorted by key
         wanted = min(self._limit or sys.maxsize, sys.maxsize)
         self._sorter = RecordSorter(self._selection.sort_by, wanted, reverse=bool(self._flags & REVERSE))
-        self._matches = self.certain_bytes = self.sorted_bytes = 0
+        self._matches = self.certain_bytes = self.value_bytes = self.sorted_bytes = 0
         is_reversed = bool(self._flags & REVERSE) and self._selection.sort_by == BY_KEY
         self.request = RangeRequest(start=start, end=end, reverse=is_reversed, keys_only=bool(self._flags & KEYS_ONLY))
         self.revision: int = rest[0] if rest else 0
@@ -110,7 +111,9 @@ class SortedRange:
         if not keeps_values and self._selection.sort_by != TARGET_VALUE:
             matches = [(key, (b"", *record[1:])) for key, record in matches]
         if self._selection.sort_by == BY_KEY or (keeps_values and not self._limit):
-            self.certain_bytes += response_bytes(matches[: self._limit - self.length] if self._limit else matches)
+            certain = matches[: self._limit - self.length] if self._limit else matches
+            self.certain_bytes += response_bytes(certain)
+            self.value_bytes += sum([len(record[0]) for _, record in certain])
         self._matches += len(matches)
         if self._selection.sort_by != BY_KEY:
             self._sorter.add(matches)
@@ -168,6 +171,7 @@ class RevisionReader:
         self._reservation = reservation
         self._max_bytes, self._limit_name = call.member.memory.largest(is_encoded=False)
         self._size_bytes = self._converted = 0  # of the completed part of the response, and its records
+        self._shared_bytes = 0  # of the response's values, if they stay those of the store
         self._records_in_turn = 0
         self._namespace: int | None = None  # its number, when the current range began
         self.revision = call.store.revision()
@@ -181,11 +185,12 @@ class RevisionReader:
         found = SortedRange(operation)
         steps = self._steps(found)
         count = await self._in_steps(steps.counted())
-        place = None
+        place, shared_before = None, self._shared_bytes
         while count and not found.is_count_only:
             page = steps.page(place, found.wanted)
             self._records_in_turn += len(page.items)
             goes_on = found.add(page.items) and page.next is not None
+            self._share_values(shared_before + found.value_bytes)
             if may_be_short and found.is_page and found.certain_bytes > self._max_bytes:
                 found.shorten(int(LARGE_SHARE * self._max_bytes))
                 if self._reservation is not None:
@@ -212,6 +217,13 @@ class RevisionReader:
         if found.has_more and found.wanted and not found.request.reverse:
             self._remember_count((steps.revision, kvs[-1]["key"] + b"\0", found.request.end), count - len(kvs))
         return (CONVERTED_RANGE, kvs, count, found.has_more)
+
+    def _share_values(self, size_bytes: int) -> None:
+        """Allow for values that are no copies: the JSON gateway encodes a response in pieces, but gRPC as a whole."""
+        memory = self._call.member.memory
+        if memory.has_values_in_memory and not self._call.context.is_binary:
+            self._shared_bytes = size_bytes
+            self._max_bytes, self._limit_name = memory.largest(is_encoded=False, shared_bytes=size_bytes)
 
     async def encoded_range(self, operation: Operation) -> EncodedResponse:
         """Answer a range that :func:`is_in_key_order`; like :meth:`range` with ``may_be_short``."""
@@ -356,9 +368,10 @@ class RevisionReader:
         if size_bytes > self._max_bytes:
             raise _too_large(self._limit_name)
         if self._reservation is not None:
-            await self._reservation.grow(
-                max(size_bytes, sorted_bytes) + collected * _RECORD_BYTES + self._converted * DOCUMENT_BYTES
-            )
+            size_bytes = max(size_bytes, sorted_bytes) + collected * _RECORD_BYTES + self._converted * DOCUMENT_BYTES
+            # Shared values displace no other response. They count only so far that a stalled reader can be dropped.
+            half_bytes = self._call.member.account.responses.size_bytes // 2
+            await self._reservation.grow(max(size_bytes - self._shared_bytes, min(size_bytes, half_bytes)))
 
     async def transaction(self, command: Command) -> Result:
         """Return the result of a transaction that only reads."""

@@ -53,12 +53,37 @@ class RangeTests(FullNodeTestCase):
             keys, pages, has_more = keys + [each.key for each in page.kvs], pages + 1, page.more
         self.assertEqual((keys, pages > 5), ([b"k%03d" % number for number in range(KEYS)], True))
         page = self.expect(200, "POST /v3/kv/range", body={**ALL_JSON, "limit": 500})
-        self.assertEqual((page["more"], 0 < len(page["kvs"]) < 10), (True, True))
+        self.assertEqual((page["more"], 0 < len(page["kvs"]) < LEFT_BYTES / len(VALUE)), (True, True))
 
     def test_follows_memory(self):
         """The same range is answered after the node has got room."""
         self.fill(0.1)
         self.assertEqual(len(self.call(RANGE, **ALL).responses()[0].kvs), KEYS)
+
+    def test_shared_values(self):
+        """JSON may take all the memory for responses, since it copies no values; gRPC's sorted response may not."""
+        self.fill(0.55)
+        self.assertLess(self.node.replica.account.responses.size_bytes, 1.3 * KEYS * len(VALUE))
+        for fields in ({}, {"limit": 500}):
+            response = self.expect(200, "POST /v3/kv/range", body=ALL_JSON | fields)
+            self.assertEqual((len(response["kvs"]), "more" in response), (KEYS, False))
+        self.expect(200, "POST /v3/kv/txn", body={"success": [{"request_range": ALL_JSON}]})
+        self.assertEqual(self.call(RANGE, **ALL, min_mod_revision=1).status[0], RESOURCE_EXHAUSTED)
+
+    def test_shared_values_displace_nothing(self):
+        """Such a response leaves the unread output of other clients alone."""
+        self.fill(0.55)
+        slow = self.grpc(reads=False).call(RANGE, **ALL, limit=25)
+        self.run_until(lambda: slow.data)
+        self.expect(200, "POST /v3/kv/range", body=ALL_JSON)
+        self.run_until(lambda: True)
+        self.assertIsNone(slow.status)
+
+    def test_copied_values(self):
+        """With an engine, the values of a JSON response count like its other memory."""
+        self.node.api.etcd.memory.has_values_in_memory = False
+        self.fill(0.55)
+        self.expect(429, "POST /v3/kv/range", body=ALL_JSON)
 
     def test_simultaneous_pages(self):
         """Pages that do not fit together wait for each other."""
