@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import sys
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from typing import IO
 
 import click
 
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
+from raftkv.cli.export_output import ExportOutput
 from raftkv.cli.failures import Failure, failure_of
-from raftkv.cli.import_dumps import INCOMPLETE_MARK, has_lease, opened_dump
+from raftkv.cli.import_dumps import has_lease, opened_dump
 from raftkv.cli.printing import counted, progress_bar, replacing_file
 from raftkv.client import Fence
 from raftkv.errors import BadRequest, RaftKVError
@@ -44,25 +45,18 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None, 
         output = "-"  # a file that the shell has opened with >> must not be replaced
     count = skipped = 0
     with (
-        calls.client() as client,
         nullcontext(sys.stdout.buffer) if output == "-" else replacing_file(output) as file,
+        ExportOutput(file) as lines,
+        calls.client() as client,
         nullcontext() if file.isatty() else progress_bar("exporting") as progress,
     ):
-        try:
-            for line in client.export_lines(prefix=prefix, revision=revision, progress=progress):
-                data = line.encode()
-                if skip_leased and has_lease(data):
-                    skipped += 1
-                else:
-                    file.write(data)
-                    count += 1
-        except (RaftKVError, KeyboardInterrupt):
-            if count:  # a pipe or a redirection cannot take the lines back
-                with suppress(BrokenPipeError):  # Ctrl-C also ends the reader
-                    file.write(INCOMPLETE_MARK)
-                    file.flush()
-            raise
-        file.flush()
+        for line in client.export_lines(prefix=prefix, revision=revision, progress=progress):
+            data = line.encode()
+            if skip_leased and has_lease(data):
+                skipped += 1
+            else:
+                lines.write(data)
+                count += 1
     if output != "-":
         _show_count(calls, "exported", count, skipped)
     elif skipped:

@@ -23,7 +23,7 @@ from raftkv.client.programs.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
 from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind
 
-#: The last line of an export that failed. It is not a record, so every release refuses it.
+#: The last line of an export that failed, if it has no unfinished one. It is not a record, so every release refuses it.
 INCOMPLETE_MARK: Final = b'{"incomplete_export":true}\n'
 
 _SPOOL_BYTES: Final = 16 * 1024 * 1024  # of a pipe's input that are kept in memory, instead of a temporary file
@@ -131,9 +131,11 @@ class Dump:
             self.warnings.append("all values look like base64, as in records of consul kv export, and stay encoded")
 
     def _observed(self, lines: Iterable[bytes]) -> Iterator[bytes]:
-        for line in lines:
+        for number, line in enumerate(lines, 1):
             if line.rstrip().endswith(INCOMPLETE_MARK.rstrip()):
                 raise BadRequest("the input is incomplete: the export that wrote it has failed")
+            if line.startswith(b"{") and not line.endswith(b"\n") and not line.rstrip().endswith(b"}"):
+                raise BadRequest(f"the input is incomplete: it ends within line {number}, as after a failed export")
             yield line
             self.leased += has_lease(line)
 

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import json
+import select
 from base64 import b64encode
 from contextlib import nullcontext
-from itertools import permutations
+from itertools import permutations, product
 from pathlib import Path
+from types import SimpleNamespace
 
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
+from raftkv.cli.export_output import ExportOutput
 from raftkv.errors import NoLeader
 from raftkv.testing.memory_store import MemoryStore
 
@@ -142,16 +145,39 @@ class ImportTests(SynchronousTestCase):
         self.run_import(of_etcd(KEY_ONLY), "--allow-empty")
         self.assertEqual(self.content(), {"app/db": ""})
 
+    def assert_incomplete(self, text):
+        done = self.run_import(text)
+        self.assertEqual((done.exit_code, self.content()), (1, {"app/db": "old"}), text[-99:])
+        self.assertIn("the input is incomplete", done.stderr)
+
     def test_failed_export(self):
-        """What a failed export has printed is refused, although each of its lines is whole."""
+        """What a failed or terminated export has printed is refused, also if that was before its first key."""
+        for error, count in product((NoLeader("no leader"), KeyboardInterrupt(), SystemExit(143)), (0, 1, 500)):
 
-        def export_lines(**options):
-            yield lines({"key": "app/db", "value": "new"})
-            raise NoLeader("no leader")
+            def export_lines(error=error, count=count, **options):
+                yield from [lines({"key": "app/db", "value": "new"})] * count
+                raise error
 
-        failing = self.patch(self.client, "export_lines", export_lines)
-        exported = CliRunner().invoke(main, ["export"])
-        failing.restore()
-        self.assertEqual(exported.exit_code, 1)
-        self.assertIn("incomplete", self.run_import(exported.stdout).stderr)
-        self.assertEqual(self.content(), {"app/db": "old"})
+            failing = self.patch(self.client, "export_lines", export_lines)
+            exported = CliRunner().invoke(main, ["export"])
+            failing.restore()
+            self.assertNotEqual(exported.exit_code, 0)
+            self.assert_incomplete(exported.stdout)
+
+    def test_failed_export_of_earlier_release(self):
+        """That has whole lines, and a mark after them."""
+        self.assert_incomplete(lines({"key": "app/db", "value": "new"}) + '{"incomplete_export":true}\n')
+
+    def test_killed_export(self):
+        """An export may be killed after any write. Only the last one ends a record, whatever the sizes of the lines."""
+        writes = []
+        file = SimpleNamespace(write=writes.append, flush=lambda: None)
+        for size in (*range(60), *range(select.PIPE_BUF - 30, select.PIPE_BUF), 3 * select.PIPE_BUF):
+            writes.clear()
+            records = [lines({"key": "a", "value": "x" * size}).encode()] * 300
+            with ExportOutput(file) as output:
+                for record in records:
+                    output.write(record)
+            self.assertEqual(b"".join(writes), b"".join(records))
+            self.assertLessEqual(max(map(len, writes)), select.PIPE_BUF)
+            self.assertEqual([each for each in writes[:-1] if each.endswith((b"}", b"\n"))], [])
