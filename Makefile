@@ -107,6 +107,8 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 		--override-channels -c conda-forge "nginx>=1.29.7"
 	@test -x .components/actionlint/bin/actionlint || micromamba create -qy -p "$(CURDIR)/.components/actionlint" \
 		--override-channels -c conda-forge actionlint
+	@test -x .components/rclone/bin/rclone || micromamba create -qy -p "$(CURDIR)/.components/rclone" \
+		--override-channels -c conda-forge rclone
 	@$(BIN)/python -m tests.acceptance_queue -j $$(($(JOBS) + 1)) $(FLAGS)
 
 systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated machine without a network (as root)

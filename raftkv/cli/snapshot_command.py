@@ -20,6 +20,7 @@ from raftkv.cli.data_dir_commands import bump_revision_option
 from raftkv.cli.etcd_backups import etcd_facts, export_to_etcd, import_warnings, imported
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
+from raftkv.cli.precautions import BEFORE_START, after_start
 from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress_stages
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
@@ -27,7 +28,7 @@ from raftkv.file_kinds import BEGINNING_BYTES, other_kind
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts, backup_file
 from raftkv.offline.backup_folder import MIN_KEPT, BackupFolder
-from raftkv.offline.backup_restore import REVISION_MARGIN, RestoredDirectory, refuse_used, restore, temporary_engine
+from raftkv.offline.backup_restore import RestoredDirectory, refuse_used, restore, temporary_engine
 from raftkv.offline.backup_stream import BackupStream, spooled
 from raftkv.offline.etcd_import import ImportedState
 from raftkv.offline.etcdctl_files import is_from_etcd, without_padding
@@ -322,10 +323,7 @@ def _restored_text(facts: dict[str, Any]) -> str:
         f"({', '.join(facts['members'])}).\n"
         f"  {counted(facts['keys'], 'key')} as of revision {facts['restored_revision']}{replayed}\n"
         f"  it continues at revision {facts['revision']}; earlier revisions are compacted\n"
-        f"{next_step}\n"
-        "If you later restore any backup that was saved before now, use a larger --bump-revision,\n"
-        f"such as {facts['revision'] - facts['restored_revision'] + REVISION_MARGIN}; "
-        "otherwise revisions, tokens and lease ids repeat."
+        f"{BEFORE_START}\n{next_step}\n{after_start(facts['revision'] - facts['restored_revision'])}"
     )
 
 
@@ -368,6 +366,7 @@ def to_etcd(file: str, output: str, keys_path: str | None, as_json: bool, **choi
     else:
         content = ", ".join(counted(facts[f"{kind}s"], kind) for kind in ("key", "lease", "user"))
         click.echo(f"{output}: revision {facts['revision']}, {content}, {facts['bytes']} bytes")
+        click.echo(BEFORE_START)
 
 
 # -- shared --------------------------------------------------------------------------------------------------------

@@ -177,6 +177,7 @@ class RestoreTests(SnapshotCommandTestCase):
         for part in ("n1", "3 keys as of revision 3", "revision 53", "start all nodes", "use a larger --bump-revision"):
             self.assertIn(part, done.output)
         self.assertIn("any backup that was saved before now", done.output)
+        self.assertRegex(done.output, "(?s)wait for their longest time to live.*start all nodes")
 
     def test_in_words_alone(self) -> None:
         """The output for a cluster of one does not ask to restore other members."""

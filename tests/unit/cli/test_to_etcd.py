@@ -53,6 +53,11 @@ class ToEtcdTests(SynchronousTestCase):
         place = StoredFile(disk=LocalDisk(self.folder), file=self.output.name)
         return stack.enter_context(open_etcd_snapshot(place, lambda *_: None))
 
+    def test_precautions(self):
+        """The output names the steps before etcd's start."""
+        write_backup(random_store(1, 1), self.backup)
+        self.assertIn("wait for their longest time to live", self.convert().stdout)
+
     def test_random_stores(self):
         """The private file has the records, the revision and the leases of the backup, and a checksum."""
         for writes in (0, 1, 2, 3, 10, 600):
