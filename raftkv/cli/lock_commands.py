@@ -226,7 +226,8 @@ def elect(
 ) -> None:
     """Wait to be elected in the election NAME, run COMMAND, and resign. Without COMMAND, lead until Ctrl-C.
 
-    COMMAND runs as with lock, and the exit status is the same.
+    COMMAND runs as with lock, and the exit status is the same. Without --wait, a candidate outlasts an outage and a
+    full cluster. It fails at its start if no node accepts connections, or if its credentials or rights are refused.
     """
     if leader + observe + bool(program or value) > 1:
         raise click.UsageError("Expected only one of COMMAND or --value, --leader, and --observe.")
@@ -234,7 +235,7 @@ def elect(
     with calls.client(all_members=not leader) as client:
         election = client.election(name)
         if observe:
-            for each in election.observe():
+            for each in election.observe(max_outage=None):
                 _show_leader(calls, name, each)
         elif leader:
             if (found := election.info().leader) is None:

@@ -142,7 +142,13 @@ class Calls(KeyCalls):
         )
 
     def cache(
-        self, prefix: str | bytes, *, max_stale: float | None = None, timeout: float | None = None
+        self,
+        prefix: str | bytes,
+        *,
+        max_stale: float | None = None,
+        timeout: float | None = None,
+        start_within: float | None = None,
+        fallback: Mapping[str, str | bytes] | None = None,
     ) -> CacheProgram:
         """Make a local copy of all keys with a prefix, which is kept current during a ``with`` block.
 
@@ -153,8 +159,15 @@ class Calls(KeyCalls):
         :param max_stale: the maximum age of the data in seconds, at least 0.3. If the cluster was not heard for longer,
             reads fail with :exc:`~raftkv.client.StaleCache`; ``None``: no limit.
         :param timeout: seconds for each request that fills it; ``None``: the client's.
+        :param start_within: the longest wait of the start, in seconds. If no leader has filled the cache by then, or
+            the client is refused, the cache starts with a node's stale copy, or else with ``fallback``. It catches up
+            in the background; see ``is_current``. ``None``: the start fails instead.
+        :param fallback: values by keys without the prefix, for ``start_within``. The first copy from the cluster
+            replaces them all.
         """
-        return CacheProgram(self._engine, prefix, max_stale=max_stale, timeout=timeout)
+        return CacheProgram(
+            self._engine, prefix, max_stale=max_stale, timeout=timeout, start_within=start_within, fallback=fallback
+        )
 
     # -- leases that are kept alive ------------------------------------------------------------------------------------
 
@@ -167,7 +180,13 @@ class Calls(KeyCalls):
         return LeaseProgram(self._engine, ttl, timeout=timeout)
 
     def register(
-        self, key: str | bytes, value: str | bytes, *, ttl: float = 10.0, timeout: float | None = None
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        ttl: float = 10.0,
+        timeout: float | None = None,
+        start_within: float | None = None,
     ) -> RegistrationProgram:
         """Make a key that is set at the start of a ``with`` block, and deleted at its end.
 
@@ -177,8 +196,11 @@ class Calls(KeyCalls):
 
         :param ttl: seconds after which the key is deleted if this program stops.
         :param timeout: seconds for each of the calls; ``None``: the client's.
+        :param start_within: the longest wait of the start, in seconds. If the key is not set by then, or the client is
+            refused, the block begins, and the key is set in the background. The end of the block then waits only
+            briefly for the cluster, and does not fail. ``None``: both fail like a call.
         """
-        return RegistrationProgram(self._engine, key, value, ttl=ttl, timeout=timeout)
+        return RegistrationProgram(self._engine, key, value, ttl=ttl, timeout=timeout, start_within=start_within)
 
     def register_service(
         self,
@@ -189,6 +211,7 @@ class Calls(KeyCalls):
         id: str | None = None,  # noqa: A002  # like the option --id
         meta: Mapping[str, Any] | None = None,
         timeout: float | None = None,
+        start_within: float | None = None,
     ) -> RegistrationProgram:
         """Register an instance of a service during a ``with`` block, like :meth:`register`.
 
@@ -197,7 +220,8 @@ class Calls(KeyCalls):
         :param address: ``host:port`` of the instance.
         :param id: of the instance; ``None``: a random one.
         """
-        return self.register(*service_instance(name, id, address, meta), ttl=ttl, timeout=timeout)
+        key, value = service_instance(name, id, address, meta)
+        return self.register(key, value, ttl=ttl, timeout=timeout, start_within=start_within)
 
     # -- locks and elections -----------------------------------------------------------------------------------------
 

@@ -145,9 +145,17 @@ class CacheHandle(RecordMapping, Handle[CacheProgram]):
     @property
     def last_heard(self) -> float | None:
         """Seconds since the last message from the cluster, which is the maximum age of the data; ``None`` before the
-        start and after the end.
+        start and after the end. It is infinite until a cache with ``start_within`` has reached a leader.
         """
         return self._program.silent_seconds
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the cache follows the cluster: a leader has filled it, and ``last_heard`` is at most five seconds.
+
+        It is false while the cache shows a stale copy or its fallback, in an outage or a refusal, and after the end.
+        """
+        return self._program.is_current
 
     def get_record(self, key: str | bytes) -> Record | None:
         """Return the record of a key, with its value as bytes and its revisions; ``None`` if it does not exist."""

@@ -9,13 +9,13 @@ from inspect import iscoroutinefunction
 from typing import Any, Final, Protocol
 
 from raftkv.client.call_hook import OnCall
-from raftkv.client.results import CertificateRefused
-from raftkv.errors import Forbidden, Unauthenticated
+from raftkv.client.remedies import Remedy, remedy_of
 
 # Of each kind of line, so that an outage does not fill the log, and each step of a rolling restart is there.
 _LINES_PER_INTERVAL: Final = 5
 _INTERVAL_SECONDS: Final = 60.0
-_REFUSALS: Final = (CertificateRefused, Forbidden, Unauthenticated)
+_REFUSED: Final = "{what} is refused, and is tried again: {reason}"
+_FAILED: Final = "{what} failed, and is tried again: {reason}"
 _logger = logging.getLogger("raftkv.client")
 
 
@@ -111,10 +111,23 @@ class Reporter:
 
         A refusal is a warning: the client has read its credentials again already, and no caller receives the error.
         """
-        if isinstance(error, _REFUSALS) or isinstance(error.__cause__, _REFUSALS):
-            self.warn(now, "{what} is refused, and is tried again: {reason}", what=what, reason=str(error))
+        if _is_refusal(error):
+            self.warn(now, _REFUSED, what=what, reason=str(error))
         else:
-            self._log(now, "{what} failed, and is tried again: {reason}", what=what, reason=str(error))
+            self._log(now, _FAILED, what=what, reason=str(error))
+
+    def continues(self, what: str, error: Exception) -> None:
+        """Report why something that lasts as long as its process pauses. The caller does so once for each cause."""
+        self._write(_REFUSED if _is_refusal(error) else _FAILED, is_warning=True, what=what, reason=str(error))
+
+    def started_behind(self, what: str, reason: str) -> None:
+        """Report a cache or a registration whose start has returned before a leader had served it."""
+        self._write("{what}, and catches up in the background: {reason}", is_warning=True, what=what, reason=reason)
+
+    def ended(self, what: str, error: Exception) -> None:
+        """Report the end of something that should have lasted as long as its process."""
+        reason = f"{type(error).__name__}: {error}"
+        self._write("{what} has ended with {reason}", is_warning=True, what=what, reason=reason)
 
     def warn(self, now: float, message: str, **fields: object) -> None:
         """Report a problem that no caller receives as an error, at most once a minute."""
@@ -141,6 +154,11 @@ class Reporter:
             message += " ({suppressed} similar lines were suppressed)"
             fields["suppressed"], lines.suppressed = lines.suppressed, 0
         self._write(message, **fields)
+
+
+def _is_refusal(error: Exception) -> bool:
+    """Return whether an error, or its cause, lasts until an operator acts."""
+    return any(remedy_of(each) in (Remedy.OPERATOR, Remedy.ACCESS) for each in (error, error.__cause__) if each)
 
 
 @dataclass(slots=True)

@@ -5,6 +5,7 @@ The other errors are in :mod:`raftkv.errors`.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
@@ -48,7 +49,7 @@ class SemaphoreFull(LockHeld):
 class StaleCache(RaftKVError):
     """A cache has not heard from the cluster for longer than its ``max_stale``, so its data may be too old.
 
-    :ivar age: seconds since the last message from the cluster.
+    :ivar age: seconds since the last message from the cluster; infinite if the cache has started without a leader.
     :ivar max_stale: the limit.
     """
 
@@ -60,6 +61,8 @@ class StaleCache(RaftKVError):
         self.max_stale = max_stale
 
     def __str__(self) -> str:
+        if self.age == math.inf:
+            return f"the cache has not reached a leader since its start; max_stale is {self.max_stale:g} s"
         return f"the cache has not heard from the cluster for {self.age:.1f} s; max_stale is {self.max_stale:g} s"
 
 

@@ -12,6 +12,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
@@ -266,6 +267,37 @@ class RetryPolicy:
         doublings = min(failures - 1, 32)  # avoids an overflow after a long outage
         bound = min(self.first_backoff_seconds * 2.0**doublings, self.max_backoff_seconds)
         return bound * (0.5 + 0.5 * random.random())
+
+
+_BETWEEN_CALLS: Final = RetryPolicy(first_backoff_seconds=1.0, max_backoff_seconds=8.0)
+_QUIET_SECONDS: Final = 30.0  # more than a call and a registration's wait for its next check take together
+
+
+class Backoff:
+    """The pauses between whole calls that fail, for something that repeats them without a time limit.
+
+    :ivar due: the end of the last pause.
+    """
+
+    def __init__(self, policy: RetryPolicy = _BETWEEN_CALLS) -> None:
+        self._policy = policy
+        self._failures = 0
+        self.due = -math.inf
+
+    def is_quiet(self, now: float) -> bool:
+        """Return whether the last failure is so long ago that the next one has a new cause."""
+        return now > self.due + _QUIET_SECONDS
+
+    def next_attempt(self, now: float, random: Random, *, grows: bool = True) -> float:
+        """Note a failure, and return the time of the next attempt.
+
+        :param grows: ``False`` after an outage, whose end should be noticed soon. The call has backed off by itself.
+        """
+        if self.is_quiet(now):
+            self._failures = 0
+        self._failures += grows
+        self.due = now + self._policy.backoff_seconds(self._failures if grows else 1, random)
+        return self.due
 
 
 @dataclass(slots=True)

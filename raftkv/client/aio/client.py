@@ -168,7 +168,9 @@ class Election(ElectionHandle):
 
         If the leadership is lost, the work is cancelled, and started again after the next election.
 
-        It also runs again if it raises an error of an outage, such as ``RequestTimeout`` or ``Overloaded``.
+        It also runs again, after a pause, if it raises an error that time or an operator can end, such as
+        ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
+        the start.
 
         :param work: called with the leadership.
         :param value: the value to publish.

@@ -6,6 +6,7 @@
 - The range is also read again when the client meets another history: two clusters can have different data at the same
   revision. For nodes that report no history, the ID of the cluster is compared after each new stream of the watch.
 - An outage does not end the cache. The copy becomes older meanwhile, which the user can limit.
+- With ``start_within``, it can begin with a provisional copy, which has no watch and is replaced like a compacted one.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from __future__ import annotations
 import codecs
 import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -25,11 +26,13 @@ from raftkv.client import operations
 from raftkv.client.model import Event
 from raftkv.client.process import Process, this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.programs.recovery import Recovery, Start
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.record_mapping import CacheSnapshot, text_key
-from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes
-from raftkv.client.retry import check_timeout
+from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes, key_bytes, value_bytes
+from raftkv.client.retry import MAX_TIMEOUT_SECONDS, Backoff, check_timeout
 from raftkv.client.runtime import Flag
+from raftkv.client.validation import LATEST, Reading, seconds_number
 from raftkv.errors import (
     BadRequest,
     Compacted,
@@ -57,17 +60,19 @@ class _Copy:
     :ivar changes: odd while a revision is being applied. A lock would be slower, and an exception of a signal handler
         could leave it locked.
     :ivar replacements: of the route, before the range was read.
-    :ivar watch: returns the changes after ``revision``.
+    :ivar watch: returns the changes after ``revision``; ``None`` if the copy is provisional.
     :ivar read_at: when the range was requested, on the clock of the runtime.
+    :ivar failed_at: when a request for the copy last failed.
     :ivar streams: how many streams of the watch are known to be of this cluster.
     """
 
     records: dict[str, Record]
     revision: int
-    cluster_id: str
-    replacements: int
-    watch: WatchProgram
-    read_at: float
+    cluster_id: str = ""
+    replacements: int = 0
+    watch: WatchProgram | None = None
+    read_at: float = -math.inf
+    failed_at: float = -math.inf
     streams: int = 0
     changes: int = field(default=0)
 
@@ -84,8 +89,19 @@ class _Copy:
                     return found, revision
             time.sleep(0)  # let the other thread continue
 
+    def age(self, now: float) -> float:
+        """Return the seconds since the last message from the cluster."""
+        age = max(0.0, now - self.read_at)
+        heard = None if self.watch is None else self.watch.silent_seconds
+        return age if heard is None else min(age, heard)
 
-class _ClusterReplaced(RaftKVError):
+    def close(self) -> None:
+        """End the watch."""
+        if self.watch is not None:
+            self.watch.close()
+
+
+class _ClusterReplaced(Exception):
     """The nodes belong to another cluster than before."""
 
     def __str__(self) -> str:
@@ -97,11 +113,20 @@ class CacheProgram:
 
     :param max_stale: the maximum age of what is read, in seconds; ``None``: no limit.
     :param timeout: for each request that fills it, in seconds; ``None``: the client's.
+    :param start_within: seconds after which the start uses a provisional copy; ``None``: it fails instead.
+    :param fallback: the provisional content if there is no other.
     :ivar run_blocking: runs a coroutine of the client to its end, if the flavour can do that during a read.
     """
 
     def __init__(
-        self, engine: Engine, prefix: str | bytes, *, max_stale: float | None = None, timeout: float | None = None
+        self,
+        engine: Engine,
+        prefix: str | bytes,
+        *,
+        max_stale: float | None = None,
+        timeout: float | None = None,
+        start_within: float | None = None,
+        fallback: Mapping[str, str | bytes] | None = None,
     ) -> None:
         encoded = edge_bytes(prefix, "prefix")
         self.prefix = decode_key(encoded)
@@ -112,8 +137,18 @@ class CacheProgram:
         is_number = isinstance(max_stale, int | float) and not isinstance(max_stale, bool)
         if max_stale is not None and not (is_number and max_stale >= MIN_SILENCE_SECONDS):
             raise BadRequest(f"max_stale: found {max_stale!r}, expected a number of seconds from {MIN_SILENCE_SECONDS}")
+        if start_within is not None:
+            seconds_number("start_within", start_within, at_least=0)
+        if fallback is not None and start_within is None:
+            raise BadRequest("fallback: needs start_within, the seconds after which the cache starts with it")
+        if fallback is not None and max_stale is not None:
+            raise BadRequest("fallback: could never be read, since its age exceeds any max_stale; give only one")
+        self._fallback = _fallback_records(self.prefix, {} if fallback is None else fallback)
+        self._start_within = start_within
+        self._what = f"the cache of {self.prefix!r}"
         self._engine = engine
         self._max_stale = math.inf if max_stale is None else max_stale
+        self._silence_seconds = min(SILENCE_SECONDS, self._max_stale)
         self._timeout = timeout
         self._copy: _Copy | None = None
         self._process = this_process()
@@ -125,6 +160,7 @@ class CacheProgram:
         self._stop = Flag()
         self._stop.set()
         self._over = Flag()  # set when the background coroutine has ended
+        self._shown = Flag()  # set when the callbacks have returned from the last new copy
 
     # -- reading: without waiting, from any thread -------------------------------------------------------------------
 
@@ -132,11 +168,18 @@ class CacheProgram:
     def silent_seconds(self) -> float | None:
         """Seconds since the last message from the cluster; ``None`` before the start and after the end."""
         copy = self._copy
-        if copy is None:
-            return None
-        age = max(0.0, self._engine.runtime.now() - copy.read_at)
-        heard = copy.watch.silent_seconds
-        return age if heard is None else min(age, heard)
+        return None if copy is None else copy.age(self._engine.runtime.now())
+
+    @property
+    def is_current(self) -> bool:
+        """Whether it was read through a leader, and the cluster was heard recently and since the last failure."""
+        try:
+            copy = self._current()
+        except RaftKVError:  # it has ended, or cannot start in the child of a fork
+            return False
+        now = self._engine.runtime.now()
+        age = copy.age(now)
+        return age <= self._silence_seconds and age < now - copy.failed_at
 
     @property
     def revision(self) -> int:
@@ -196,21 +239,62 @@ class CacheProgram:
         """Read the range, and keep it current from then on."""
         if not self._stop.is_set and self._process is this_process():
             raise Conflict("the cache was started already; close it first, or make another one")
-        self._stop, self._over, self._copy = Flag(), Flag(), None
+        # A fork in the middle of a revision has left a part of it.
+        inherited = self._copy if self._copy is not None and self._copy.changes % 2 == 0 else None
+        self._stop, self._over, self._shown, self._copy = Flag(), Flag(), Flag(), None
+        self._shown.set()
         self._process = this_process()  # only now, or another thread could read the parent's copy
         try:
-            for attempt in range(1, _FILLS + 1):
-                try:
-                    await self._fill(self._stop)
-                    break
-                except (Compacted, FutureRevision):
-                    if attempt == _FILLS:
-                        raise
-            self._engine.spawn(self._run(self._stop, self._over))
+            if self._start_within is None:
+                await self._start_current(self._stop)
+            else:
+                await self._start_in_time(self._stop, self._start_within, inherited)
         except BaseException:
             self._end()
             raise
         self._opened_in = None if self._stop.is_set else self._process
+
+    async def _start_current(self, stop: Flag) -> None:
+        for attempt in range(1, _FILLS + 1):
+            try:
+                await self._fill(stop)
+                break
+            except (Compacted, FutureRevision):
+                if attempt == _FILLS:
+                    raise
+        self._engine.spawn(self._run(stop, self._over))
+
+    async def _start_in_time(self, stop: Flag, seconds: float, inherited: _Copy | None) -> None:
+        """Fill the cache in the background. If that takes too long or fails, show the best copy that there is."""
+        start = Start(self._engine, seconds)
+        self._engine.spawn(self._run(stop, self._over, start))
+        await start.wait(0.5)
+        stale = None if self._copy is not None else await self._read_stale(start.deadline)
+        if stale is None:
+            await start.wait()
+        start.finish()
+        if self._copy is None and not stop.is_set:
+            if stale is not None and (inherited is None or stale.revision >= inherited.revision):
+                copy, source = stale, "a node's stale copy"
+            elif inherited is not None:
+                copy, source = _Copy(records=inherited.records, revision=inherited.revision), "its parent's copy"
+            else:
+                copy, source = _Copy(records=self._fallback, revision=0), "its fallback"
+            start.report(f"{self._what} starts with {source if copy.records else 'no keys'}")
+            await self._show(copy, stop)
+        await self._engine.runtime.wait(self._shown, math.inf)
+
+    async def _read_stale(self, deadline: float) -> _Copy | None:
+        """Read the range as any node has it; return ``None`` if that fails, or the cache is filled or ends first."""
+        needless = Flag()
+        forget = self._moved.on_set(needless.set)
+        try:
+            records, revision = await self._read(Reading("stale"), needless, deadline)
+        except RaftKVError:  # the task in the background logs why the cluster does not serve the cache
+            return None
+        finally:
+            forget()
+        return _Copy(records=records, revision=revision)
 
     async def _start_if_inherited(self) -> None:
         """Start a cache that was running before a fork. Concurrent readers wait for one attempt, then try their own."""
@@ -269,100 +353,131 @@ class CacheProgram:
         self._stop.set()
         self._moved.set()
         if copy is not None:
-            copy.watch.close()
+            copy.close()
 
-    async def _run(self, stop: Flag, over: Flag) -> None:
+    async def _run(self, stop: Flag, over: Flag, start: Start | None = None) -> None:
         forget = self._engine.closing.on_set(self.stop)
-        failures = 0
-        is_gone = False  # whether the next changes do not exist any more
-        core, runtime, reporter = self._engine.core, self._engine.runtime, self._engine.reporter
-        what = f"the cache of {self.prefix!r}"
+        is_gone = start is not None  # whether the range has to be read
+        runtime, recovery = self._engine.runtime, Recovery(self._engine, self._what)
+        refills = Backoff(self._engine.core.policy)
         try:
             while not stop.is_set:
-                began = runtime.now()
                 try:
                     if is_gone:
-                        await self._fill(stop)
+                        await self._fill(stop, start)
                         is_gone = False
                     await self._follow(stop)
-                except RaftKVError as error:
+                except (RaftKVError, _ClusterReplaced, RuntimeError) as error:  # the last if no thread can be started
                     if stop.is_set:
                         return
-                    failures = 1 if runtime.now() - began > SILENCE_SECONDS else failures + 1
+                    now = runtime.now()
+                    if (copy := self._copy) is not None:
+                        copy.failed_at = now
                     if isinstance(error, Compacted | FutureRevision | _ClusterReplaced):
                         is_gone = True
-                        reporter.refilled(runtime.now(), what, str(error))
+                        self._engine.reporter.refilled(now, self._what, str(error))
+                        await runtime.wait(stop, refills.next_attempt(now, self._engine.core.random) - now)
+                    elif start is not None and start.end(error):
+                        await runtime.wait(stop, math.inf)  # start() raises the error
                     else:
-                        reporter.failed(runtime.now(), what, error)
-                    await runtime.wait(stop, core.policy.backoff_seconds(failures, core.random))
+                        await recovery.pause(error, stop)
+        except Exception as error:
+            recovery.ended(error)
+            raise
         finally:
             forget()
             if not stop.is_set:
                 self.stop()  # after an internal error, reads must fail instead of returning old data
+            if start is not None:
+                start.end()
             over.set()
 
-    async def _fill(self, stop: Flag) -> None:
-        """Read the whole range at one revision, and begin to watch it after that."""
-        read_at = self._engine.runtime.now()
-        cluster_id = await self._cluster_id(stop)
-        replacements = self._engine.core.route.replacements
+    async def _read(self, reading: Reading, stop: Flag, deadline: float = math.inf) -> tuple[dict[str, Record], int]:
+        """Read the whole range at one revision; return its records and that revision."""
         records: dict[str, Record] = {}
         token: str | None = None
         while True:
+            timeout = self._timeout
+            if deadline != math.inf:
+                timeout = min(deadline - self._engine.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
+                if timeout <= 0:
+                    raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
             page = await self._engine.call(
-                operations.page({"prefix": encode_key(self.prefix)}, limit=_PAGE_RECORDS, continue_from=token),
-                timeout_seconds=self._timeout,
+                operations.page({"prefix": encode_key(self.prefix)}, reading, limit=_PAGE_RECORDS, continue_from=token),
+                timeout_seconds=timeout,
                 stop=stop,
             )
             records.update((record.key, record) for record in page.records)
             token = page.next
             if token is None:
-                break
-        first = page.revision + 1
+                return records, page.revision
+
+    async def _fill(self, stop: Flag, start: Start | None = None) -> None:
+        """Read the whole range through the leader, and begin to watch it after that."""
+        read_at = self._engine.runtime.now()
+        cluster_id = await self._cluster_id(stop)
+        replacements = self._engine.core.route.replacements
+        records, revision = await self._read(LATEST, stop)
+        await self._engine.runtime.wait(self._shown, math.inf)  # the callbacks may still get the provisional copy
+        first = revision + 1
         watch = WatchProgram(
             self._engine,
             lambda progress: operations.watch(
                 prefix=self.prefix, from_revision=first, previous=False, progress_seconds=progress
             ),
             from_revision=first,
-            silence_seconds=min(SILENCE_SECONDS, self._max_stale),
+            silence_seconds=self._silence_seconds,
             patience_seconds=math.inf,
             is_resumed=True,
         )
-        before = self._copy
-        self._copy = _Copy(
+        copy = _Copy(
             records=records,
-            revision=page.revision,
+            revision=revision,
             cluster_id=cluster_id,
             replacements=replacements,
             watch=watch,
             read_at=read_at,
         )
+        await self._show(copy, stop)
+        if start is not None:
+            start.end()
+
+    async def _show(self, copy: _Copy, stop: Flag) -> None:
+        """Replace the copy, and announce the differences."""
+        if stop is not self._stop:  # the cache has ended, and was started again
+            copy.close()
+            return
+        before, self._copy = self._copy, copy
         if before is not None:
-            before.watch.close()
+            before.close()
         if stop.is_set:  # by another thread
             self.stop()
             return
-        await self._announce(lambda: _differences({} if before is None else before.records, records, page.revision))
+        self._shown = shown = Flag()
+        try:
+            old = {} if before is None else before.records
+            await self._announce(lambda: _differences(old, copy.records, copy.revision))
+        finally:
+            shown.set()
 
     async def _follow(self, stop: Flag) -> None:
         """Apply the changes that the watch returns, until the cache ends or the watch fails."""
         copy = self._copy
-        while copy is not None and not stop.is_set:
+        while copy is not None and copy.watch is not None and not stop.is_set:
             if copy.streams != copy.watch.streams:
                 if await self._cluster_id(stop) != copy.cluster_id:
                     raise _ClusterReplaced
                 copy.streams = copy.watch.streams
             if copy.replacements != self._engine.core.route.replacements:
                 raise _ClusterReplaced
-            await self._apply(copy)
+            await self._apply(copy, copy.watch)
             await copy.watch.step()
 
-    async def _apply(self, copy: _Copy) -> None:
+    async def _apply(self, copy: _Copy, watch: WatchProgram) -> None:
         """Apply all events that have arrived. They are those of whole revisions."""
-        revision = copy.watch.revision or 0
-        events = list(copy.watch.at_hand)
-        copy.watch.at_hand.clear()
+        revision = watch.revision or 0
+        events = list(watch.at_hand)
+        watch.at_hand.clear()
         if revision == copy.revision and not events:
             return
         records = copy.records
@@ -391,12 +506,30 @@ class CacheProgram:
             except Exception as error:  # it must not affect the others, nor the cache
                 if isinstance(error, ClientClosed) and self._engine.closing.is_set:
                     return
-                self._engine.reporter.callback_failed(f"a callback of the cache of {self.prefix!r}", error)
+                self._engine.reporter.callback_failed(f"a callback of {self._what}", error)
 
     async def _cluster_id(self, stop: Flag) -> str:
         with suppress(Forbidden, Unauthenticated, NotFound):  # without the right `monitor`, or behind a proxy
             return (await self._engine.call(operations.status(), timeout_seconds=self._timeout, stop=stop)).cluster_id
         return ""
+
+
+def _fallback_records(prefix: str, values: Mapping[str, str | bytes]) -> dict[str, Record]:
+    """Return records for the values of a program; their revisions are 0."""
+    if not isinstance(values, Mapping):
+        raise TypeError(f"fallback must be a mapping, not {type(values).__name__}")
+    records = {}
+    for name, value in values.items():
+        key = decode_key(key_bytes(prefix + text_key(name), "fallback"))
+        if not isinstance(value, str | bytes):
+            raise TypeError(f"fallback[{name!r}] must be str or bytes, not {type(value).__name__}")
+        records[key] = Record(key=key, value=value_bytes(value), create_revision=0, mod_revision=0, version=0)
+    return records
+
+
+def _is_same(before: Record | None, after: Record) -> bool:
+    """Return whether a key is unchanged. A record of the fallback has only a value to compare."""
+    return before == after or (before is not None and before.mod_revision == 0 and before.value == after.value)
 
 
 def _differences(before: dict[str, Record], after: dict[str, Record], revision: int) -> list[Event]:
@@ -409,7 +542,7 @@ def _differences(before: dict[str, Record], after: dict[str, Record], revision: 
     events += [
         Event(type="put", key=key, revision=record.mod_revision, record=record, previous=before.get(key), is_last=False)
         for key, record in after.items()
-        if before.get(key) != record
+        if not _is_same(before.get(key), record)
     ]
     events[-1:] = [replace(event, is_last=True) for event in events[-1:]]
     return events

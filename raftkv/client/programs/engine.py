@@ -25,7 +25,7 @@ from raftkv.client.programs.long_waits import LongWait, NodeChecks
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
-from raftkv.client.retry import GiveUp, RetryAfter, check_timeout
+from raftkv.client.retry import Backoff, GiveUp, RetryAfter, check_timeout
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, Stream, spawn
 from raftkv.errors import RaftKVError, RequestTimeout, Unauthenticated
 
@@ -153,6 +153,15 @@ class Engine:
         delay = min(verdict.delay_seconds, until - runtime.now())
         if stop.is_set or (delay > 0 and await runtime.wait(stop, delay)):
             raise Stopped
+
+    def next_login(self) -> float:
+        """Return when a task in the background should continue after its credentials were refused.
+
+        All tasks of the client get the same time, so that they share one login.
+        """
+        parts = self._parts
+        now, backoff = parts.runtime.now(), parts.login_backoff
+        return backoff.due if now < backoff.due else backoff.next_attempt(now, parts.core.random)
 
     def spawn(self, program: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine in the background. It has to end when :attr:`closing` is set.
@@ -466,6 +475,7 @@ class _Parts:
         self.recent_tenures: deque[Tenure] = deque(maxlen=_RECENT_TENURES)
         self.over = Flag()
         self.login: _Login | None = None
+        self.login_backoff = Backoff()
 
 
 class _Admission:

@@ -17,7 +17,8 @@ from raftkv.client import operations
 from raftkv.client.model import GrantedLease
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
-from raftkv.client.programs.grants import give_back, take
+from raftkv.client.programs.grants import give_back, see_through, take
+from raftkv.client.programs.recovery import Recovery, Start
 from raftkv.client.results import NotReached, UnexpectedAnswer, key_bytes, value_bytes
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.runtime import Flag
@@ -31,6 +32,7 @@ from raftkv.errors import (
     RaftKVError,
     RequestTimeout,
     SequenceTooOld,
+    Unauthenticated,
 )
 from raftkv.key_text import decode_key
 
@@ -38,7 +40,6 @@ from raftkv.key_text import decode_key
 _OUTAGES: Final = (NoLeader, NotReached, OutcomeUnknown, RequestTimeout, TimeoutError)
 KEEPALIVES_PER_TTL: Final = 3  #: so that two can fail
 _RETRIES_PER_TTL: Final = 10  # after a failed keepalive
-_PAUSE_SECONDS: Final = 1.0  # before a registered key is set again, after an error
 _CHECK_SECONDS: Final = 10.0  # the longest interval between two checks that a registered key exists
 
 
@@ -165,6 +166,8 @@ class LeaseKeeper:
             if not self._stop.is_set:
                 self._engine.reporter.failed(now, f"the keepalive of lease {self.id}", error)
             self._next_at = now + self.ttl / (_RETRIES_PER_TTL if now < self._valid_until else KEEPALIVES_PER_TTL)
+            if now >= self._valid_until and isinstance(error, Unauthenticated):
+                self._next_at = self._engine.next_login()
             return False
         self._valid_until = max(self._valid_until, sent + kept.ttl)
         self._next_at = sent + kept.ttl / KEEPALIVES_PER_TTL
@@ -325,17 +328,31 @@ class RegistrationProgram:
 
     :param ttl: seconds after which the key is deleted if the user's program stops.
     :param timeout: for each of the calls, in seconds; ``None``: the client's.
+    :param start_within: seconds after which the block begins even without the key; ``None``: it fails instead.
     """
 
     def __init__(
-        self, engine: Engine, key: str | bytes, value: str | bytes, *, ttl: float, timeout: float | None = None
+        self,
+        engine: Engine,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        ttl: float,
+        timeout: float | None = None,
+        start_within: float | None = None,
     ) -> None:
+        if start_within is not None:
+            seconds_number("start_within", start_within, at_least=0)
+        self._start_within = start_within
         self._engine = engine
         self._key = key_bytes(key)
         self._value = value_bytes(value)
         self._ttl = ttl
         self._timeout = timeout
+        self._what = f"the registration of {decode_key(self._key)!r}"
         self._lease = LeaseProgram(engine, ttl, timeout=timeout)
+        self._was_set = False  # in this block
+        self._process = this_process()
         self._stop = Flag()
         self._stop.set()
         self._over = Flag()  # set when the background coroutine has ended
@@ -345,17 +362,26 @@ class RegistrationProgram:
         if not self._stop.is_set:
             raise Conflict("the key is registered already; make another registration")
         self._stop, self._over = Flag(), Flag()
+        self._lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
+        self._was_set = False
+        self._process = this_process()
         try:
-            self._lease = await self._new_lease()
-            try:
-                await self._set(only_if_absent=False)
+            if self._start_within is None:
+                self._lease = await self._new_lease()
+                await self._set()
                 self._engine.spawn(self._run(self._stop, self._over))
-            except BaseException:
-                with suppress(RaftKVError):  # it ends after its time to live
-                    await self._lease.revoke()
-                raise
+            else:
+                start = Start(self._engine, self._start_within)
+                self._engine.spawn(self._run(self._stop, self._over, start))
+                await start.wait()
+                start.finish()
+                if not self._was_set:
+                    start.report(f"{self._what} starts without its key")
         except BaseException:
             self._stop.set()
+            if self._lease.keeper is not None:
+                with suppress(RaftKVError):  # it ends after its time to live
+                    await self._lease.revoke()
             raise
         self._engine.runtime.if_lost(self.leave)
 
@@ -367,46 +393,61 @@ class RegistrationProgram:
     ) -> None:
         """End a ``with`` block, and delete the key; see :meth:`LeaseProgram.leave`."""
         self._stop.set()
-        with suppress(LeaseNotFound):
-            await self._lease.leave(kind, error)
-        if not self._lease.kept.is_of_parent:
+        if self._lease.keeper is not None:
+            leaving = self._lease.leave(kind, error)
+            with suppress(LeaseNotFound):
+                # A program that can start without the cluster must be able to end without it.
+                await (leaving if self._start_within is None else see_through(self._engine, leaving))
+        if self._process is this_process():
             await self._engine.runtime.wait(self._over, SETTLING_SECONDS)
 
-    async def _run(self, stop: Flag, over: Flag) -> None:
+    async def _run(self, stop: Flag, over: Flag, start: Start | None = None) -> None:
         forget = self._engine.closing.on_set(stop.set)
-        runtime = self._engine.runtime
+        recovery = Recovery(self._engine, self._what)
         is_missing = False
+        is_due = start is not None
         try:
             while not stop.is_set:
-                if not is_missing:
-                    await runtime.wait(self._lease.kept.over, min(self._ttl, _CHECK_SECONDS))
+                if not is_due and self._lease.keeper is not None:
+                    await self._engine.runtime.wait(self._lease.keeper.over, min(self._ttl, _CHECK_SECONDS))
                 try:
                     is_missing = is_missing or await self._is_missing(stop)
                     if is_missing and not stop.is_set:
                         with suppress(PreconditionFailed):  # it exists after all, or another program was faster
-                            await self._set(only_if_absent=True, stop=stop)
+                            await self._set(stop)
                         is_missing = False
+                    is_due = False
+                    if start is not None:
+                        start.end()
                 except (RaftKVError, RuntimeError) as error:  # the latter if no thread can be started
-                    if isinstance(error, LeaseNotFound):
+                    is_due = not isinstance(error, LeaseNotFound)
+                    if not is_due:
                         is_missing = False  # wait until the keeper notices it too; the next check gets a new lease
+                    elif start is not None and start.end(error):
+                        return
                     if not stop.is_set:
-                        what = f"the registration of {decode_key(self._key)!r}"
-                        self._engine.reporter.failed(runtime.now(), what, error)
-                        await runtime.wait(stop, _PAUSE_SECONDS)
+                        await recovery.pause(error, stop)
+        except Exception as error:
+            recovery.ended(error)
+            raise
         finally:
             forget()
+            if start is not None:
+                start.end()
             over.set()
 
     async def _is_missing(self, stop: Flag) -> bool:
         """Return whether the key may have to be set, with a new lease if the last one has ended."""
         if stop.is_set:
             return False
-        if self._lease.kept.over.is_set:
+        if self._lease.keeper is None or self._lease.keeper.over.is_set:
             lease = await self._new_lease()
             if stop.is_set:
                 await lease.revoke()
             else:
                 self._lease = lease
+            return True
+        if not self._was_set:
             return True
         # A stale read is enough, because the write has a condition.
         read = operations.get_record(self._key, Reading("stale"))
@@ -417,9 +458,11 @@ class RegistrationProgram:
         await lease.enter()
         return lease
 
-    async def _set(self, *, only_if_absent: bool, stop: Flag | None = None) -> None:
+    async def _set(self, stop: Flag | None = None) -> None:
+        """Set the key. Only the first write replaces another registration."""
         await self._engine.call(
-            operations.put(self._key, self._value, 0 if only_if_absent else None, self._lease.kept.id),
+            operations.put(self._key, self._value, 0 if self._was_set else None, self._lease.kept.id),
             timeout_seconds=self._timeout,
             stop=stop,
         )
+        self._was_set = True

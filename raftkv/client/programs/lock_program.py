@@ -31,15 +31,18 @@ from raftkv.client.programs.engine import Engine, Tenure
 from raftkv.client.programs.grants import give_back, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
-from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
-from raftkv.client.results import CertificateRefused, Record, StaleCache, name_bytes
-from raftkv.client.retry import check_timeout, worth_retrying
-from raftkv.client.runtime import Stopped, seconds_or_forever
+from raftkv.client.programs.recovery import Recovery
+from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram, check_wait
+from raftkv.client.remedies import Remedy, remedy_of
+from raftkv.client.results import CertificateRefused, ClientClosed, Record, name_bytes
+from raftkv.client.retry import Backoff, check_timeout, worth_retrying
+from raftkv.client.runtime import Flag, Stopped, seconds_or_forever
 from raftkv.client.validation import lease_number, seconds_number
 from raftkv.errors import (
     BadRequest,
     Compacted,
     Conflict,
+    Forbidden,
     FutureRevision,
     LeaseNotFound,
     LockHeld,
@@ -54,7 +57,6 @@ T = TypeVar("T")
 # Of one request; a longer wait needs several. Far below the lifetime of a session, and below the limit of the servers.
 MAX_WAIT_SECONDS: Final = 300.0
 _PAUSE_SECONDS: Final = 0.05
-_OUTAGE_PAUSE_SECONDS: Final = 1.0
 
 
 class LockProgram:
@@ -259,8 +261,11 @@ class LockProgram:
         return self._give_back(held.token)
 
     async def _acquire(self, persists: bool) -> None:
+        await self._acquire_within(self._wait_seconds, persists)
+
+    async def _acquire_within(self, wait_seconds: float, persists: bool) -> None:
         now = self._engine.runtime.now
-        deadline = now() + self._wait_seconds
+        deadline = now() + wait_seconds
         timeout = self._timeout or self._engine.core.policy.timeout_seconds
         is_first = True
         while True:
@@ -291,9 +296,14 @@ class LockProgram:
 
     async def _outlast(self, error: RaftKVError, *, is_last: bool) -> None:
         """Pause if one of the requests of a long wait has failed in an outage; otherwise raise its error."""
-        if is_last or self._engine.closing.is_set or not _is_temporary(error):
+        engine = self._engine
+        if is_last or engine.closing.is_set or isinstance(error, CertificateRefused) or not worth_retrying(error):
             raise error
-        await _pause(self._engine, "the wait for {what} continues", self._lock_name, error)
+        now = engine.runtime.now()
+        engine.reporter.warn(
+            now, "the wait for {what} continues after {reason}", what=self._lock_name, reason=str(error)
+        )
+        await engine.runtime.wait(engine.closing, Backoff().next_attempt(now, engine.core.random) - now)
 
     async def _keep(self, held: HeldLock, *, sent: float, persists: bool) -> bool:
         """Start to keep the lock alive; return whether it is still held.
@@ -325,10 +335,31 @@ class LockProgram:
 
 
 class _CampaignProgram(LockProgram):
-    """A leadership, whose methods have other names than those of a lock."""
+    """A leadership. Without a limit, its wait outlasts every error that an operator can repair.
+
+    :ivar recovery: that of ``lead``, which all its campaigns share.
+    """
+
+    recovery: Recovery | None = None
 
     _not_taken = "this candidate has not been elected yet; use 'with', or campaign() first"
     _in_use = "this candidate leads or campaigns already; resign first, or make another one"
+
+    async def _acquire(self, persists: bool) -> None:
+        if self._wait_seconds != math.inf:
+            await super()._acquire(persists)
+            return
+        recovery = self.recovery or Recovery(self._engine, f"the campaign for {self._lock_name!r}")
+        while self.held is None:
+            try:
+                # A waiting request gets no response, so only one that does not wait shows that the credentials work.
+                with suppress(LockHeld):
+                    await self._acquire_within(math.inf if recovery.is_accepted else 0.0, persists)
+                recovery.is_accepted = True
+            except RaftKVError as error:
+                if not recovery.outlasts(error):
+                    raise
+                await recovery.pause(error)
 
 
 class _NotConfirmed(Exception):
@@ -355,14 +386,15 @@ class ElectionProgram:
         lease: LeaseLike | None = None,
         label: str | None = None,
         timeout: float | None = None,
-    ) -> LockProgram:
+    ) -> _CampaignProgram:
         """Campaign at the start of a ``with`` block. Its body runs once elected, and its end resigns.
 
         This call sends nothing. Without a block, call ``campaign()`` of its result, and later ``resign()``.
 
         :param value: the value to publish, such as an address.
         :param ttl: seconds after which another candidate can be elected if this program stops.
-        :param wait: seconds to wait for the election; ``None``: no limit.
+        :param wait: seconds to wait for the election; ``None``: no limit. The wait then outlasts a full cluster, and
+            credentials or rights that end after the cluster has accepted them.
         :param lease: lead with this lease instead of a new one.
         :param label: names the leader, as for a lock.
         :param timeout: seconds for the calls that campaign and resign, in addition to ``wait``; ``None``: the client's.
@@ -398,29 +430,44 @@ class ElectionProgram:
             flavour cannot cancel it, and starts it again once it has returned, or has raised the error of a call.
         :return: the result of work that completed before its leadership was lost.
         """
-        while True:
-            lock = self.campaign(value, ttl=ttl, label=label, timeout=timeout)
-            handle = leadership(self._engine, lock)  # kept here, since the lock is released when it is collected
-            try:
-                await lock.enter()
+        recovery = Recovery(self._engine, f"lead() of the election {self._name.decode()!r}")
+        try:
+            while True:
+                lock = self.campaign(value, ttl=ttl, label=label, timeout=timeout)
+                lock.recovery = recovery
+                handle = leadership(self._engine, lock)  # kept here, since the lock is released when it is collected
                 try:
-                    result: T = await self._engine.runtime.interruptible(partial(work, handle), lock.keeper.lost)
-                except Exception as error:
-                    if not _each_is(_is_of_client, error):
-                        raise
-                    was_lost = await lock.release_after_work(has_failed=True)
-                    # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
-                    if _each_is(_is_temporary, error):
-                        await _pause(self._engine, "the elected work of {what} starts again", lock.fence.name, error)
-                    elif not was_lost:
-                        raise
-                else:
-                    if not await lock.release_after_work(has_failed=False):
-                        return result
-            finally:
-                if lock.is_in_use:
-                    with suppress(RaftKVError):  # it ends with its lease in any case
-                        await lock.release()
+                    if results := await self._lead_once(lock, partial(work, handle), recovery):
+                        return results[0]
+                finally:
+                    if lock.is_in_use:
+                        with suppress(RaftKVError):  # it ends with its lease in any case
+                            await lock.release()
+        except Exception as error:
+            recovery.ended(error)
+            raise
+
+    async def _lead_once(self, lock: LockProgram, work: Callable[[], Awaitable[T] | T], recovery: Recovery) -> list[T]:
+        """Run ``work`` during one term; return its result, or nothing if it has to start again."""
+        try:
+            await lock.enter()
+        except Forbidden as error:  # also at the start: the credentials are valid, and a role can be granted
+            await recovery.pause(error)
+            return []
+        try:
+            result: T = await self._engine.runtime.interruptible(work, lock.keeper.lost)
+        except Exception as error:
+            causes = _leaves(error)
+            if not all(isinstance(cause, RaftKVError | Stopped) for cause in causes):
+                raise
+            was_lost = await lock.release_after_work(has_failed=True)
+            # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
+            if all(remedy_of(cause) is not Remedy.PROGRAM for cause in causes):
+                await recovery.pause(causes[0])
+            elif not was_lost:
+                raise
+            return []
+        return [] if await lock.release_after_work(has_failed=False) else [result]
 
     async def info(self, *, timeout: float | None = None) -> ElectionInfo:
         """Read the leader, and the number of other candidates.
@@ -432,7 +479,11 @@ class ElectionProgram:
     def observe(
         self, *, silence: float = SILENCE_SECONDS, max_outage: float | None = 60.0, timeout: float | None = None
     ) -> ObserveProgram:
-        """Observe the leader; the parameters are those of the client's ``watch``."""
+        """Observe the leader; the parameters are those of the client's ``watch``.
+
+        After the first result, a refusal that an operator can end counts as an outage. With ``max_outage=None``, the
+        first result is awaited without a limit too, unless the credentials or rights are refused.
+        """
         return ObserveProgram(
             self._engine,
             ELECTIONS + self._name.decode("utf-8"),
@@ -445,8 +496,8 @@ class ElectionProgram:
 class ObserveProgram(Iteration[Leader | None]):
     """Returns the leader of an election, and again whenever it changes; ``None`` while there is no leader.
 
-    If the history that it needs was compacted, or the store was restored, it continues with the current leader: past
-    leaders do not matter to an observer.
+    If its watch fails or the store was restored, it continues with the current leader: past leaders do not matter to an
+    observer.
 
     :param key: the key that shows the leader.
     """
@@ -463,19 +514,31 @@ class ObserveProgram(Iteration[Leader | None]):
         self._watch: WatchProgram | None = None
         self._leader: Leader | None = None
         self._has_leader = False  # whether `_leader` was read
-        self._is_closed = False
-        self._asked_at: float | None = None  # when the present leader was last read
+        self._stop = Flag()
+        self._recovery = Recovery(engine, f"the observer of {key!r}")
+        self._replacements = 0  # of the route, when the watch began
+        self._outage_ends = math.inf  # when to give up, while the requests fail
+        self._asked_at: float | None = None  # when the leader was last known to be current
 
     async def fill(self) -> None:
         """Wait for a change of the leader, or of its value.
 
         :raises StopAsyncIteration: it was closed.
         """
+        check_wait(self._timeout_seconds)
+        now = self._engine.runtime.now
+        until = now() + self._timeout_seconds
         while not self.at_hand:
-            leader = await self._look()
-            if not self._has_leader or leader != self._leader:
-                self._has_leader, self._leader = True, leader
-                self.at_hand.append(leader)
+            if self._stop.is_set:
+                raise StopAsyncIteration
+            try:
+                await (self._read() if self._watch is None else self._follow(self._watch, until))
+            except RaftKVError as error:
+                if self._stop.is_set and not self._engine.closing.is_set:
+                    raise StopAsyncIteration from None
+                if now() >= until and isinstance(error, RequestTimeout):
+                    raise  # the iteration can be continued
+                await self._outlast(error, until)
 
     @property
     def silent_seconds(self) -> float | None:
@@ -486,24 +549,66 @@ class ObserveProgram(Iteration[Leader | None]):
 
     def close(self) -> None:
         """Stop observing."""
-        self._is_closed = True
+        self._stop.set()
         if self._watch is not None:
             self._watch.close()
 
-    async def _look(self) -> Leader | None:
-        if self._is_closed:
-            raise StopAsyncIteration
-        if self._watch is not None:
+    async def _outlast(self, error: RaftKVError, until: float) -> None:
+        """Pause before the leader is read again, or raise the error."""
+        now = self._engine.runtime.now()
+        self._outage_ends = min(self._outage_ends, now + self._patience_seconds)
+        if self._watch is not None and isinstance(error, RequestTimeout):
+            self._outage_ends = now  # the watch has used up the patience
+        else:
+            self._end_watch()
+        is_patient = now < self._outage_ends and (self._has_leader or self._patience_seconds == math.inf)
+        if not is_patient or not self._recovery.outlasts(error):
+            self._outage_ends = math.inf
+            if self._has_leader:
+                self._recovery.ended(error)
+            raise error
+        forget = self._engine.closing.on_set(self.close)
+        try:
+            await self._recovery.pause(error, self._stop, until=min(until, self._outage_ends))
+        finally:
+            forget()
+        if self._engine.closing.is_set:
+            raise ClientClosed
+        if self._engine.runtime.now() >= until:
+            raise RequestTimeout(f"the observer received no leader in time: {error}", "not_applied") from error
+
+    async def _follow(self, watch: WatchProgram, until: float) -> None:
+        """Take the next event of the watch, or wait for its next message."""
+        if self._replacements != self._engine.core.route.replacements:  # another history can have the same revisions
+            self._end_watch()
+        elif watch.at_hand:
+            self._found(watch.at_hand.popleft().record)
+        elif self._engine.closing.is_set:
+            raise ClientClosed
+        else:
             try:
-                return _leader_of((await self._watch.take()).record)
+                await watch.step(until)
             except (Compacted, FutureRevision):
-                self._watch.close()
-                self._watch = None
+                self._end_watch()
+
+    def _end_watch(self) -> None:
+        watch, self._watch = self._watch, None
+        if watch is not None:
+            if (silent := watch.silent_seconds) is not None:
+                self._asked_at = self._engine.runtime.now() - silent
+            watch.close()
+
+    async def _read(self) -> None:
+        """Read the current leader, and begin to watch its key."""
         key = self._key
         asked_at = self._engine.runtime.now()
-        page = await self._engine.call(operations.page({"start": key.encode(), "end": key.encode() + b"\0"}))
+        edges = {"start": key.encode(), "end": key.encode() + b"\0"}
+        page = await self._engine.call(operations.page(edges), stop=self._stop)
         self._asked_at = asked_at
-        if not self._is_closed:
+        self._replacements = self._engine.core.route.replacements
+        self._outage_ends = math.inf
+        self._recovery.is_accepted = True
+        if not self._stop.is_set:
             after = page.revision + 1
             self._watch = WatchProgram(
                 self._engine,
@@ -515,30 +620,20 @@ class ObserveProgram(Iteration[Leader | None]):
                 patience_seconds=self._patience_seconds,
                 timeout_seconds=self._timeout_seconds,
             )
-        return _leader_of(page.records[0] if page.records else None)
+        self._found(page.records[0] if page.records else None)
+
+    def _found(self, record: Record | None) -> None:
+        leader = _leader_of(record)
+        if not self._has_leader or leader != self._leader:
+            self._has_leader, self._leader = True, leader
+            self.at_hand.append(leader)
 
 
-def _each_is(test: Callable[[Exception], bool], error: Exception) -> bool:
-    """Return whether an error, or each error of a group, passes a test."""
-    return all(_each_is(test, each) for each in error.exceptions) if isinstance(error, ExceptionGroup) else test(error)
-
-
-def _is_of_client(error: Exception) -> bool:
-    return isinstance(error, RaftKVError | Stopped)
-
-
-def _is_temporary(error: Exception) -> bool:
-    """Return whether an error says that the cluster was unavailable."""
-    if not isinstance(error, RaftKVError) or isinstance(error, CertificateRefused):
-        return False
-    return worth_retrying(error) or isinstance(error, StaleCache)
-
-
-async def _pause(engine: Engine, message: str, lock_name: str, error: Exception) -> None:
-    """Log an error that the caller does not receive, and pause before the next request."""
-    if not engine.closing.is_set:
-        engine.reporter.warn(engine.runtime.now(), message + " after {reason}", what=lock_name, reason=str(error))
-        await engine.runtime.wait(engine.closing, _OUTAGE_PAUSE_SECONDS)
+def _leaves(error: Exception) -> list[Exception]:
+    """Return the errors of a group, or a single error."""
+    if isinstance(error, ExceptionGroup):
+        return [leaf for each in error.exceptions for leaf in _leaves(each)]
+    return [error]
 
 
 def _leader_of(record: Record | None) -> Leader | None:

@@ -205,7 +205,9 @@ class Election(ElectionHandle):
         If the leadership was lost when ``work`` returns, it runs again after the next election. It cannot be stopped
         from outside, so it should check ``lost`` now and then, and return.
 
-        It also runs again if it raises an error of an outage, such as ``RequestTimeout`` or ``Overloaded``.
+        It also runs again, after a pause, if it raises an error that time or an operator can end, such as
+        ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
+        the start.
 
         :param work: called with the leadership.
         :param value: the value to publish.

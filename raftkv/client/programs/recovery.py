@@ -1,0 +1,110 @@
+"""How something that lasts as long as its process continues after a failed call, and how it starts without a leader."""
+
+from __future__ import annotations
+
+import math
+
+from raftkv.client.programs.engine import Engine
+from raftkv.client.remedies import Remedy, remedy_of
+from raftkv.client.results import ClientClosed
+from raftkv.client.retry import Backoff
+from raftkv.client.runtime import Flag
+from raftkv.errors import Unauthenticated
+
+
+class Recovery:
+    """The failures of one campaign, observer, registration or cache.
+
+    :param what: names it in the log.
+    :ivar is_accepted: whether the cluster has accepted its credentials. The owner sets it after a success.
+    """
+
+    def __init__(self, engine: Engine, what: str) -> None:
+        self.what = what
+        self.is_accepted = False
+        self._engine = engine
+        self._backoff = Backoff()
+        self._logged: set[type] = set()  # the causes since the back-off was last quiet
+
+    def outlasts(self, error: Exception) -> bool:
+        """Return whether to continue after an error of its own request."""
+        remedy = remedy_of(error)
+        if remedy is Remedy.PROGRAM or self._engine.closing.is_set:
+            return False
+        return self.is_accepted or remedy is not Remedy.ACCESS
+
+    async def pause(self, error: Exception, stop: Flag | None = None, *, until: float = math.inf) -> None:
+        """Log an error unless its cause was logged already, and wait for the next attempt.
+
+        :param stop: ends the pause, and has to be set when the client is closed; ``None``: only that ends it.
+        :param until: the latest end of the pause, on the clock of the runtime.
+        """
+        engine = self._engine
+        now, is_outage = engine.runtime.now(), remedy_of(error) is Remedy.TIME
+        if self._backoff.is_quiet(now):
+            self._logged.clear()
+        if type(error) not in self._logged and not engine.closing.is_set:
+            self._logged.add(type(error))
+            engine.reporter.continues(self.what, error)
+        self.is_accepted |= not is_outage
+        due = self._backoff.next_attempt(now, engine.core.random, grows=not is_outage)
+        if isinstance(error, Unauthenticated):
+            due = engine.next_login()
+        await engine.runtime.wait(stop or engine.closing, min(due, until) - now)
+
+    def ended(self, error: Exception) -> None:
+        """Log the error that ends the owner: a task or thread may keep it until the process ends."""
+        if not self._engine.closing.is_set:
+            self._engine.reporter.ended(self.what, error)
+
+
+class Start:
+    """A caller's limited wait for the first attempt of a task in the background, which continues after the wait.
+
+    :param seconds: the argument ``start_within``.
+    :ivar deadline: on the clock of the runtime.
+    :ivar ended: set at the end of the first attempt.
+    :raises ClientClosed: the client is closed.
+    """
+
+    def __init__(self, engine: Engine, seconds: float) -> None:
+        if engine.closing.is_set:
+            raise ClientClosed
+        self.deadline = engine.runtime.now() + seconds
+        self.ended = Flag()
+        self._engine = engine
+        self._seconds = seconds
+        self._reason = f"no leader has responded within {seconds:g} s"
+        self._error: Exception | None = None  # for the caller
+
+    def end(self, error: Exception | None = None) -> bool:
+        """Note the end of an attempt; return whether the caller raises its error, so that the task has to end."""
+        if self.ended.is_set:
+            return False
+        if error is not None:
+            self._reason = str(error)
+        is_final = error is not None and remedy_of(error) is Remedy.PROGRAM
+        self._error = error if is_final else None
+        self.ended.set()
+        return is_final
+
+    async def wait(self, share: float = 1.0) -> None:
+        """Wait for the first attempt, but only until a share of the time has passed."""
+        runtime = self._engine.runtime
+        await runtime.wait(self.ended, self.deadline - (1 - share) * self._seconds - runtime.now())
+
+    def finish(self) -> None:
+        """End the caller's wait, and raise the first attempt's error if only the program can remedy it."""
+        self.ended.set()
+        error, self._error = self._error, None
+        if self._engine.closing.is_set:
+            raise ClientClosed
+        if error is not None:
+            raise error
+
+    def report(self, what: str) -> None:
+        """Log that the caller continues without a success.
+
+        :param what: says how it starts.
+        """
+        self._engine.reporter.started_behind(what, self._reason)
