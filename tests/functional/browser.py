@@ -97,7 +97,8 @@ class Browser:
 
     def press(self, key: str) -> None:
         """Press and release a key, such as ``Enter`` or ``a``, as a user does."""
-        known = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, ""), "ArrowDown": (40, ""), "ArrowRight": (39, "")}
+        known = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, "")}
+        known |= {"ArrowUp": (38, ""), "ArrowRight": (39, ""), "ArrowDown": (40, "")}
         code, text = known.get(key, (ord(key[0].upper()), key))
         self._call("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, text=text)
         self._call("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)

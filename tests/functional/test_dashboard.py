@@ -34,13 +34,15 @@ class DashboardTests(DashboardTestCase):
         self.assertNotIn("hidden/", self.text())
 
     def test_silent_member(self) -> None:
-        """The page says what to check on a paused member, and that the cluster cannot lose another one."""
-        node, _, last = self.make_cluster()
+        """The page says what to check on a paused member, and how many failures the cluster tolerates."""
+        node, second, last = self.make_cluster()
         self.open(node)
-        self.see("The cluster can lose a node now")
+        self.see("Tolerates one failure")
         last.signal(signal.SIGSTOP)
         self.addCleanup(last.signal, signal.SIGCONT)
-        self.see("No answer from n3", "paused, swapping", "The cluster cannot lose a node now", "n3 does not answer")
+        self.see("No answer from n3", "paused, swapping", "One more failure stops the cluster", "n3 does not answer")
+        second.kill()
+        self.see("The cluster has no working leader")
 
     def test_long_names(self) -> None:
         """The table of members fits a window of 1,280 pixels, and a single node says what it is."""
@@ -48,7 +50,7 @@ class DashboardTests(DashboardTestCase):
         node.start()
         self.wait_ready(node)
         self.open(node).show(1280, 800)
-        self.see("The cluster cannot lose a node now", "only one voter", f"127.0.0.1:{node.http_port}")
+        self.see("One more failure stops the cluster", "only one voter", f"127.0.0.1:{node.http_port}")
         self.assertTrue(
             self.browser.run(
                 "(({scrollWidth, clientWidth}) => scrollWidth <= clientWidth)(document.querySelector('.members'))"
@@ -122,6 +124,17 @@ class DashboardTests(DashboardTestCase):
         self.see("The only member is healthy")
         self.click("Keys")
         self.see("odd/")
+
+        # The keyboard leads from the search to its result, also before that has arrived, and back.
+        browser.press("/")
+        browser.type("otd")
+        browser.press("Enter")
+        self.wait_for("document.activeElement.closest('.matches') && document.activeElement.textContent === 'motd'")
+        browser.press("ArrowUp")
+        self.wait_for("document.activeElement.id === 'search'")
+        self.fill("Show keys", "")
+        browser.press("ArrowDown")
+        self.wait_for("document.activeElement.textContent === 'odd/'")
         self.click("odd/")
         self.see("<img src=x onerror=alert(1)>U+202E")
         browser.run("document.querySelector('.tree li li a').click()")
@@ -225,6 +238,11 @@ class LoginTests(DashboardTestCase):
             self.administer("POST", f"/ns/shop/v1/locks/{name}", {"ttl": 600, "label": "<i>web-1</i>"})
         self.click("Audit trail")
         self.see("salaries", "clerk", "bob")
+        for value in (b"earlier", b"later"):
+            self.administer("PUT", "/v1/kv/edited", value)
+        browser.run("location.hash = 'keys/edited'")
+        written = r"/Revision \d+ \d{4}-\d\d-\d\d \d\d:\d\d:\d\d by \(control socket\) earlier/"
+        self.wait_for(f"{written}.test(document.querySelector('.history')?.innerText)")
         browser.run("window.isOld = true")
         self.click("Log out")
         self.wait_for("!window.isOld")  # the old page may show the form, too

@@ -69,7 +69,7 @@ async function readCluster() {
   return { status, cluster, statuses, metrics };
 }
 
-/** Return whether the cluster can lose a node now. The node takes some seconds if a voter lags. */
+/** Return whether the cluster tolerates a failure. The node takes some seconds if a voter lags. */
 export const readFaultTolerance = () => get("v1/cluster/fault-tolerance");
 
 /** Return the user, its namespaces, and the state of the cluster if the user may see it. */
@@ -116,6 +116,12 @@ export async function readAudit(query) {
   if (!page.continue || page.entries.length >= query.limit) return page;
   const rest = await readAudit({ ...query, limit: query.limit - page.entries.length, continue: page.continue });
   return { ...rest, entries: [...page.entries, ...rest.entries] };
+}
+
+/** Return the entry of the audit trail with the author and the time of a revision; null if the node has none. */
+export async function readAuthor(revision) {
+  const [entry] = (await get("v1/audit", { from_revision: revision, limit: 1 })).entries;
+  return entry?.revision === revision && entry.key !== null ? entry : null;
 }
 
 export const readKeys = (query) => get(scoped("v1/kv"), query);

@@ -175,10 +175,16 @@ function SlowRequests({ statuses }) {
 
 /** The first question of an operator. An earlier answer is not shown after a failure, since it may be a yes. */
 function Tolerance({ data, error }) {
-  if (error || !data) return html`<p class="summary"><strong class="state">Can the cluster lose a node now? ${error ? "Unknown" : "Checking…"}</strong></p>`;
+  if (error || !data) return html`<p class="summary"><strong class="state">Fault tolerance: ${error ? "unknown" : "checking…"}</strong></p>`;
+  const hasLeader = Object.keys(data.voters).length > 0;
+  const [level, headline] = data.can_lose_node
+    ? ["good", "Tolerates one failure"]
+    : hasLeader
+      ? ["warning", "One more failure stops the cluster"]
+      : ["bad", "The cluster has no working leader"];
   return html`
     <p class="summary">
-      <strong class="state ${data.can_lose_node ? "good" : "warning"}">The cluster ${data.can_lose_node ? "can" : "cannot"} lose a node now</strong>
+      <strong class="state ${level}">${headline}</strong>
       <span class="text">${data.reason}</span>
     </p>
   `;

@@ -1,9 +1,9 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
 import { linkTo } from "./address.js";
-import { deleteKey, putKey, readKey, readLease, watch } from "./api.js";
+import { deleteKey, putKey, readAuthor, readKey, readLease, watch } from "./api.js";
 import { Difference } from "./difference.js";
-import { bytes, duration, number } from "./format.js";
+import { bytes, duration, moment, number } from "./format.js";
 import { useRepeated } from "./live.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
 import { ask, Failure, Message, say, Text } from "./widgets.js";
@@ -62,6 +62,12 @@ function Expiry({ lease }) {
   const { data, at } = useRepeated(() => readLease(lease, 1), 5, [lease]);
   if (!data) return html`with <a href=${linkTo("leases")}>lease ${lease}</a>`;
   return html`in ${duration(data.remaining - (Date.now() - at) / 1000)}, with <a href=${linkTo("leases")}>lease ${lease}</a>`;
+}
+
+/** When a revision was written and by whom; nothing if the node does not know. It needs the right `admin`. */
+function Written({ revision }) {
+  const { data } = useRepeated(() => readAuthor(revision), 0, [revision]);
+  return data && html`<span class="written">${moment(data.time)} by <${Text} value=${data.user} /></span>`;
 }
 
 /**
@@ -163,14 +169,17 @@ export function NewKey({ onChanged }) {
  *
  * @param later the records after it, the current one first.
  */
-function Version({ version, later, onRestore }) {
+function Version({ version, later, mayAudit, onRestore }) {
   const [isOpen, setOpen] = useState(false);
   const [chosen, choose] = useState(String(later.at(-1).mod_revision));
   const other = later.find(({ mod_revision }) => String(mod_revision) === chosen);
   const title = ({ mod_revision }, place) => `Changes up to revision ${number(mod_revision)}${place ? "" : " (current)"}`;
   return html`
     <details onToggle=${({ target }) => setOpen(target.open)}>
-      <summary>Revision ${number(version.mod_revision)} <span class="preview"><${Text} value=${(version.value ?? "binary").slice(0, 80)} /></span></summary>
+      <summary>
+        Revision ${number(version.mod_revision)} ${mayAudit && html`<${Written} revision=${version.mod_revision} />`}${" "}
+        <span class="preview"><${Text} value=${(version.value ?? "binary").slice(0, 80)} /></span>
+      </summary>
       ${isOpen &&
       html`
         <div class="toolbar">
@@ -187,7 +196,7 @@ function Version({ version, later, onRestore }) {
 }
 
 /** Earlier values of a key, read one after the other from the newest. */
-function History({ record, onRestore }) {
+function History({ record, mayAudit, onRestore }) {
   const [versions, setVersions] = useState([]);
   const [end, setEnd] = useState("");
   const [error, setError] = useState(null);
@@ -215,7 +224,7 @@ function History({ record, onRestore }) {
       ${versions.map(
         (version, place) => html`
           <li key=${version.mod_revision}>
-            <${Version} version=${version} later=${[record, ...versions.slice(0, place)]} onRestore=${onRestore} />
+            <${Version} version=${version} later=${[record, ...versions.slice(0, place)]} mayAudit=${mayAudit} onRestore=${onRestore} />
           </li>
         `,
       )}
@@ -225,7 +234,7 @@ function History({ record, onRestore }) {
   `;
 }
 
-export function KeyView({ name, mayWrite, onChanged }) {
+export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
   const { data: record, error, reload } = useRepeated(() => readKey(name), 0, [name]);
   const [draft, setDraft] = useState(null); // the value that is edited, and the revision that it replaces
   useEffect(() => {
@@ -277,13 +286,13 @@ export function KeyView({ name, mayWrite, onChanged }) {
       </div>`}
     </div>
     <dl class="facts">
-      <div><dt>Changed at revision</dt><dd>${number(record.mod_revision)}</dd></div>
+      <div><dt>Changed at revision</dt><dd>${number(record.mod_revision)} ${mayAudit && html`<${Written} key=${record.mod_revision} revision=${record.mod_revision} />`}</dd></div>
       <div><dt>Created at revision</dt><dd>${number(record.create_revision)}</dd></div>
       <div><dt>Version</dt><dd>${number(record.version)}</dd></div>
       <div><dt>Expires</dt><dd>${record.lease ? html`<${Expiry} lease=${record.lease} />` : "never"}</dd></div>
     </dl>
     <${Value} record=${record} />
     <h3>Earlier values</h3>
-    <${History} key=${record.mod_revision} record=${record} onRestore=${mayWrite && edit} />
+    <${History} key=${record.mod_revision} record=${record} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
   `;
 }

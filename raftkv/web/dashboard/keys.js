@@ -58,12 +58,27 @@ function Folder({ name, label, tree }) {
   `;
 }
 
-/** Move between the visible folders and keys with the arrow keys, as in a file manager. */
+const STOPS = "summary, a, .pager button:enabled";
+
+/** Focus the first folder or key below an element, as soon as there is one; return a function that stops waiting. */
+function focusFirst(levels) {
+  const observer = new MutationObserver(look);
+  function look() {
+    const first = levels.querySelector(STOPS);
+    if (first) observer.disconnect();
+    first?.focus();
+  }
+  observer.observe(levels, { childList: true, subtree: true });
+  look();
+  return () => observer.disconnect();
+}
+
+/** Move between the search and the visible folders and keys with the arrow keys, as in a file manager. */
 function moveInTree(event) {
   const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
   const folder = event.target.closest("summary")?.parentElement;
   if (step) {
-    const stops = [...event.currentTarget.querySelectorAll("summary, a, .pager button:enabled")];
+    const stops = [document.getElementById("search"), ...event.currentTarget.querySelectorAll(STOPS)];
     stops[stops.indexOf(event.target) + step]?.focus();
   } else if (event.key === "ArrowRight" && folder) folder.open = true;
   else if (event.key === "ArrowLeft" && folder?.open) folder.open = false;
@@ -85,6 +100,15 @@ export function Keys({ item: selected, rights }) {
     const timer = setTimeout(() => setWanted(typed), 250);
     return () => clearTimeout(timer);
   }, [typed]);
+  const levels = useRef();
+  const [isLeaving, setLeaving] = useState(false); // the search field, when the first result has arrived
+  useEffect(() => (isLeaving ? focusFirst(levels.current) : undefined), [isLeaving]);
+  const leave = (event) => {
+    if (!["Enter", "ArrowDown"].includes(event.key) || event.isComposing) return;
+    event.preventDefault();
+    setWanted(event.target.value);
+    setLeaving(true);
+  };
   const changed = () => setRefreshes((count) => count + 1);
   return html`
     <h1 class="visually-hidden">Keys</h1>
@@ -103,12 +127,14 @@ export function Keys({ item: selected, rights }) {
             autocomplete="off"
             spellcheck=${false}
             value=${typed}
-            onInput=${(event) => setTyped(event.target.value)}
+            onInput=${(event) => (setTyped(event.target.value), setLeaving(false))}
+            onKeyDown=${leave}
+            onBlur=${() => setLeaving(false)}
           />
           <button type="button" id="refresh" title="Read the keys again" onClick=${changed}>Refresh</button>
           ${rights.has("write") && html`<a class="button primary" id="new" href=${linkTo("keys", "")}>New key</a>`}
         </div>
-        <div class="tree-levels" onKeyDown=${moveInTree}>
+        <div class="tree-levels" ref=${levels} onKeyDown=${moveInTree}>
           ${part
             ? html`<${Matches} key=${JSON.stringify([refreshes, roots, part])} ranges=${roots} part=${part} selected=${selected} />`
             : roots.map((range) => html`<${Level} key=${JSON.stringify([refreshes, range])} range=${range} parent="" tree=${tree} />`)}
@@ -117,7 +143,7 @@ export function Keys({ item: selected, rights }) {
       </section>
       <section class="detail" aria-label="Selected key">
         ${selected !== undefined && html`<a class="back" href=${linkTo("keys")}>All keys</a>`}
-        ${selected && html`<${KeyView} key=${selected} name=${selected} mayWrite=${rights.allows("write", { key: selected })} onChanged=${changed} />`}
+        ${selected && html`<${KeyView} key=${selected} name=${selected} mayWrite=${rights.allows("write", { key: selected })} mayAudit=${rights.has("admin")} onChanged=${changed} />`}
         ${selected === "" && html`<${NewKey} onChanged=${changed} />`}
         ${selected === undefined &&
         html`<${Empty} title="No key selected">Choose a key to see its value, its history and when it expires.</${Empty}>`}

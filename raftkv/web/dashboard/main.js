@@ -28,6 +28,7 @@ const VIEWS = [
 const SHORTCUTS = [
   ["1 to 6", "open a view"],
   ["/", "search"],
+  ["Enter or ↓", "go from the search to its results"],
   ["n", "new key, user, role, …"],
   ["e", "edit the selected key"],
   ["r", "read the keys again"],
