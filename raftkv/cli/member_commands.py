@@ -223,19 +223,17 @@ def feature_level(calls: ClusterCalls, level: int | None) -> None:
     With LEVEL, prepare a downgrade: lower the level, and replace the log of every member by a snapshot, so that no
     older program gets newer entries. Only level 7 is raised in this way: it bounds the answers that sessions keep.
     """
-    from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
-
     with calls.client() as client:
         cluster = client.cluster()
+        supported = {each["id"]: each.get("feature_level", 0) for each in cluster.raw["members"]}
         if level is None:
             in_use = client.status().raw.get("feature_level", 0)
-            supported = {each["id"]: each.get("feature_level", 0) for each in cluster.raw["members"]}
             calls.show({"feature_level": in_use, "members": supported}, f"the cluster uses feature level {in_use}")
             if not calls.as_json:
                 print_table(("node", "supports"), supported.items(), right=["supports"])
             return
         client.request("POST", "/v1/cluster/feature-level", {"level": level})
-    if level == HIGHEST_LEVEL:  # no older release has it
+    if level and {level} == {*supported.values()}:  # no member can have written entries of a higher one
         calls.show({"feature_level": level, "snapshots": []}, f"the cluster uses feature level {level}")
         return
     names = [each.id for each in cluster.members]

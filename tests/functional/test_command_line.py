@@ -11,6 +11,7 @@ import sys
 
 import yaml
 
+from raftkv.kvstore import feature_levels
 from tests.functional.commands import CommandTestCase, run_here
 from tests.functional.processes import RAFTKV, STEADY, environment, free_port
 from tests.support.tlsproxy import Authority, Proxy
@@ -142,6 +143,7 @@ class CommandTests(CommandTestCase):
         self.variables = {"RAFTKV_ADDRESSES": f"127.0.0.1:{nodes[0].http_port}"}
         self.call("incr n --ttl 1h")
         self.assertIn("uses feature level 1\n", self.call("feature-level"))
+        self.patch(feature_levels, "HIGHEST_LEVEL", 0)  # the command may be older than the nodes
         self.assertEqual(self.documents("feature-level 0"), [{"feature_level": 0, "snapshots": ["n1", "n2", "n3"]}])
         self.assertTrue(all(node.request("GET", "/v1/snapshots").json["snapshots"] for node in nodes))
 
