@@ -47,7 +47,7 @@ COMMANDS = {
         "role": ("user_commands", "Show and change roles and their rights."),
         "token": ("user_commands", "Create, list and revoke the tokens of programs."),
         "namespace": ("user_commands", "Show and change namespaces and their quotas."),
-        "auth": ("auth_commands", "Close or open the cluster, and check rights."),
+        "auth": ("auth_commands", "Turn authentication on or off, and check rights."),
         "audit": ("auth_commands", "List who changed keys and accounts."),
     },
     "Setup": {
@@ -76,8 +76,30 @@ _BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in sect
 #: They work on a node's files, or manage processes.
 NOT_ON_WINDOWS = {"bench", "certs", "cluster", "config", "doctor", "keys", "recover", "run", "snapshot", "wal"}
 _AS_JSON = f"{__name__}.as_json"  # a key of the context's ``meta``
-#: Names that other stores use, with ours.
-_SYNONYMS = {"put": "set", "del": "delete", "rm": "delete", "list": "ls", "endpoint": "status"}
+#: Commands that people guess, or know from other stores, with ours.
+_GUESSES = {
+    "put": "set",
+    "del": "delete",
+    "rm": "delete",
+    "list": "ls",
+    "endpoint": "status",
+    "health": "doctor",
+    "alarm": "doctor",
+    "backup": "snapshot save",
+    "restore": "snapshot restore",
+    "start": "run",
+    "serve": "run",
+    "server": "run",
+    "version": "--version",
+    "move-leader": "member transfer",
+    "make-mirror": "mirror",
+    "auth enable": "auth close",
+    "auth disable": "auth open",
+    "snapshot create": "snapshot save",
+    "token revoke": "token remove",
+    **{f"{kind} create": f"{kind} add" for kind in ("user", "role", "token", "namespace")},
+    **{f"{kind} delete": f"{kind} remove" for kind in ("user", "role", "token", "namespace", "member")},
+}
 _YOUNG_CONTAINERS = 50_000  # between two garbage collections; a short command creates fewer
 
 
@@ -106,11 +128,12 @@ class LazyCommands(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Suggest a command if the name is unknown."""
         name = args[0]
-        if name not in _BY_NAME and not ctx.resilient_parsing:
+        typed = " ".join(args[:2]) if name in _BY_NAME else name
+        if not ctx.resilient_parsing and (typed in _GUESSES or name not in _BY_NAME):
             from difflib import get_close_matches
 
-            if similar := get_close_matches(_SYNONYMS.get(name, name), _BY_NAME, 1):
-                ctx.fail(f"No such command {name!r}. Did you mean {similar[0]!r}?")
+            if similar := [_GUESSES[typed]] if typed in _GUESSES else get_close_matches(name, _BY_NAME, 1):
+                ctx.fail(f"No such command {typed!r}. Did you mean {similar[0]!r}?")
         return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:

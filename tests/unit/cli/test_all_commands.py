@@ -9,7 +9,7 @@ import click
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli import main
+from raftkv.cli import _GUESSES, main
 from raftkv.cli.argument_parsing import InputFile
 
 
@@ -45,9 +45,17 @@ class AllCommandsTests(SynchronousTestCase):
                     self.assertIn(f"\n  {name} ", text)
 
     def test_suggestions(self) -> None:
-        """A misspelt command, or one of etcdctl, gets a suggestion."""
-        for typed, meant in {"put": "set", "wacth": "watch", "compaction": "compact"}.items():
-            self.assertIn(f"Did you mean '{meant}'?", CliRunner().invoke(main, [typed]).stderr)
+        """A misspelt or guessed command, or one of etcdctl, gets a suggestion."""
+        guessed = {"backup": "snapshot save", "auth enable": "auth close", "token revoke": "token remove"}
+        for typed, meant in {"put": "set", "wacth": "watch", "compaction": "compact", **guessed}.items():
+            done = CliRunner().invoke(main, [*typed.split(), "argument"])
+            self.assertEqual(done.exit_code, 2)
+            self.assertIn(f"No such command '{typed}'. Did you mean '{meant}'?", done.stderr)
+
+    def test_guesses(self) -> None:
+        """No guess hides a command, and each suggestion is one."""
+        existing = {" ".join(words) for words, _ in commands()}
+        self.assertEqual((existing & {*_GUESSES}, {*_GUESSES.values()} - existing), (set(), {"--version"}))
 
 
 class DashTests(SynchronousTestCase):
