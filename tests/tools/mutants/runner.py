@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -96,6 +97,8 @@ class MutantRunner:
         self._jobs = jobs
         self._root = root
         self._running = Running()
+        self._confirming: dict[tuple[str, ...], threading.Lock] = {}
+        self._without_mutant: dict[tuple[str, ...], Catch | None] = {}  # by the tests; none for the simulation
 
     def run(
         self, mutants: Iterable[Mutant], memory: ResultFile, *, progress: Callable[[str], None]
@@ -103,7 +106,7 @@ class MutantRunner:
         """Test all mutants without a stored catch; return the results by name.
 
         :raises StaleMutant: the text that a mutant replaces is gone; no mutant was tested.
-        :raises BrokenCopy: the tests fail without a mutant.
+        :raises BrokenCopy: the source cannot be imported.
         """
         mutants = list(mutants)
         for mutant in mutants:
@@ -124,7 +127,7 @@ class MutantRunner:
         if not waiting:
             return verdicts
         with _copied(self._root) as pristine:
-            self._check_pristine(pristine, waiting, progress)
+            Copy(pristine, self._running).make_sure_of_imports()
             for verdict in self._try_all(pristine, waiting):
                 verdicts[verdict.name] = verdict
                 memory.keep(verdict)
@@ -136,19 +139,20 @@ class MutantRunner:
         by_simulation = verdict.catch is not None and verdict.catch.by == "simulation"
         return verdict.fingerprint == mutant.fingerprint and (self._directed or by_simulation)
 
-    def _check_pristine(self, pristine: Path, mutants: list[Mutant], progress: Callable[[str], None]) -> None:
-        copy = Copy(pristine, self._running)
-        copy.make_sure_of_imports()
-        if self._directed:
-            names = {name for mutant in mutants for name in (*mutant.hints, *SUITES[mutant.part])}
-            names = {name for name in names if not any(name.startswith(f"{whole}.") for whole in names)}
-            for name in sorted(names):  # each with its own time limit
-                progress(f"without a mutant: {name}")
-                if (catch := copy.try_tests((name,), "suite")) is not None:
-                    verb = "does not end" if catch.timed_out else "fails"
-                    raise BrokenCopy(f"without any mutant {catch.check} {verb}")
-        if self._seeds and (catch := copy.try_seeds(min(self._seeds, 10))) is not None:
-            raise BrokenCopy(f"without any mutant the simulation fails: {catch.check}")
+    def _confirm(self, pristine: Path, mutant: Mutant, catch: Catch) -> None:
+        """Make sure that the check which has caught a mutant passes without one. Each check is run once.
+
+        :raises BrokenCopy: it fails, so that the catch proves nothing.
+        """
+        names = {"hint": mutant.hints, "suite": SUITES[mutant.part], "simulation": ()}[catch.by]
+        with self._confirming.setdefault(names, threading.Lock()):
+            if names not in self._without_mutant:
+                with _copied(pristine, as_links=True) as root:
+                    copy = Copy(root, self._running)
+                    found = copy.try_tests(names, catch.by) if names else copy.try_seeds(min(self._seeds, 10))
+                self._without_mutant[names] = found
+        if (failed := self._without_mutant[names]) is not None:
+            raise BrokenCopy(f"without any mutant {failed.check} {'does not end' if failed.timed_out else 'fails'}")
 
     def _try_all(self, pristine: Path, mutants: list[Mutant]) -> Iterator[Verdict]:
         with ThreadPoolExecutor(max_workers=self._jobs) as pool:
@@ -170,8 +174,10 @@ class MutantRunner:
             try:
                 copy.make_sure_of_imports(changed)
                 catch = first_catch(copy, mutant, seeds=self._seeds, directed=self._directed)
+                if catch is not None:
+                    self._confirm(pristine, mutant, catch)
             except BrokenCopy as error:
-                broken = str(error)
+                catch, broken = None, str(error)
         return Verdict(
             name=mutant.name,
             fingerprint=mutant.fingerprint,
