@@ -38,8 +38,8 @@ class SchemaTests(FunctionalTestCase):
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_workflow(self) -> None:
-        """actionlint accepts the workflow for hosted CI."""
-        command = [ROOT / ".components/actionlint/bin/actionlint", ROOT / ".github/workflows/ci.yml"]
+        """actionlint accepts the workflows for hosted CI."""
+        command = [ROOT / ".components/actionlint/bin/actionlint", *ROOT.glob(".github/workflows/*.yml")]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 

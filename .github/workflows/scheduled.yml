@@ -1,0 +1,33 @@
+name: Scheduled
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  long:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: acceptance
+            command: >-
+              git clone --depth 1 --branch v4.1.0 https://github.com/patroni/patroni /tmp/patroni &&
+              RAFTKV_PATRONI_SOURCE=/tmp/patroni make acceptance
+          - name: new seeds # each run has its own; a failure prints the command that repeats it
+            command: make simulate SEEDS=1000 FLAGS="--mixed --start $((2100000000 + 1000 * GITHUB_RUN_NUMBER))"
+    container:
+      image: debian:12 # the tests use its packages
+      options: --privileged --init # they mount small disks, and create networks
+    steps:
+      - run: apt-get update && apt-get install -y bzip2 curl git make procps python3-venv
+      - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # the tests run earlier releases
+      - run: git config --system safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v3
+      - run: ${{ matrix.command }}
