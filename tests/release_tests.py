@@ -60,6 +60,8 @@ RELEASES = (
     "tests.functional.test_encryption.EngineTests.test_downgrade",
     "tests.functional.test_etcd_login_upgrades",
     "tests.functional.test_old_copy.OldCopyTests.test_released_follower",
+    "tests.functional.test_released.FifthFeatureTests",
+    "tests.functional.test_released.FifthReleaseTests",
     "tests.functional.test_released.FourthFeatureTests",
     "tests.functional.test_released.FourthReleaseTests",
     "tests.functional.test_released.NewestFeatureTests.test_encrypted_lmdb",

@@ -8,6 +8,7 @@ from tests.functional.canaries import PASSWORD
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import RAFTKV, environment, free_port
 from tests.support.released.programs import (
+    FIFTH_RELEASE,
     FIRST_RELEASE,
     FOURTH_RELEASE,
     NEWEST_RELEASE,
@@ -26,6 +27,11 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
     async def test_newest_release(self) -> None:
         """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
         self.release = NEWEST_RELEASE
+        await self.upgrade_and_return()
+
+    async def test_fifth_release(self) -> None:
+        """The same with 0.4.0."""
+        self.release = FIFTH_RELEASE
         await self.upgrade_and_return()
 
     async def test_fourth_release(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.functional import test_rolling_upgrades
-from tests.support.released.programs import FIRST_RELEASE, FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE
+from tests.support.released.programs import FIFTH_RELEASE, FIRST_RELEASE, FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE
 
 
 class FirstReleaseTests(test_rolling_upgrades.RollingTests):
@@ -20,3 +20,7 @@ class ThirdReleaseTests(test_rolling_upgrades.RollingTests):
 
 class FourthReleaseTests(test_rolling_upgrades.RollingTests):
     release = FOURTH_RELEASE
+
+
+class FifthReleaseTests(test_rolling_upgrades.RollingTests):
+    release = FIFTH_RELEASE

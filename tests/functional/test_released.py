@@ -20,6 +20,7 @@ from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.commands import run_here
 from tests.functional.processes import ROOT, Node
 from tests.support.released.programs import (
+    FIFTH_RELEASE,
     FIRST_RELEASE,
     FOURTH_RELEASE,
     NEWEST_RELEASE,
@@ -177,6 +178,10 @@ class FourthReleaseTests(ReleasedTests):
     revision = FOURTH_RELEASE
 
 
+class FifthReleaseTests(ReleasedTests):
+    revision = FIFTH_RELEASE
+
+
 class NewestReleaseTests(ReleasedTests):
     revision = NEWEST_RELEASE
 
@@ -265,10 +270,10 @@ class FourthFeatureTests(ReleasedFeatureTests):
     revision = FOURTH_RELEASE
 
 
-class NewestFeatureTests(ReleasedFeatureTests):
+class FifthFeatureTests(ReleasedFeatureTests):
     """The same at feature level 6, with a tenant of etcd's API."""
 
-    revision = NEWEST_RELEASE
+    revision = FIFTH_RELEASE
 
     def test_encrypted_rocksdb(self) -> None:
         """The encrypted commits of RocksDB are opened."""
@@ -277,3 +282,9 @@ class NewestFeatureTests(ReleasedFeatureTests):
     def test_encrypted_lmdb(self) -> None:
         """The encrypted commits of LMDB are opened."""
         self.check("lmdb-encrypted")
+
+
+class NewestFeatureTests(FifthFeatureTests):
+    """The same at feature level 7, with its quotas."""
+
+    revision = NEWEST_RELEASE

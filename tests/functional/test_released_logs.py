@@ -16,6 +16,7 @@ from raftkv.kvstore.callers import NODE_AUTHOR
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
 from tests.support.released.programs import (
+    FIFTH_RELEASE,
     FIRST_RELEASE,
     FOURTH_RELEASE,
     NEWEST_RELEASE,
@@ -82,6 +83,7 @@ class ReplayTests(SynchronousTestCase):
         self.replay(SECOND_RELEASE, payloads)
         self.replay(THIRD_RELEASE, payloads)
         self.replay(FOURTH_RELEASE, payloads)
+        self.replay(FIFTH_RELEASE, payloads)
         store = self.replay(NEWEST_RELEASE, payloads)
         self.assertEqual((len(store), store.feature_level), (0, 2))
         trail = audit_page(store, AuditQuery(), limit=2).entries
