@@ -70,7 +70,10 @@ def options_of(path: str) -> set[str]:
 
 
 class ReleasedSurfaceTests(SynchronousTestCase):
-    """Each folder beside this file holds what one released revision offered."""
+    """Each folder in ``tests/support/released`` holds what one released revision offered.
+
+    Of the modules in ``docs/core-api.rst``, only the names up to 0.5.0 are offered: record no later ones.
+    """
 
     def test_python(self) -> None:
         """Every documented name is there, and takes the arguments that it took."""
