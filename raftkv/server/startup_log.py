@@ -93,7 +93,7 @@ class OpenClusterWarning(Service):
             if self._node.status()["open"]:
                 _log.warn(
                     "there is no authentication: anyone who can connect to {address} can read and write all data; "
-                    "see 'TLS and login' in the manual",
+                    "see 'TLS and authentication' in the manual",
                     address=self._exposed,
                 )
 

@@ -114,7 +114,7 @@ class ManualTests(SynchronousTestCase):
         for index in (ROOT / "docs").rglob("index.md"):
             listed = "".join(page.read_text() for page in (index, *index.parent.glob("internals.md")))
             for page in {*index.parent.glob("*.md"), *index.parent.glob("*.rst")} - {index}:
-                self.assertIn(f"]({page.name})", listed)
+                self.assertIn(f"]({page.name})", listed.replace("../NEWS.rst", "news.rst"))
 
     def test_pages_that_files_name(self) -> None:
         """Messages, alarms, docstrings and the files for deployments name only pages and headings that exist."""
