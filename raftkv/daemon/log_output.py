@@ -204,6 +204,7 @@ def _syslog_sink(prefix: str, writer: LogWriter) -> ILogObserver:
             # Python's syslog rejects NUL and surrogates.
             text = text.encode("utf-8", "backslashreplace").decode().replace("\0", "\\0")
             formatted = {"message": (text,), "system": event["system"], "isError": event["isError"]}
+            formatted["syslogPriority"] = _PRIORITIES[event["log_level"].name]
             writer.add(event["log_level"], formatted, len(text) + sys.getsizeof(formatted))
 
     writer.write = write

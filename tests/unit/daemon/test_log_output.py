@@ -63,11 +63,12 @@ class LogTests(SynchronousTestCase):
         self.patch(SyslogObserver, "syslog", lambda _, *arguments: calls.append(arguments))
         log = self.logger(syslog_prefix="kv")
         log.info("{what}", what=items)
+        log.warn("w")
         log.error("b\nc\0")
         items.clear()
         self.assertEqual(calls, [])
         self.writer.finish()
-        self.assertEqual(calls, [(6, "[-] ['a']"), (1, "[-] b"), (1, "[-] \tc\\0")])
+        self.assertEqual(calls, [(6, "[-] ['a']"), (4, "[-] w"), (3, "[-] b"), (3, "[-] \tc\\0")])
 
     def test_encrypted(self) -> None:
         """The log of an encrypted node hides the names of keys, whichever part logs them."""
