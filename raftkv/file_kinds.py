@@ -1,11 +1,13 @@
 """Reads the files that users give to a command or a node, without filling the memory if one is the wrong file.
 
-A file is recognized by its beginning, so that a command that cannot read it names the one that can.
+A file is recognized by its beginning, so that a command that cannot read it names the one that can. The beginning also
+shows the encoding of a text.
 """
 
 from __future__ import annotations
 
 import errno
+import json
 import os
 import re
 from typing import IO, Final, Literal
@@ -16,6 +18,7 @@ BEGINNING_BYTES: Final = 64 * 1024  #: suffice to recognize a file
 MAX_TEXT_BYTES: Final = 64 * 1024 * 1024  #: of a file or line that is read whole
 TOO_LARGE: Final = f"has more than {MAX_TEXT_BYTES >> 20} MiB, so this is probably the wrong file"
 
+_MAX_SECRET_BYTES: Final = 8192
 _MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
 _YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")  # NUL is half of a character in UTF-16
 _ACCOUNTS_SECTION: Final = re.compile(rb"""(users|roles|namespaces)["']?\s*:(?!\s*(\[|-\s))""")  # a map, not a list
@@ -67,6 +70,28 @@ def read_file(path: str | os.PathLike[str], expected: FileKind | None = None) ->
     """Return the content of a user's file, as :func:`read_input` does."""
     with open(path, "rb") as file:
         return read_input(file, path, expected=expected)
+
+
+def text_encoding(beginning: bytes) -> str:
+    """Return the codec of a user's text: UTF-8, or UTF-16 or UTF-32 as Windows writes them. It drops a byte-order mark.
+
+    The rule is that of JSON, which suits each text that begins with a mark or a character of ASCII.
+    """
+    return json.detect_encoding(beginning) if any(beginning[:4]) else "utf-8"
+
+
+def decode_text(data: bytes, errors: str = "replace") -> str:
+    """Return the text in a user's file."""
+    return data.decode(text_encoding(data), errors)
+
+
+def read_secret(path: str) -> str:
+    """Return the short text in a file with a token or a login, without the white space around it.
+
+    :raises OSError: it cannot be read.
+    """
+    with open(path, "rb") as file:
+        return decode_text(file.read(_MAX_SECRET_BYTES)).strip()
 
 
 def read_yaml_file(path: str | os.PathLike[str], expected: FileKind) -> tuple[bytes, str]:

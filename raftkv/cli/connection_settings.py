@@ -17,6 +17,7 @@ import click
 from raftkv.cli.argument_parsing import InputFile, check_text
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, replacing_file
+from raftkv.file_kinds import read_secret
 
 if TYPE_CHECKING:
     from raftkv.tls import ClientTls
@@ -130,8 +131,7 @@ def take_settings(options: dict[str, Any]) -> ConnectionSettings:
     token = os.environ.get(TOKEN_VARIABLE, "").strip() or None
     if token_file is not None:
         try:
-            with open(token_file, encoding="utf-8-sig", errors="replace") as file:
-                token = file.read(1024).strip()
+            token = read_secret(token_file)
         except OSError as error:
             path = "" if "rkv_" in token_file else f" {token_file}"  # it may be the token itself
             raise click.UsageError(f"--token-file{path}: {error.strerror}") from None

@@ -21,7 +21,7 @@ from raftkv.cli.json_reader import JsonReader, MalformedJson
 from raftkv.cli.printing import counted, json_line
 from raftkv.client.programs.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
-from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind
+from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind, text_encoding
 
 #: The last line of an export that failed, if it has no unfinished one. It is not a record, so every release refuses it.
 INCOMPLETE_MARK: Final = b'{"incomplete_export":true}\n'
@@ -31,6 +31,8 @@ _EXPECTED: Final = "expected the output of raftkv export, etcdctl get -w json or
 _ETCD_FIELDS: Final = frozenset({"header", "kvs", "count", "more"})
 # A list, an indented map, or a map that begins with any field of etcdctl's.
 _DOCUMENT_START: Final = re.compile(rb'\s*(\[|\{[ \t]*\r?\n|\{\s*("(count|more)"[^,]*,\s*)*"(header|kvs)")')
+# The first of the records that jq prints without -c, also with sorted fields.
+_INDENTED_RECORD: Final = re.compile(rb'\s*\{[ \t]*\r?\n\s*"(key|value|create_revision)(_base64)?"\s*:')
 _PAGE: Final = "a page of the HTTP API; use raftkv export"
 _OTHER_FORMATS: Final = (  # recognised by the first line, if the input is malformed
     (rb'\s*\{.*"flags"\s*:', "records of consul kv export, whose values are base64; import its output unchanged"),
@@ -58,7 +60,8 @@ class Dump:
         self._file = file
         self._start = file.tell()
         self.leased = 0
-        self._is_utf16 = self._is_document = False
+        self._encoding = "utf-8"
+        self._is_document = self._is_indented = False
 
     def check(self, progress: Progress, *, allow_empty: bool) -> None:
         """Read the whole input, and translate a format of another program.
@@ -69,11 +72,14 @@ class Dump:
         beginning = self._file.read(BEGINNING_BYTES)
         if found := other_kind(beginning, "dump"):
             raise BadRequest(found)
-        self._is_utf16 = beginning.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell redirects
+        self._encoding = text_encoding(beginning)
         beginning = next(self._pieces(progress), b"").removeprefix(codecs.BOM_UTF8)
         if not beginning.strip():
             self.warnings.append("the input is empty; check whether the command that wrote it has failed")
-        if _DOCUMENT_START.match(beginning):
+        if _INDENTED_RECORD.match(beginning):
+            self._is_document = self._is_indented = True
+            self._check_lines(progress, may_be_encoded=True, first_line=next(self.lines(progress)))
+        elif _DOCUMENT_START.match(beginning):
             self._is_document = True
             # A pass of its own, since only the whole document shows how its records are encoded.
             document = self._document(progress, may_have_kvs=b'"kvs"' in beginning)
@@ -86,7 +92,7 @@ class Dump:
     def lines(self, progress: Progress) -> Iterator[bytes]:
         """Yield the lines from the beginning."""
         if self._is_document:
-            yield from self._document(progress).lines()
+            yield from self._document(progress).lines(is_indented=self._is_indented)
             return
         begun = bytearray()
         for piece in self._pieces(progress):
@@ -105,7 +111,9 @@ class Dump:
         size_bytes = self._file.seek(0, io.SEEK_END)
         self._file.seek(self._start)
         pieces: Iterable[bytes] = iter(partial(self._file.read, BEGINNING_BYTES), b"")
-        for piece in map(str.encode, _decoded(pieces, "utf-16")) if self._is_utf16 else pieces:
+        if not self._encoding.startswith("utf-8"):
+            pieces = map(str.encode, _decoded(pieces, self._encoding))
+        for piece in pieces:
             yield piece
             progress(self._file.tell(), size_bytes)
 
@@ -124,6 +132,8 @@ class Dump:
             for pattern, name in _OTHER_FORMATS if re.match(r"line 1\b", str(error)) else ():
                 if re.match(pattern, first_line):
                     raise BadRequest(f"the input looks like {name}") from None
+            if self._is_document:
+                raise BadRequest(re.sub(r"^line (?=\d+:)", "record ", str(error))) from None
             raise
         if has_values and keys_are_encoded:
             self.warnings.append("all keys look like base64, as in records of etcdctl's JSON, and stay encoded")
@@ -152,13 +162,17 @@ class _Document:
         self._has_values = self._is_partial = False
         self._records = self._stated_count = self._flagged = 0
 
-    def lines(self) -> Iterator[bytes]:
+    def lines(self, *, is_indented: bool = False) -> Iterator[bytes]:
         """Yield the records as lines of an export.
 
+        :param is_indented: whether the input has the records of an export instead, each on several lines.
         :raises BadRequest: the document is malformed, or of another format.
         """
         try:
-            yield from map(json_line, self._of_consul() if self._reader.peek() == "[" else self._of_etcd())
+            if is_indented:
+                yield from (json_line(self._reader.value()) for _ in iter(self._reader.peek, ""))
+            else:
+                yield from map(json_line, self._of_consul() if self._reader.peek() == "[" else self._of_etcd())
             self._reader.end()
         except MalformedJson as error:
             raise BadRequest(f"{error}; {_EXPECTED}, whole") from None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import secrets
 import signal
@@ -19,7 +18,7 @@ from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import json_option, node_urls
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, one_line
-from raftkv.file_kinds import read_file
+from raftkv.file_kinds import decode_text, read_file
 from raftkv.key_text import key_fields
 from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
 from raftkv.mirror.key_mirror import Mirror
@@ -96,9 +95,7 @@ def _login_reader(
 
 
 def _read_login(path: Path) -> tuple[str, str]:
-    data = read_file(path)
-    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    user, _, password = data.decode(encoding, "replace").strip("\r\n").partition(":")
+    user, _, password = decode_text(read_file(path)).strip("\r\n").partition(":")
     if not password or "\n" in user + password:
         raise click.BadParameter(f"expected one line with user:password in {path}")
     return user.strip().replace("%3A", ":"), password

@@ -19,7 +19,7 @@ from raftkv.client.answers import fields_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers, fence_name
 from raftkv.client.sync.runtime import run
 from raftkv.client.validation import checked_fence
-from raftkv.file_kinds import read_input
+from raftkv.file_kinds import decode_text, read_input
 
 _QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
 _WORD = rf"""(?:{_QUOTED}|[^\s"']\S*)"""
@@ -104,7 +104,7 @@ def parse_transaction(data: bytes) -> str:
     :raises click.UsageError: it is invalid.
     """
     try:
-        text = data.decode(json.detect_encoding(data))
+        text = decode_text(data, "strict")
     except UnicodeDecodeError as error:
         raise click.UsageError(f"the transaction is not UTF-8 text at byte {error.start}") from None
     if text.lstrip().startswith("{"):

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from raftkv.errors import Unauthenticated
+from raftkv.file_kinds import read_secret
 
 SecretSource: TypeAlias = str | Callable[[], str]  #: a password or token, or a function that returns the current one
 
 _NAMESPACE: Final = re.compile(r"[a-z0-9._-]{1,64}")
 _TOKEN: Final = re.compile(r"[!-~]+")
-_MAX_TOKEN_FILE: Final = 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,8 +104,7 @@ def token_in_file(path: str) -> str:
     # The path is not repeated if it is a token that was given by mistake.
     name = "the token file" if "rkv_" in path else f"the token file {path}"
     try:
-        with open(path, encoding="utf-8-sig", errors="replace") as file:
-            token = file.read(_MAX_TOKEN_FILE).strip()
+        token = read_secret(path)
     except OSError as error:
         raise Unauthenticated(f"{name} cannot be read: {error.strerror}") from None
     if not _TOKEN.fullmatch(token):

@@ -6,7 +6,6 @@ and their types come from :data:`~raftkv.config.SETTINGS`.
 
 from __future__ import annotations
 
-import codecs
 import difflib
 import os
 import re
@@ -18,6 +17,7 @@ import yaml
 from raftkv.config.setting_kinds import InvalidValue, describe, is_empty
 from raftkv.config.settings_table import SETTINGS
 from raftkv.errors import ConfigurationError
+from raftkv.file_kinds import decode_text
 
 _BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 _SECTIONS: Final = frozenset(key.rpartition(".")[0] for key in _BY_KEY if "." in key)
@@ -248,13 +248,7 @@ def _nearest(key: str) -> str:
 
 
 def decode(data: bytes | str) -> str:
-    """Return the corrected text of a file in UTF-8, or in UTF-16 with a byte-order mark.
-
-    Line numbers do not change.
-    """
-    if isinstance(data, bytes):
-        is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        data = data.decode("utf-16" if is_utf_16 else "utf-8", "replace")
-    text = data.translate(_REMOVED)
+    """Return the corrected text of a file. Line numbers do not change."""
+    text = (decode_text(data) if isinstance(data, bytes) else data).translate(_REMOVED)
     is_json = text.lstrip().startswith("{")  # indentation has no meaning in JSON
     return text.replace("\t", " ") if is_json else _SPACED.sub(lambda spaces: " " * len(spaces[0]), text)

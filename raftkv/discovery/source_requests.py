@@ -16,10 +16,10 @@ import h11
 from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import connect_socket
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName, join_address
+from raftkv.file_kinds import read_secret
 from raftkv.tls import ClientTls, pending_alert
 
 MAX_RESPONSE_BYTES: Final = 1024 * 1024
-_MAX_CREDENTIALS: Final = 4096
 
 _demanding: set[tuple[str, int]] = set()  # the servers that have demanded a certificate from this process
 
@@ -40,12 +40,11 @@ def read_credentials(path: str, kind: str) -> str:
     if not path:
         return ""
     try:
-        with open(path, encoding="utf-8-sig", errors="surrogateescape") as file:
-            text = file.read(_MAX_CREDENTIALS).strip()
+        text = read_secret(path)
     except OSError as error:
         raise SourceFailed(f"the token file cannot be read: {error.strerror}") from None
     is_right, expected = (":" in text, "user:password") if kind == "etcd" else (text.isascii(), "an ACL token")
-    if not (text and text.isprintable() and is_right):
+    if not (text and text.isprintable() and is_right) or "\ufffd" in text:
         raise SourceFailed(f"{path}: expected one line with {expected}")
     return text
 

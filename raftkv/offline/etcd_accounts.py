@@ -11,7 +11,7 @@ from typing import Any, Final
 from raftkv.errors import ConfigurationError
 from raftkv.etcd.auth_service import ROOT
 from raftkv.etcd.etcd_permissions import permission_of
-from raftkv.file_kinds import read_file
+from raftkv.file_kinds import decode_text, read_file
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, LOCK, AccessRole
@@ -53,7 +53,7 @@ def read_passwords(path: str) -> dict[str, str]:
         data = read_file(path)
     except OSError as error:
         raise ConfigurationError(f"{path}: cannot be read: {error.strerror}") from None
-    lines = data.decode("utf-8-sig", "replace").splitlines()
+    lines = decode_text(data).splitlines()
     hashes = {}
     for number, line in enumerate(map(str.strip, lines), 1):
         if found := _PASSWORD_LINE.fullmatch(line):

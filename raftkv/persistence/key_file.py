@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftkv.errors import ConfigurationError
+from raftkv.file_kinds import decode_text
 
 NO_KEY: Final = "none"  #: in place of the id of a key: not encrypted
 KEY_BYTES: Final = 32
@@ -76,8 +77,7 @@ def read_key_lines(path: str) -> list[str]:
         raise ConfigurationError(f"cannot read the key file {path}: {error.strerror}") from None
     if len(data) > _MAX_FILE_BYTES:
         raise ConfigurationError(f"{path} is not a key file: it is larger than 1 MiB")
-    is_utf16 = data.startswith((b"\xff\xfe", b"\xfe\xff"))
-    return data.decode("utf-16" if is_utf16 else "utf-8-sig", "replace").splitlines()
+    return decode_text(data).splitlines()
 
 
 def words_of(line: str) -> list[str]:

@@ -210,6 +210,9 @@ def _parse_record(record: Any) -> Pair:
     text, value = record.get("key"), record.get("value")
     if "key_base64" in record:  # an export also has the field key, with escapes
         key = key_bytes(_from_base64(record, "key_base64"))
+        if text not in (None, escaped_key(key)):
+            advice = "to rename a binary key, change key_base64 and remove key"
+            raise BadRequest(f"key: differs from key_base64, which is {escaped_key(key)[:80]!r}; {advice}")
     elif type(text) is str and text:
         key = text.encode("utf-8")
     else:

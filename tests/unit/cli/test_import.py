@@ -28,6 +28,10 @@ def lines(*records):
     return "".join(json.dumps(record) + "\n" for record in records)
 
 
+def indented(*records):
+    return "".join(json.dumps(record, indent=2) + "\n" for record in records)
+
+
 def of_etcd(*records, **more):
     return json.dumps({"header": {"revision": 3}, "kvs": list(records), "count": len(records), **more})
 
@@ -79,6 +83,10 @@ class ImportTests(SynchronousTestCase):
             ("# settings\nDB=new\n", ".env"),
             ("export DB=new\n", ".env"),
             (whole[:-5], "line 300"),
+            (lines({"key": "new/\\xfd", "key_base64": "cWEv/Q==", "value": "1"}), "differs from key_base64"),
+            (indented({"key": "a", "value": "1"}, {"key": "b", "value": 1}), "record 2: value"),
+            (indented({"key": "a", "value": "1"}, {"key": "b", "value": "1"})[:-3], "line 7"),
+            (indented(OF_CONSUL), "consul kv export"),
         ):
             done = self.run_import(text)
             self.assertEqual((done.exit_code, self.content()), (1, {"app/db": "old"}), text[:99])
@@ -92,6 +100,7 @@ class ImportTests(SynchronousTestCase):
             (of_etcd({**OF_ETCD, "lease": 7587871}), "1 key had a lease"),
             (lines({"key": "a", "value": "1", "lease": 5}), "1 key had a lease"),
             (lines(OF_ETCD), "etcdctl"),
+            (indented(OF_ETCD), "etcdctl"),
             (lines({"key": "app/db", "value": encoded("two\nlines")}), "consul kv export"),
             (json.dumps([{**OF_CONSUL, "flags": 42}]), "flags"),
         ):
@@ -105,6 +114,8 @@ class ImportTests(SynchronousTestCase):
         """The dumps of raftkv, etcdctl and Consul need no remark, however they are indented and encoded."""
         for text in (
             lines({"key": "app/db", "value": "new"}),
+            indented({"key": "app/db", "value": "first"}, {"key": "app/db", "value": "new"}),
+            indented({"create_revision": 2, "key": "app/db", "value": "new"}),
             of_etcd(OF_ETCD),
             json.dumps(json.loads(of_etcd(OF_ETCD)), indent=2),
             json.dumps([OF_CONSUL], indent="\t"),
