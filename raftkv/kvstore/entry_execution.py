@@ -207,7 +207,8 @@ class EntryExecution:
             raise InvariantViolation("no entry is being applied")
         try:
             for _ in self.remaining_steps:
-                if self._records.revision:  # readers cannot ask for revision 0, and an empty store has little work
+                # Readers cannot ask for revision 0, and the first revision has little work.
+                if self._records.revision or not self._records.is_open:
                     return None
         except _MALFORMED as error:
             self.remaining_steps = None

@@ -57,8 +57,22 @@ class LeasesAndLocks:
 
     def next_deadline_ms(self) -> int | None:
         """Return the cluster time at which the next lease or wait ends; ``None`` for none."""
-        deadlines = (self.leases.next_deadline_ms(), self.locks.next_deadline_ms())
+        deadlines = (self.leases.deadlines.earliest_ms(), self.locks.deadlines.earliest_ms())
         return min((deadline for deadline in deadlines if deadline is not None), default=None)
+
+    def needs_expiry(self, now_ms: int) -> bool:
+        """Return whether a lease or wait is due. Also true if one step cannot find out: an ``EXPIRE`` continues."""
+        try:
+            next(self._has_due(now_ms, WorkBudget()))
+        except StopIteration as finished:
+            return bool(finished.value)
+        return True
+
+    def _has_due(self, now_ms: int, budget: WorkBudget) -> Steps[bool]:
+        for deadlines in (self.locks.deadlines, self.leases.deadlines):
+            if (yield from deadlines.next_due(now_ms, budget)) is not None:
+                return True
+        return False
 
     # -- leases --------------------------------------------------------------------------------------------------
 
@@ -126,14 +140,11 @@ class LeasesAndLocks:
         _, limit = command
         ended = 0
         _positive(limit)
-        while ended < limit and (ticket := self.locks.next_due(now_ms)) is not None:
-            yield from self._leave(ticket, now_ms)
-            ended += 1
-        while ended < limit and (lease := self.leases.next_due(now_ms)) is not None:
-            yield from self._end(lease, now_ms)
-            ended += 1
-        due = (self.locks.next_due(now_ms), self.leases.next_due(now_ms))
-        return (OK, ended, due != (None, None))
+        for table, end in ((self.locks, self._leave), (self.leases, self._end)):
+            while ended < limit and (number := (yield from table.deadlines.next_due(now_ms, self.budget))) is not None:
+                yield from end(number, now_ms)
+                ended += 1
+        return (OK, ended, (yield from self._has_due(now_ms, self.budget)))
 
     def begin(self, ttl_ms: int, now_ms: int, kind: int) -> int:
         """Create a lease, and return its number."""

@@ -13,12 +13,13 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from itertools import chain
+from math import inf
 from typing import Final
 
 from raftkv.kvstore import digest
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.weak_callbacks import weakly
-from raftkv.kvstore.work_steps import Steps, WorkBudget
+from raftkv.kvstore.work_steps import Steps, WorkBudget, complete
 
 Lease = tuple[int, int, int]  #: time to live in milliseconds, deadline in cluster time, kind
 
@@ -28,6 +29,7 @@ OF_KEY: Final = 1  # created by a put for its key; ends when it has neither a ke
 OF_LOCK: Final = 2  # created for the ticket with the same number; ends with it
 
 _FEW_KEYS: Final = 64  # so many are sorted for each request
+_MOVED_AT_ONCE: Final = 8  # entries of an old heap, for each new deadline
 
 PackedLease = tuple[int, int, int, int]  #: its number, then the lease
 _Owner = tuple[int, int, int]  # numbers of a lease or ticket, its user and its namespace
@@ -36,14 +38,19 @@ _Owner = tuple[int, int, int]  # numbers of a lease or ticket, its user and its 
 class Deadlines:
     """Finds the number with the earliest deadline, although deadlines can be extended and numbers can end.
 
+    Renewals and ends do not touch the heap. An entry is corrected when its noted deadline is due, and a heap with
+    mostly ended numbers is moved to a new one. Both happen in steps, since they can concern all numbers at once.
+
     :param deadline: a method of the owner that returns the current deadline of a number; ``None`` if it has ended.
     """
 
-    __slots__ = ("_deadline", "_heap")
+    __slots__ = ("_deadline", "_heap", "_moved", "_old")
 
     def __init__(self, deadline: Callable[[int], int | None]) -> None:
         self._deadline = weakly(deadline)
         self._heap: list[tuple[int, int]] = []
+        self._old: list[tuple[int, int]] = []  # a heap too, whose entries are moved from its end
+        self._moved: set[int] = set()  # a number that was used again has several entries
 
     def add(self, at_ms: int, number: int, alive: int) -> None:
         """Add a number with its first deadline.
@@ -51,24 +58,43 @@ class Deadlines:
         :param alive: how many numbers there are, to decide when to remove ended ones.
         """
         heapq.heappush(self._heap, (at_ms, number))
-        if len(self._heap) > 2 * alive + 64:
-            numbers = {number for _, number in self._heap}
-            self._heap = [(at, number) for number in numbers if (at := self._deadline(number)) is not None]
-            heapq.heapify(self._heap)
+        if self._old:
+            self._move_some()
+        elif len(self._heap) > 2 * alive + 64:
+            self._old = self._heap
+            self._heap = []
+            self._moved.clear()
 
-    def first(self) -> tuple[int, int] | None:
-        """Return the earliest deadline and its number, the smallest one if there are several."""
-        heap = self._heap
-        while heap:
+    def _move_some(self) -> None:
+        for _, number in self._old[-_MOVED_AT_ONCE:]:
+            if (at_ms := self._deadline(number)) is not None and number not in self._moved:
+                self._moved.add(number)
+                heapq.heappush(self._heap, (at_ms, number))
+        del self._old[-_MOVED_AT_ONCE:]
+        if not self._old:
+            self._moved.clear()
+
+    def next_due(self, now_ms: float, budget: WorkBudget) -> Steps[int | None]:
+        """Return the number whose deadline has passed first, the smallest one if there are several, or ``None``."""
+        while self._heap or self._old:
+            heap = self._heap if not self._old or (self._heap and self._heap[0] < self._old[0]) else self._old
             at_ms, number = heap[0]
             present = self._deadline(number)
-            if present == at_ms:
-                return heap[0]
             if present is None:
                 heapq.heappop(heap)
+            elif at_ms > now_ms:
+                break
+            elif present == at_ms:
+                return number
             else:
                 heapq.heapreplace(heap, (present, number))
+            yield from budget.spend(1)
         return None
+
+    def earliest_ms(self) -> int | None:
+        """Return the earliest deadline, or ``None``. That may take long."""
+        number = complete(self.next_due(inf, WorkBudget()))
+        return None if number is None else self._deadline(number)
 
 
 class Leases:
@@ -76,6 +102,7 @@ class Leases:
 
     :ivar weight: sum over the leases of :func:`raftkv.kvstore.digest.numbered_weight`.
     :ivar named_by_tickets: the leases of holders of locks and of waiting clients.
+    :ivar deadlines: finds the leases that are due.
     :ivar changing: the leases that have gained or lost a key in the incomplete revision.
     :ivar owners: number, user and namespace of each lease and ticket, except those of ``anonymous`` in ``default``.
     :ivar foreign_keys: the keys that an administrator has attached to another user's lease, with that lease. Like the
@@ -87,11 +114,11 @@ class Leases:
         "_by_number",
         "_by_owner",
         "_counts",
-        "_deadlines",
         "_detached",
         "_keys",
         "_ordered",
         "changing",
+        "deadlines",
         "foreign_keys",
         "named_by_tickets",
         "owners",
@@ -110,7 +137,7 @@ class Leases:
         self.changing: set[int] = set()
         self.foreign_keys: dict[bytes, int] = {}
         self._detached: list[bytes] = []  # foreign keys that the incomplete revision has changed; it may be undone
-        self._deadlines = Deadlines(self._deadline_of)
+        self.deadlines = Deadlines(self._deadline_of)
 
     def __len__(self) -> int:
         return len(self._by_number)
@@ -172,16 +199,6 @@ class Leases:
         for by_user in self._by_owner.values() if namespace is None else [self._by_owner.get(namespace, {})]:
             yield from by_user.values() if users is None else [by_user[user] for user in by_user.keys() & users]
 
-    def next_deadline_ms(self) -> int | None:
-        """Return the cluster time of the next deadline; ``None`` if there are no leases."""
-        first = self._deadlines.first()
-        return None if first is None else first[0]
-
-    def next_due(self, now_ms: int) -> int | None:
-        """Return the lease whose deadline has passed first; ``None`` for none."""
-        first = self._deadlines.first()
-        return None if first is None or first[0] > now_ms else first[1]
-
     # -- changes -------------------------------------------------------------------------------------------------
 
     def add(self, number: int, lease: Lease) -> None:
@@ -192,7 +209,7 @@ class Leases:
         self.weight += digest.numbered_weight(number, lease)
         self._by_number[number] = lease
         self._count(number, self.owners.rows.get(number), lease, 1)
-        self._deadlines.add(lease[1], number, len(self._by_number))
+        self.deadlines.add(lease[1], number, len(self._by_number))
 
     def renew(self, number: int, now_ms: int) -> int:
         """Extend a lease by its time to live, and return that."""
@@ -276,14 +293,6 @@ class Leases:
         while self._detached:
             self._forget_if_detached(self._detached.pop())
             yield from budget.spend(1)
-        if len(self.changing) > budget.step_keys:
-            # Otherwise the next search for a deadline would pass all the removed leases at once.
-            deadlines = Deadlines(self._deadline_of)
-            for number, lease in self._by_number.items():
-                if number not in self.changing or not self._is_unused(number):
-                    deadlines.add(lease[1], number, len(self))
-                yield from budget.spend(1)
-            self._deadlines = deadlines
         for number in self.changing:
             self.remove_if_unused(number)
             yield from budget.spend(1)

@@ -54,6 +54,7 @@ class Locks:
     """All tickets, by lock and by lease, and their sum in the digest.
 
     :ivar weight: sum over the tickets of :func:`raftkv.kvstore.digest.numbered_weight`.
+    :ivar deadlines: finds the waiting tickets that are due.
     :ivar changed: tickets that acquired their lock or ended, until a reader takes this list.
     :ivar reserved: the keys that waiting tickets will set.
     :ivar usage: the tickets, and the size of their names.
@@ -64,9 +65,9 @@ class Locks:
         "_by_lease",
         "_by_name",
         "_by_number",
-        "_deadlines",
         "_names",
         "changed",
+        "deadlines",
         "reserved",
         "usage",
         "weight",
@@ -81,7 +82,7 @@ class Locks:
         self._by_name: dict[bytes, list[int]] = {}  # ascending; the first one holds the lock
         self._names = OrderedKeys()
         self._by_lease: dict[int, list[int]] = {}  # of tickets that name a lease, ascending
-        self._deadlines = Deadlines(self._deadline_of)
+        self.deadlines = Deadlines(self._deadline_of)
 
     def __len__(self) -> int:
         return len(self._by_number)
@@ -112,16 +113,6 @@ class Locks:
         """Return the tickets that use a lease, in order."""
         return list(self._by_lease.get(lease, ()))
 
-    def next_deadline_ms(self) -> int | None:
-        """Return the cluster time at which the next wait ends; ``None`` if there is none."""
-        first = self._deadlines.first()
-        return None if first is None else first[0]
-
-    def next_due(self, now_ms: int) -> int | None:
-        """Return the waiting ticket whose deadline has passed first; ``None`` for none."""
-        first = self._deadlines.first()
-        return None if first is None or first[0] > now_ms else first[1]
-
     # -- changes -------------------------------------------------------------------------------------------------
 
     def add(self, number: int, ticket: Ticket) -> None:
@@ -140,7 +131,7 @@ class Locks:
         if ticket.key and not ticket.token:
             self.reserved.change(ticket.key, None, (ticket.value,))
         if ticket.deadline_ms:
-            self._deadlines.add(ticket.deadline_ms, number, len(self._by_number))
+            self.deadlines.add(ticket.deadline_ms, number, len(self._by_number))
 
     def take(self, number: int, *, token: int, lease: int) -> None:
         """Make the first ticket of a queue the holder of its lock."""

@@ -508,8 +508,12 @@ class Store:
 
     @property
     def next_deadline_ms(self) -> int | None:
-        """The cluster time at which the next lease or wait for a lock expires; ``None`` for none."""
+        """The cluster time at which the next lease or wait for a lock expires; ``None`` for none. It may take long."""
         return self._leases_and_locks.next_deadline_ms()
+
+    def needs_expiry(self, now_ms: int) -> bool:
+        """Return whether an ``EXPIRE`` would have work at a cluster time. This takes at most one step."""
+        return self._leases_and_locks.needs_expiry(now_ms)
 
     @property
     def lease_count(self) -> int:

@@ -13,17 +13,29 @@ _PRODUCT = str(Path(raftkv.__file__).parent)
 _RIG = (f"{_PRODUCT}/testing", f"{_PRODUCT}/simulation")
 
 
+class LineCounter:
+    """Counts executed lines, and returns from functions. A built-in function counts as one line.
+
+    :ivar count: so far; it can be read during the work.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def run(self, work: Callable[[], object]) -> int:
+        """Do some work, and return the count."""
+
+        def in_line(frame, event, argument):
+            self.count += 1
+            return in_line
+
+        _trace(work, in_line)
+        return self.count
+
+
 def executed_lines(work: Callable[[], object]) -> int:
-    """Return how many lines a call executes, and how often it returns. A built-in function counts as one line."""
-    count = 0
-
-    def in_line(frame, event, argument):
-        nonlocal count
-        count += 1
-        return in_line
-
-    _trace(work, in_line)
-    return count
+    """Return the count of a :class:`LineCounter` for a call."""
+    return LineCounter().run(work)
 
 
 def instructions_by_function(work: Callable[[], object]) -> Counter[str]:

@@ -215,11 +215,8 @@ class LeaseExpiry(LeaderTask):
         if not self._may_propose:
             return
         store = self._store()
-        deadline_ms = store.next_deadline_ms
-        if deadline_ms is None:
-            return
         now_ms = self._now_ms()
-        if now_ms >= deadline_ms or now_ms >= store.cluster_time_ms + _TIME_MARK_MS:
+        if store.needs_expiry(now_ms) or (store.lease_count and now_ms >= store.cluster_time_ms + _TIME_MARK_MS):
             self._proposed_ms = now_ms
             self._propose(expire(_ENDED_AT_ONCE), self._expired)
 

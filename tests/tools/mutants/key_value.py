@@ -100,7 +100,7 @@ MUTANTS = (
         name="renewed-lease-expires",
         rule="An expiry ends only leases that are due when it is applied.",
         reference="B35",
-        edits=(Edit(LEASES, "            if present == at_ms:\n", "            if present is not None:\n"),),
+        edits=(Edit(LEASES, "            elif present == at_ms:\n", "            elif present is not None:\n"),),
         hints=LEASE_TESTS,
     ),
     Mutant(
@@ -110,10 +110,17 @@ MUTANTS = (
         edits=(
             Edit(
                 LEASES,
-                "        return None if first is None or first[0] > now_ms else first[1]\n",
-                "        return None if first is None or first[0] > now_ms + 1 else first[1]\n",
+                "            elif at_ms > now_ms:\n",
+                "            elif at_ms > now_ms + 1:\n",
             ),
         ),
+        hints=LEASE_TESTS,
+    ),
+    Mutant(
+        name="old-deadlines-are-overlooked",
+        rule="A lease ends in time while the heap of deadlines is moved.",
+        reference="our design",
+        edits=(Edit(LEASES, "if not self._old or (self._heap and self._heap[0] < self._old[0])", "if self._heap"),),
         hints=LEASE_TESTS,
     ),
     Mutant(
@@ -123,8 +130,8 @@ MUTANTS = (
         edits=(
             Edit(
                 HOUSEKEEPING,
-                "if now_ms >= deadline_ms or now_ms >= store.cluster_time_ms + _TIME_MARK_MS:",
-                "if now_ms >= deadline_ms:",
+                " or (store.lease_count and now_ms >= store.cluster_time_ms + _TIME_MARK_MS):",
+                ":",
             ),
         ),
         hints=("tests.unit.server.test_leader_tasks",),

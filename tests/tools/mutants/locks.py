@@ -159,9 +159,9 @@ MUTANTS = (
                     "        if not self._may_propose:\n"
                     "            return\n"
                     "        store = self._store()\n"
-                    "        deadline"
+                    "        now_ms"
                 ),
-                "        if self._under_way:\n            return\n        store = self._store()\n        deadline",
+                "        if self._under_way:\n            return\n        store = self._store()\n        now_ms",
             ),
         ),
         hints=HOUSEKEEPING_TESTS,
@@ -173,11 +173,11 @@ MUTANTS = (
         edits=(
             Edit(
                 LEASE_COMMANDS,
-                "        deadlines = (self.leases.next_deadline_ms(), self.locks.next_deadline_ms())\n",
-                "        deadlines = (self.leases.next_deadline_ms(),)\n",
+                "        for deadlines in (self.locks.deadlines, self.leases.deadlines):\n",
+                "        for deadlines in (self.leases.deadlines,):\n",
             ),
         ),
-        hints=LOCK_TESTS,
+        hints=HOUSEKEEPING_TESTS,
     ),
     Mutant(
         name="remaining-due-leases-wait",

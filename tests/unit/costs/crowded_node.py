@@ -20,7 +20,7 @@ from raftkv.kvstore.history import SEGMENT_BYTES
 from raftkv.testing.cluster.settings import ClusterSettings
 from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
 from raftkv.testing.network import NetworkSettings
-from tests.support.executed_lines import executed_lines
+from tests.support.executed_lines import LineCounter
 from tests.support.served_cluster import CONTROL, REMOTE, ServedClusterTestCase
 from tests.unit.ports.every_request import LEASE, OTHER_LEASE, EveryRequest, Sent
 from tests.unit.workers.memory_worker import ClientSocket
@@ -31,9 +31,10 @@ _WATCH = METHODS["/etcdserverpb.Watch/Watch"]
 
 
 class Work(NamedTuple):
-    """Of one request: executed lines, and the CPU time of its longest turn."""
+    """Of one request: executed lines, and the lines and the CPU time of its longest turn."""
 
     lines: int
+    turn_lines: int
     turn_seconds: float
 
 
@@ -164,6 +165,13 @@ class CrowdedNode(ServedClusterTestCase):
     def with_leases(self, count):
         self.write([commands.grant(_HOUR_MS, lease) for lease in Random(1).sample(range(2**32, 2**62), count)])
 
+    def with_renewed_leases(self, count):
+        """All but the first, which ends while the node is idle."""
+        leases = range(2**32, 2**32 + count)
+        self.write([commands.grant(100_000, lease) for lease in leases])
+        self.advance(92)
+        self.write([commands.keepalive(lease) for lease in leases[1:]])
+
     def with_locks(self, count):
         self.write([commands.lock(b"other/%d" % number, ttl_ms=_HOUR_MS) for number in range(count)])
 
@@ -196,13 +204,18 @@ class CrowdedNode(ServedClusterTestCase):
         self.advance(3)
         self.ask(f"GET /v1/kv?prefix=&revision={revision}&limit=1", peer=CONTROL)  # sorts the new keys, once
         clock, turns, work = self.cluster.clock, [], {}
-        after_event = clock.after_event
-        clock.after_event = lambda each: (turns.append(time.process_time()), after_event(each))
+        after_event, counter = clock.after_event, LineCounter()
+        clock.after_event = lambda each: (turns.append((counter.count, time.process_time())), after_event(each))
         every, requests.all = requests.all(), lambda: [each for each in every if re.search(only, each.name)]
         for sent in chain([Sent("http", "idle", b"")], chain.from_iterable(requests.groups())):
-            turns[:] = [time.process_time()]
-            lines = executed_lines(partial(self.send_request, sent)) if counts_lines else self.send_request(sent)
-            work[sent.name] = Work(lines or 0, max(after - before for before, after in pairwise(turns)))
+            counter.count = 0
+            turns[:] = [(0, time.process_time())]
+            if counts_lines:
+                counter.run(partial(self.send_request, sent))
+            else:
+                self.send_request(sent)
+            longest = [max(after - before for before, after in pairwise(each)) for each in zip(*turns, strict=True)]
+            work[sent.name] = Work(counter.count, *longest)
         self.assertIsNone(self.cluster.failure)
         return work
 

@@ -34,6 +34,10 @@ class CostTests(SynchronousTestCase):
         """Leases, locks and their pages do not depend on the others."""
         self.assert_steady("locks", "[Ll]ease|[Ll]ock", count=500)
 
+    def test_renewed_leases(self):
+        """No turn grows with the leases that were renewed while one was not."""
+        self.assert_steady("renewed_leases", "idle", count=1000)
+
     def test_detection(self):
         """The sweep reports a request whose work grows."""
         self.assertEqual([*growing("users", 100, only="GET /v1/auth/users")], ["GET /v1/auth/users"])

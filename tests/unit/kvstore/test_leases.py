@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+from random import Random
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Store
@@ -13,10 +16,13 @@ from raftkv.kvstore.commands import (
     expire,
     grant,
     keepalive,
+    pack_batch,
     put,
     revoke,
     transaction,
 )
+from raftkv.kvstore.work_steps import STEP_KEYS
+from tests.support.executed_lines import executed_lines
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 
@@ -115,7 +121,7 @@ class LeaseTests(SynchronousTestCase):
         """The memory for deadlines is proportional to the number of leases."""
         for n in range(2000):
             apply(self.store, put(b"a", b"", ttl_ms=10**6), keepalive(2), at_ms=100 + n)
-        self.assertLess(len(self.store._leases_and_locks.leases._deadlines._heap), 200)
+        self.assertLess(len(self.store._leases_and_locks.leases.deadlines._heap), 200)
         self.assertEqual(self.store.next_deadline_ms, 1100)
 
     def test_digest(self) -> None:
@@ -125,3 +131,76 @@ class LeaseTests(SynchronousTestCase):
             apply(self.store, command, at_ms=at_ms)
             digests.append(self.store.digest())
         self.assertEqual([digests[0] == digests[1], len(set(digests))], [True, 4])
+
+
+class ManyLeasesTests(SynchronousTestCase):
+    """No step grows with the number of leases."""
+
+    COUNT = 3000
+    STEP_LINES = 2000
+
+    def setUp(self) -> None:
+        self.store = Store()
+        self.numbers = range(2, self.COUNT + 1)
+        apply(self.store, *[grant(1000)] * self.COUNT)
+
+    def in_steps(self, *commands, at_ms=0):
+        """Apply commands in small steps, none of which may be long, and return the results."""
+        store, results = self.store, []
+        step = partial(store.begin, store.applied_index + 1, pack_batch(at_ms, 0, commands), 50)
+        while not any(results):
+            self.assertLess(executed_lines(lambda step=step: results.append(step())), self.STEP_LINES)
+            step = store.resume
+        return results[-1]
+
+    def test_renewed(self) -> None:
+        """All leases but the first are renewed."""
+        apply(self.store, *map(keepalive, self.numbers), at_ms=500)
+        self.assertEqual(self.in_steps(expire(9), at_ms=1000), [(OK, 1, False)])
+        self.assertEqual((self.store.lease_count, self.store.next_deadline_ms), (self.COUNT - 1, 1500))
+
+    def test_revoked(self) -> None:
+        """All leases but the first are revoked."""
+        apply(self.store, *map(revoke, self.numbers))
+        self.assertEqual(self.in_steps(expire(9), at_ms=1000), [(OK, 1, False)])
+
+    def test_replaced(self) -> None:
+        """New leases follow those that were revoked."""
+        apply(self.store, *map(revoke, self.numbers))
+        for _ in range(100):
+            self.in_steps(grant(2000))
+        self.assertEqual(self.in_steps(expire(9), at_ms=1000), [(OK, 1, False)])
+        self.assertEqual(self.in_steps(expire(9), at_ms=2000), [(OK, 9, True)])
+
+    def test_check_of_leader(self) -> None:
+        """The check does not visit renewed leases early, and leaves more than a step to the command."""
+        apply(self.store, *map(keepalive, [1, *self.numbers]), at_ms=500)
+        self.assertLess(executed_lines(lambda: self.assertFalse(self.store.needs_expiry(999))), 100)
+        self.assertLess(executed_lines(lambda: self.assertTrue(self.store.needs_expiry(1000))), 25 * STEP_KEYS)
+        self.assertEqual(self.in_steps(expire(9), at_ms=1000), [(OK, 0, False)])
+        self.assertEqual([self.store.needs_expiry(each) for each in (1499, 1500)], [False, True])
+
+    def test_same_number_again(self) -> None:
+        """A number that is used again and again takes no further memory."""
+        self.store = Store()
+        apply(self.store, grant(1), *[grant(1000, 7), revoke(7)] * 2000)
+        deadlines = self.store._leases_and_locks.leases.deadlines
+        self.assertLess(len(deadlines._heap) + len(deadlines._old), 200)
+
+    def test_order(self) -> None:
+        """Leases end in the order of deadlines and numbers, also if the leader checks them between two steps."""
+        chance, store = Random(1), Store()
+        for now_ms in range(0, 6000, 2):
+            number, ttl_ms = chance.randrange(1, 40), chance.choice((10, 300, 5000))
+            command = chance.choice((grant(ttl_ms, number), grant(ttl_ms, number), keepalive(number), revoke(number)))
+            apply(store, command, at_ms=now_ms)
+            deadlines = {each.lease: each.deadline_ms for each in store.leases(limit=99)}
+            if chance.random() < 0.01:
+                due = sorted((at_ms, number) for number, at_ms in deadlines.items() if at_ms <= now_ms)
+                results = store.begin(store.applied_index + 1, pack_batch(now_ms, 0, [expire(2)]), 1)
+                while results is None:
+                    store.needs_expiry(now_ms + chance.randrange(50))
+                    results = store.resume()
+                self.assertEqual(results, [(OK, len(due[:2]), len(due) > 2)])
+                ended = deadlines.keys() - {each.lease for each in store.leases(limit=99)}
+                self.assertEqual(ended, {number for _, number in due[:2]})

@@ -53,13 +53,12 @@ GROWING = {
     ),
     # max_leases; their keys count as records
     "leases": Table(
-        "Leases._by_number Leases._by_owner Leases._counts Leases._deadlines Leases._keys Leases._ordered "
-        "Leases.owners",
+        "Leases._by_number Leases._by_owner Leases._counts Leases.deadlines Leases._keys Leases._ordered Leases.owners",
         lambda n: [c.grant(HOUR_MS), c.put(_name(n), b"", ttl_ms=HOUR_MS)],
     ),
     # max_locks and max_lock_bytes; the value of a candidate counts against max_bytes
     "locks": Table(
-        "Locks._by_lease Locks._by_name Locks._by_number Locks._deadlines Locks._names Locks.reserved Locks.usage "
+        "Locks._by_lease Locks._by_name Locks._by_number Locks.deadlines Locks._names Locks.reserved Locks.usage "
         "Leases.named_by_tickets",
         lambda n: [c.lock(_name(n % 5), ttl_ms=HOUR_MS, wait_ms=HOUR_MS, key=_name(n % 5), value=bytes(100))],
     ),
