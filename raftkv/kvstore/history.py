@@ -235,6 +235,29 @@ class History:
         segment, place = self._place(revision)
         return blocks_of(segment[place : place + _STRIDE])
 
+    def skip_outside(self, revision: int, start: bytes, end: bytes, limit: int) -> tuple[int, int]:
+        """Pass the revisions that have changed no key of a range, from one on. It stops at a large one.
+
+        :param end: empty for none.
+        :param limit: about how many changes to examine.
+        :return: the number of passed revisions, and of their changes.
+        """
+        segment, first = self._place(revision)
+        place = first
+        changes = 0
+        while place < len(segment) and changes < limit:
+            stored = segment[place]
+            if type(stored) is bytes:
+                if start <= stored and (stored < end or not end):
+                    break
+            elif type(stored) is tuple and not any(start <= key and (key < end or not end) for key in stored[::3]):
+                changes += len(stored) // _STRIDE
+            else:
+                break
+            changes += 1
+            place += _STRIDE
+        return (place - first) // _STRIDE, changes
+
     def slots_after(self, revision: int) -> Iterator[Slot]:
         """Yield the changes after a revision, up to the one that is the last when the iteration begins."""
         return slots_in(chain.from_iterable(self.blocks_after(revision)))

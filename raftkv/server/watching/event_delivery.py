@@ -6,19 +6,24 @@
 :class:`LaggingWatches` reads the history once for many watches. A pass begins at the smallest position, and each watch
     joins at its own. The events that are found are sent before the pass continues, so it never holds more than one
     slice. A watch whose receiver cannot take more leaves the pass. The watches that remain at its end are synced.
+
+:class:`NamespacePasses` gives each namespace its own pass, and shares the time equally among them.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
+from math import ceil
 from typing import Final, Protocol
 
 from raftkv.kvstore import Store
+from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.read_results import Change
 from raftkv.kvstore.revision_slots import is_on_disk
 from raftkv.server.watching.watch import ServerWatch, State
-from raftkv.server.watching.watch_index import Group, WatchIndex
+from raftkv.server.watching.watch_index import Bounds, Group, WatchIndex
 from raftkv.watches import MERGED_EVENTS, WatchEvent, by_revision
 
 TURN_CALLS: Final = 256  #: calls of receivers in one turn: a few milliseconds of work
@@ -121,6 +126,10 @@ def _merged(events: list[WatchEvent], max_bytes: int) -> Iterator[list[WatchEven
 SLICE_CHANGES: Final = 256  #: changes read in one turn, besides those of the last revision
 _EVENT_BYTES: Final = 256  # an event counts as so many bytes besides its values, since it has to be encoded
 SLICE_MATCHES: Final = 20_000  #: matches in one turn; a single change may have more
+# Work is counted in changes that are read, or small events that are sent.
+_CALL_WORK: Final = 4  # of a step, and of a call of a receiver
+_SKIPPED_AS_CHANGE: Final = 8  # so many changes outside the bounds are passed in the time that one is read
+_NAMESPACE_WORK: Final = TURN_BYTES // _EVENT_BYTES  # before the next namespace is served; as much as a full step
 
 
 class DeliveryHost(Protocol):
@@ -155,6 +164,7 @@ class LaggingWatches:
         self._waiting = WatchIndex()
         self._waits_from = (0, 0)  # the smallest position of them
         self._members = WatchIndex()
+        self._bounds: Bounds | None = None  # include the keys of all watches
         # Position of the pass, and its events that were not sent yet. Until a revision is complete, the last event of
         # each watch is held back, since it may be the one that ends the revision.
         self._revision = 0
@@ -175,6 +185,9 @@ class LaggingWatches:
         cursor = (watch.revision, watch.sub_revision)
         self._waits_from = min(self._waits_from, cursor) if self._waiting.count else cursor
         self._waiting.add(watch)
+        span = watch.span
+        start, end = self._bounds or (span.start, span.end)
+        self._bounds = (min(start, span.start), end and span.end and max(end, span.end))
 
     def discard(self, watch: ServerWatch) -> None:
         """Remove a watch."""
@@ -211,17 +224,19 @@ class LaggingWatches:
 
     # -- the pass ----------------------------------------------------------------------------------------------------
 
-    def step(self) -> None:
-        """Do the work of one turn."""
+    def step(self) -> int:
+        """Do at most the work of one turn, and return how much that was."""
+        work = _CALL_WORK
         if not self._members.count:
             if not self._waiting.count:
-                return
+                return work
             self._begin()
         if not self._found:
-            self._look()
-        self._send_found()
+            work += self._look()
+        work += self._send_found()
         if not self._found and not self._held and self._revision > self._store().revision:
             self._end()
+        return work
 
     def _begin(self) -> None:
         self._members, self._waiting = self._waiting, WatchIndex()
@@ -234,20 +249,23 @@ class LaggingWatches:
         if members.count:
             self._host.synced(members)
 
-    def _look(self) -> None:
-        """Read the history until there are enough events to send."""
+    def _look(self) -> int:
+        """Read the history until there are enough events to send, and return the work."""
         store = self._store()
         if self._revision < store.compact_revision:
             self._drop_compacted(store.compact_revision)
         if store.records.history.load_towards(self._revision):
-            return
+            return _NAMESPACE_WORK
         self._found, self._held = self._held, {}
         changes_left, matches_left, bytes_left = SLICE_CHANGES, SLICE_MATCHES, TURN_BYTES
         while self._revision <= store.revision and changes_left > 0 and matches_left > 0 and self._members.count:
+            if work := self._skip_unwatched(store, changes_left):
+                changes_left -= work
+                continue
             changes = store.changes_of(self._revision, self._sub_revision, changes_left, with_values=False)
             for change in changes:
                 if bytes_left <= 0 or matches_left <= 0:
-                    return
+                    return SLICE_CHANGES
                 groups = self._members.concerned(change.key, is_delete=change.record is None)
                 if groups:
                     event = WatchEvent(self._revision, self._sub_revision, read_values(store, change, groups))
@@ -258,6 +276,18 @@ class LaggingWatches:
                 self._revision += 1
                 self._sub_revision = 0
             changes_left -= len(changes) + 1
+        return SLICE_CHANGES - changes_left
+
+    def _skip_unwatched(self, store: Store, max_work: int) -> int:
+        """Pass revisions that are outside the bounds, such as those of other namespaces, and return the work."""
+        assert self._bounds is not None  # for mypy: there is a watch
+        revisions, changes = store.records.history.skip_outside(
+            self._revision, *self._bounds, max_work * _SKIPPED_AS_CHANGE
+        )
+        if revisions:
+            self._revision += revisions
+            self._sub_revision = 0
+        return ceil(changes / _SKIPPED_AS_CHANGE)
 
     def _find(self, groups: list[Group], event: WatchEvent) -> int:
         found, matches, revision, sub_revision = self._found, 0, event.revision, event.sub_revision
@@ -278,16 +308,20 @@ class LaggingWatches:
                 self._host.compacted(watch, compact_revision)
         self._revision, self._sub_revision = compact_revision, 0
 
-    def _send_found(self) -> None:
+    def _send_found(self) -> int:
+        """Send the events of one turn, and return the work."""
         bytes_left = TURN_BYTES
+        calls = 0
         for watch in [*islice(self._found, TURN_CALLS)]:
             events = self._found.pop(watch, None)
             if events is None:
                 continue  # it was cancelled during this loop
             bytes_left -= sum([event.size_bytes for event in events]) + _EVENT_BYTES * len(events)
+            calls += 1
             self._send(watch, events)
             if bytes_left <= 0:
-                return
+                break
+        return (TURN_BYTES - bytes_left) // _EVENT_BYTES + _CALL_WORK * calls
 
     def _send(self, watch: ServerWatch, events: list[WatchEvent]) -> None:
         """Send the events that were found for a watch, while its receiver can take them."""
@@ -299,4 +333,50 @@ class LaggingWatches:
             if part and not self._host.send(watch, part, is_whole):
                 return
             if watch.state is not State.CATCHING_UP:
+                return
+
+
+class NamespacePasses:
+    """The lagging watches of all namespaces. These take turns, so that one waits for no pass of another.
+
+    :param host: the object that manages the watches.
+    """
+
+    def __init__(self, *, store: Callable[[], Store], host: DeliveryHost) -> None:
+        self._store = store
+        self._host = host
+        self._by_namespace: OrderedDict[int, LaggingWatches] = OrderedDict()  # the first one is being served
+        self._work = 0  # for that one, since it became the first
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether there are watches."""
+        return any(each.is_busy for each in self._by_namespace.values()) if self._by_namespace else False
+
+    def add(self, watch: ServerWatch) -> None:
+        """Add a watch that needs the events after its position."""
+        namespace = number_of(watch.span.start)
+        if namespace not in self._by_namespace:
+            self._by_namespace[namespace] = LaggingWatches(store=self._store, host=self._host)
+        self._by_namespace[namespace].add(watch)
+
+    def clear(self) -> list[ServerWatch]:
+        """Remove all watches, set their exact positions, and return them."""
+        return [watch for each in self._by_namespace.values() for watch in each.clear()]
+
+    def step(self) -> None:
+        """Do the work of one turn."""
+        work_left = SLICE_CHANGES
+        while self._by_namespace and work_left > 0:
+            namespace, lagging = next(iter(self._by_namespace.items()))
+            work = lagging.step()
+            work_left -= work
+            self._work += work
+            if not lagging.is_busy:
+                del self._by_namespace[namespace]
+                self._work = 0
+            elif self._work >= _NAMESPACE_WORK:
+                self._by_namespace.move_to_end(namespace)
+                self._work = 0
+            else:
                 return

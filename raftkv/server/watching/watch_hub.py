@@ -29,7 +29,7 @@ from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.messages import Entry
-from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, LaggingWatches, NewEvents, read_values
+from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, NamespacePasses, NewEvents, read_values
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
@@ -96,8 +96,8 @@ class Watches:
         self._new_events = NewEvents()
         self._read_bytes = 0  # since there were no new events
         self._ahead = WatchHeap()  # by first revision
-        self._near = LaggingWatches(store=store, host=self)
-        self._far = LaggingWatches(store=store, host=self)
+        self._near = NamespacePasses(store=store, host=self)
+        self._far = NamespacePasses(store=store, host=self)
         self._receiving: ServerWatch | None = None  # the watch whose receiver is being called; its position is exact
         self._turn: IDelayedCall | None = None
         self._earned_steps = 0.0

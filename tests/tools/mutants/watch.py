@@ -216,6 +216,20 @@ MUTANTS = (
         "pass at the most: nobody is promised when it is told.",
     ),
     Mutant(
+        name="watch-waits-for-another-namespace",
+        rule="The passes of namespaces take turns.",
+        reference="our design",
+        edits=(Edit(CATCHUP, "self._by_namespace.move_to_end(namespace)", "pass"),),
+        hints=HUB_TESTS,
+    ),
+    Mutant(
+        name="pass-skips-keys-of-a-later-watch",
+        rule="A pass skips only revisions that concern none of its watches.",
+        reference="our design",
+        edits=(Edit(CATCHUP, "(min(start, span.start), end and span.end and max(end, span.end))", "(start, end)"),),
+        hints=HUB_TESTS,
+    ),
+    Mutant(
         name="watch-of-deletes-gets-puts",
         rule="A watch gets only the requested kinds of events.",
         reference="our design",

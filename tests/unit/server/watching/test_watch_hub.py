@@ -8,10 +8,12 @@ from typing import Any, ClassVar
 from raftkv.config import Limits, parse_config
 from raftkv.errors import Compacted, FutureRevision, NoLeader, Overflow, Overloaded, RaftKVError, ShuttingDown
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, lock, put, revoke, transaction
+from raftkv.kvstore.namespaces import Namespace
 from raftkv.server.watching import event_delivery, watch_hub
 from raftkv.server.watching.watch import State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.watches import MERGED_BYTES, MERGED_EVENTS, PROGRESS_SECONDS, WatchRequest
+from tests.support.executed_lines import executed_lines
 from tests.unit.kvstore.helpers import snapshot
 from tests.unit.server.watching.support import World, on_key, on_prefix
 from tests.unit.server.watching.watch_test_case import WatchTestCase
@@ -749,3 +751,54 @@ class BoundTests(WatchTestCase):
         world.watches.interrupt(Wrong)
         self.assertIsInstance(reader.error, Wrong)
         self.assertIsNone(world.watch(EVERYTHING).error)
+
+
+class NamespaceTests(WatchTestCase):
+    """``blue`` has events for 50 turns, and the watches of ``green`` do not wait for them."""
+
+    BLUE, GREEN = Namespace("blue", 1).prefix, Namespace("green", 2).prefix
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(event_delivery, "TURN_CALLS", 2)
+        self.patch(event_delivery, "_NAMESPACE_WORK", 500)
+        self.world.write(*[put(self.GREEN + b"k%d" % number, b"") for number in range(watch_hub.MANY_CHANGES)])
+        self.before = self.world.write(*[put(self.BLUE + b"%d" % number, b"") for number in range(500)])
+        self.noisy = [self.world.watch(on_prefix(self.BLUE)) for _ in range(50)]
+
+    def flood(self) -> None:
+        self.world.write(delete_range(self.BLUE, self.BLUE + b"\xff"))
+        self.world.turn()
+
+    def assert_soon(self, reader: Any, count: int = 1) -> None:
+        for _ in range(10):
+            self.world.turn()
+        self.assertEqual([len(changes) for _, changes in reader.received], [count])
+        self.assertFalse(any(each.received for each in self.noisy))
+        self.assertEqual({len(self.received(each)) for each in self.noisy}, {1})
+
+    def test_resumed(self) -> None:
+        """A watch that resumes before the other's revision gets its event."""
+        self.flood()
+        self.world.write(put(self.GREEN + b"a", b""))
+        self.assert_soon(self.world.watch(on_key(self.GREEN + b"a", from_revision=self.before)))
+
+    def test_new(self) -> None:
+        """So does a new watch."""
+        self.flood()
+        reader = self.world.watch(on_key(self.GREEN + b"a"))
+        self.world.write(put(self.GREEN + b"a", b""))
+        self.assert_soon(reader)
+
+    def test_large_revision(self) -> None:
+        """So does a watch that reads a large revision from the history."""
+        reader = self.world.watch(on_prefix(self.GREEN))
+        self.flood()
+        self.world.write(delete_range(self.GREEN, self.GREEN + b"\xff"))
+        self.assert_soon(reader, watch_hub.MANY_CHANGES)
+
+    def test_foreign_revisions(self) -> None:
+        """A pass spends few lines on each revision of another namespace."""
+        reader = self.world.watch(on_key(self.GREEN + b"k0", from_revision=1))
+        self.assertLess(executed_lines(self.world.run_due_calls), 10 * self.before)
+        self.assertEqual(reader.keys(), [(1, [self.GREEN + b"k0"])])
