@@ -166,7 +166,7 @@ def _update(
     if revision == entry.revision:
         return True
     since, max_changes = min(revision, entry.revision), _CHANGES_PER_RECORD * len(page.keys)
-    if not since or records.history.first_revision > since or records.revision - since > max_changes:
+    if not since or records.history.first_revision > since or records.history.changes_known_after(since) > max_changes:
         return False
     slots = list(islice(records.history.slots_after(since), max_changes + 1))
     following = page.next and start[: encoding.prefix_bytes] + page.next

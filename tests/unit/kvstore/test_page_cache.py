@@ -11,6 +11,7 @@ from raftkv.errors import Compacted
 from raftkv.kvstore import Store, page_cache
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.commit_chunks import OverlayRecords
+from raftkv.kvstore.history import History
 from raftkv.kvstore.page_cache import Encoding, PageCache
 from tests.unit.kvstore.helpers import apply
 
@@ -90,6 +91,15 @@ class PageCacheTests(SynchronousTestCase):
         self.fill()
         apply(self.store, c.put(KEYS[3], b"w"), c.put(KEYS[3], b"x"), c.delete(KEYS[5]), c.put(b"ns07+", b"new"))
         self.assertEqual((len(self.page().keys), len(self.page().keys), self.encoded), (40, 40, 2))
+
+    def test_many_changes_in_few_revisions(self):
+        """A page is read again at once if the history knows of too many changes, which it need not list for that."""
+        self.fill()
+        revision = self.store.revision
+        for _ in range(20):
+            apply(self.store, c.transaction([], [c.put(key, bytes(5000)) for key in KEYS]))
+        self.patch(History, "slots_after", lambda *given: self.fail("the changes were listed"))
+        self.assertEqual(self.page(revision=revision - 1).keys, KEYS[:-1])
 
     def test_next_key_is_deleted(self):
         """A page does not promise more keys after the last of them was deleted."""
