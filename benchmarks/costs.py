@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import re
 import tempfile
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
+from random import Random
 from socket import create_connection
 from statistics import median
 from typing import Any, Final
@@ -18,14 +20,17 @@ from typing import Any, Final
 import click
 import grpc
 
+from benchmarks.load import lease_pauses
+from benchmarks.load.tenant_watches import Tenants
 from benchmarks.peers.cluster import Cluster, running
-from benchmarks.peers.etcd import EtcdCluster
-from benchmarks.peers.raftkv import RaftKVCluster
+from benchmarks.peers.etcd import PROGRAM, Etcd, EtcdCluster
+from benchmarks.peers.raftkv import Baseline, RaftKV, RaftKVCluster
 from benchmarks.processes import http_get, settle
 from raftkv.client.sync import KVClient
 from raftkv.etcd.etcd_messages import METHODS
 
 _KEYS: Final = {"key": b"k/", "range_end": b"k0"}
+_IDLE_SECONDS: Final = 20
 
 
 class Jobs:
@@ -69,6 +74,22 @@ class Jobs:
         return self._timed(
             lambda: [kv.value for kv in self._call("Range", 0, revision=revision, **_KEYS).kvs], [b"0"] * 1000
         )
+
+    def scattered(self) -> str:
+        """20 times 1,000 keys, 50 versions ago, in random groups of 10,000"""
+        keys = [b"%b/%07d" % (b"other" if number % 10 else b"k", number) for number in range(10_000)]
+        revisions, chance = [], Random(1)
+        for version in range(51):
+            chance.shuffle(keys)
+            for first in range(0, len(keys), 125):
+                puts = [{"request_put": {"key": key, "value": b"%d" % version}} for key in keys[first : first + 125]]
+                self._call("Txn", success=puts)
+            revisions += [self._put(b"z/", 1) for _ in range(0 if version else 20)]
+
+        def values() -> list[bytes]:
+            return [kv.value for each in revisions for kv in self._call("Range", 0, revision=each, **_KEYS).kvs]
+
+        return self._timed(values, [b"0"] * 20_000)
 
     def pages(self) -> str:
         """150,000 keys in pages from three nodes, after 20,000 changes"""
@@ -136,23 +157,60 @@ class Jobs:
             ratio = median(seconds(paths) / seconds(["/set"] * 32, '{"key": "k", "value": "v"}') for _ in range(25))
         return f"{ratio:.2f}"
 
+    def idle(self) -> str:
+        """three idle nodes, in a second"""
+        servers = self._cluster.servers
+        time.sleep(5)
+        before = sum(each.cpu_seconds() for each in servers)
+        time.sleep(_IDLE_SECONDS)
+        return f"{(sum(each.cpu_seconds() for each in servers) - before) * 1000 / _IDLE_SECONDS:.1f} ms"
 
-_JOBS: Final = {
-    job.__name__: job for job in (Jobs.versions, Jobs.pages, Jobs.delete, Jobs.watches, Jobs.sessions, Jobs.keepalive)
-}
+    def dead_client(self) -> str:
+        """longest pause when one of 99,000 leases is not renewed"""
+        return self._pause(lease_pauses.with_dead_client)
+
+    def replaced_leases(self) -> str:
+        """longest pause while 99,000 leases are replaced"""
+        return self._pause(lease_pauses.with_replaced_leases)
+
+    def _pause(self, job: Callable[[Cluster], float]) -> str:
+        return f"{job(self._cluster) * 1000:.0f} ms" if isinstance(self._cluster, RaftKVCluster) else "-"
+
+    def noisy_delete(self) -> str:
+        """a resumed, a new and a large event, beside a tenant's delete"""
+        return self._delays(replays=False)
+
+    def noisy_replay(self) -> str:
+        """the same beside a tenant whose 500 watches replay 20,000 puts"""
+        return self._delays(replays=True)
+
+    def _delays(self, *, replays: bool) -> str:
+        if not isinstance(self._cluster, RaftKVCluster):
+            return "-"
+        with Tenants(self._cluster) as tenants:
+            return ", ".join(f"{each:.2f}" for each in tenants.delays(replays=replays)) + " s"
 
 
-def measure(name: str, *, is_etcd: bool) -> str:
+_JOBS: Final = {name: job for name, job in vars(Jobs).items() if not name.startswith("_")}
+_WITH_THREE_NODES: Final = (Jobs.pages, Jobs.idle, Jobs.dead_client, Jobs.replaced_leases)
+_WITH_LONG_HISTORY: Final = (Jobs.versions, Jobs.scattered, Jobs.pages)
+
+
+def measure(job: Callable[[Jobs], str], system: RaftKV | Etcd) -> str:
     """Return the result of one job for one system."""
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=".") as path:
-        folder, nodes = Path(path).resolve(), 3 if name == "pages" else 1
-        cluster = EtcdCluster(folder, nodes, tls=False, with_v2=False) if is_etcd else RaftKVCluster(folder, nodes)
-        for file in folder.glob("*.yaml"):  # enough history, and no snapshot during a job
+        folder, nodes = Path(path).resolve(), 3 if job in _WITH_THREE_NODES else 1
+        cluster: Cluster
+        if isinstance(system, Etcd):
+            cluster = EtcdCluster(folder, nodes, tls=False, with_v2=False, program=system.program)
+        else:
+            cluster = RaftKVCluster(folder, nodes, python=system.python)
+        for file in folder.glob("*.yaml") if job in _WITH_LONG_HISTORY else ():  # and no snapshot during the job
             file.write_text(f"{file.read_text()}history.maxBytes: 1GiB\nraft.snapshotThreshold: 1GiB\n")
         with running(cluster):
             jobs = Jobs(cluster)
             try:
-                return _JOBS[name](jobs)
+                return job(jobs)
             finally:
                 for channel in jobs.channels:
                     channel.close()
@@ -161,12 +219,16 @@ def measure(name: str, *, is_etcd: bool) -> str:
 @click.command()
 @click.argument("names", nargs=-1, type=click.Choice([*_JOBS]))
 @click.option("--etcd/--no-etcd", default=True, help="Whether to measure etcd too.")
-def main(names: tuple[str, ...], etcd: bool) -> None:
+@click.option("--etcd-program", type=click.Path(path_type=Path), default=PROGRAM, help="Another than make bench's.")
+@click.option("--baseline", metavar="PYTHON", help="Measure the raftkv nodes of this interpreter too.")
+def main(names: tuple[str, ...], etcd: bool, etcd_program: Path, baseline: str | None) -> None:
     """Run the named jobs, or all."""
-    click.echo(f"{'':62}{'raftkv':>18}{'etcd' * etcd:>18}")
+    systems: list[RaftKV | Etcd] = [RaftKV(), *([Baseline(baseline)] if baseline else [])]
+    if etcd:
+        systems.append(Etcd(etcd_program))
+    click.echo(f"{'':66}" + "".join(f"{each.name:>22}" for each in systems))
     for name in names or _JOBS:
-        ours, theirs = measure(name, is_etcd=False), measure(name, is_etcd=True) if etcd else ""
-        click.echo(f"{_JOBS[name].__doc__:62}{ours:>18}{theirs:>18}")
+        click.echo(f"{_JOBS[name].__doc__:66}" + "".join(f"{measure(_JOBS[name], each):>22}" for each in systems))
 
 
 if __name__ == "__main__":

@@ -86,6 +86,7 @@ class RaftKVCluster:
     def __init__(
         self, folder: Path, nodes: int, *, tls: bool = False, engine: str = "", python: tuple[str, ...] = RaftKV.python
     ) -> None:
+        self._folder = folder
         self._python = python
         self._engine = {"engine": engine} if engine else {}
         self._tls = ClusterTls(folder, is_used=tls)
@@ -118,6 +119,11 @@ class RaftKVCluster:
         answer = self._tls.get(self._http[which], "/v1/status")
         status: dict[str, Any] = json.loads(answer) if answer else {}
         return status
+
+    def administer(self, *arguments: str) -> None:
+        """Run a command of ``raftkv`` through the control socket of the first node."""
+        command = [sys.executable, "-c", "from raftkv.cli import main; main()", *arguments, "-a", "unix:control.sock"]
+        subprocess.run(command, cwd=self._folder / self._names[0], check=True, stdout=subprocess.DEVNULL)
 
     def wait_until_ready(self) -> None:
         """Wait until all nodes know the same leader."""
