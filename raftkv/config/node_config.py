@@ -269,6 +269,11 @@ class NodeConfig:
         return bool(self.discovery_source) and self.discovery_replace_members
 
     @property
+    def stated_voters(self) -> int:
+        """The number of voters that replacements leave; 0 if the node cannot tell them from growth."""
+        return self.discovery_voters if self.replaces_members else 0
+
+    @property
     def tick_interval_seconds(self) -> float:
         """Length of a tick of the Raft core, which is the heartbeat interval."""
         return self.heartbeat_interval_seconds

@@ -208,7 +208,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="discovery_voters",
         kind=Integer(3, 15),
         derived="the odd number that last ran together",
-        doc="Number of voters that such replacements leave.",
+        doc="Number of voters that such replacements leave; needed to replace all machines at once.",
     ),
     Setting(
         key="discovery.announce",

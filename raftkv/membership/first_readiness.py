@@ -1,4 +1,4 @@
-"""Delays the first readiness of a node that joins with discovery, until another voter may be stopped.
+"""Delays the readiness of a future voter after its start, until another voter may be stopped.
 
 A tool that replaces machines reads only the health check. The node serves requests during the wait.
 :mod:`~raftkv.membership.member_replacement` takes the votes of the machines that are gone.
@@ -24,9 +24,10 @@ _ALARM: Final = "join_incomplete"
 
 
 class FirstReadiness:
-    """Waits until this node has its vote, and no silent member has one; called in the driver's turns.
+    """Waits until this node has its vote, once after each start; called in the driver's turns.
 
-    :param has_file: whether the data directory says that the node has not been ready yet.
+    :param has_file: whether the data directory says that the node has joined with discovery, and has not been ready
+        yet. Then it also waits until no silent member has a vote.
     :param can_serve: returns whether nothing else keeps the node from being ready.
     :param problems: returns why members are not connected, by their names.
     """
@@ -47,12 +48,14 @@ class FirstReadiness:
         self._remove_file = remove_file
         self._can_serve = can_serve
         self._problems = problems
-        self._awaited = "its vote" if has_file else ""
-        self._ticks_left = round(WAIT_SECONDS / tick_seconds) if has_file else 0
+        self._has_file = has_file
+        self._awaited = "its vote"
+        self._ticks_left = round(WAIT_SECONDS / tick_seconds)
 
     def reason_not_ready(self) -> str:
         """Return why the node is not ready, although it may serve; empty after the wait."""
-        return f"the node has joined, and waits for {self._awaited}" if self._ticks_left else ""
+        awaited = self._find_awaited() if self._ticks_left else ""
+        return awaited and f"the node has joined, and waits for {awaited}"
 
     def alarms(self) -> list[str]:
         """Return the active alarms."""
@@ -74,11 +77,13 @@ class FirstReadiness:
 
     def _find_awaited(self) -> str:
         node_id, in_force = self._node.node_id, self._node.configuration
-        if node_id in in_force.learners - in_force.promoting:
+        if node_id in (in_force.learners - in_force.promoting) | in_force.standbys:
             return ""  # it is meant to stay a learner
         committed, _ = self._node.committed_configuration()  # a new leader may undo a later one
         if node_id not in committed.voters:
             return "its vote"
+        if not self._has_file:
+            return "its vote" if committed.is_joint and node_id not in committed.outgoing_voters else ""
         if silent := sorted(name for name in self._problems() if committed.is_voter(name) or in_force.is_voter(name)):
             return f"these voters to answer or to lose their votes: {', '.join(silent)}"
         return "the end of a change of the members" if committed.is_joint else ""
@@ -91,7 +96,8 @@ class FirstReadiness:
                 reason=self._awaited,
                 alarm=_ALARM,
             )
-        self._remove_file().addErrback(self._not_removed)
+        if self._has_file:
+            self._remove_file().addErrback(self._not_removed)
 
     def _not_removed(self, failure: Failure) -> None:
         failure.trap(RaftKVError)

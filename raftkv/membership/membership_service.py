@@ -40,6 +40,7 @@ from raftkv.membership.member_changes import (
     with_joined_node,
 )
 from raftkv.membership.member_directory import MemberDirectory
+from raftkv.membership.voter_choice import with_arrival
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
@@ -65,6 +66,7 @@ class Membership:
     :param in_next_turn: has a function called once in the driver's next turn.
     :param request_timeout_seconds: returns the maximum time for a request.
     :param reuses_addresses: whether a node may join with the address of a silent member of another name.
+    :param records_arrivals: whether the configuration keeps the order in which nodes join.
     """
 
     _log = Logger()
@@ -88,6 +90,7 @@ class Membership:
         request_timeout_seconds: Callable[[], float],
         election_ticks: int,
         reuses_addresses: bool = False,
+        records_arrivals: bool = False,
     ) -> None:
         self._identity = identity
         self._node = node
@@ -105,6 +108,7 @@ class Membership:
         self._request_timeout_seconds = request_timeout_seconds
         self._election_ticks = election_ticks
         self._reuses_addresses = reuses_addresses
+        self._records_arrivals = records_arrivals
         self._leading_ticks = 0
         self._changing = False
         self._stopped = False
@@ -149,7 +153,10 @@ class Membership:
             self._check_level(document)  # again, since the level may have risen in the meantime
             if is_level_in_doubt():
                 raise ProposalDropped
-            return with_joined_node(member, configuration, gone=self._long_silent() if self._reuses_addresses else ())
+            target = with_joined_node(member, configuration, gone=self._long_silent() if self._reuses_addresses else ())
+            known = configuration.members.get(member.id)
+            is_new = known is None or known.incarnation != member.incarnation
+            return with_arrival(member.id, target) if is_new and self._records_arrivals else target
 
         async def lead(deadline: float) -> dict[str, Any]:
             self._check_level(document)

@@ -41,6 +41,9 @@ class Configuration:
     :ivar learners: members that replicate the log but do not vote.
     :ivar learners_next: outgoing voters that become learners at the end of the joint configuration.
     :ivar promoting: learners that the leader makes voters when they have caught up.
+    :ivar standbys: those of ``promoting`` that have been replaced, and are promoted only in place of another voter.
+    :ivar arrivals: members in the order in which they joined; the others are older. Like ``standbys``, it only advises
+        the leader. Releases up to 0.5.0 drop both, so a comparison ignores them.
     """
 
     members: Mapping[str, Member] = field(default_factory=dict)
@@ -49,6 +52,8 @@ class Configuration:
     learners: frozenset[str] = frozenset()
     learners_next: frozenset[str] = frozenset()
     promoting: frozenset[str] = frozenset()
+    standbys: frozenset[str] = field(default=frozenset(), compare=False)
+    arrivals: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def is_joint(self) -> bool:
@@ -91,13 +96,12 @@ class Configuration:
         outgoing voter until the end of the joint configuration.
         """
         demoted = target.learners & self.voters
-        return Configuration(
+        return replace(
+            target,
             members={**{name: self.members[name] for name in self.voters}, **target.members},
-            voters=target.voters,
             outgoing_voters=self.voters,
             learners=target.learners - demoted,
             learners_next=demoted,
-            promoting=target.promoting,
         )
 
     def leave_joint(self) -> Configuration:
@@ -114,7 +118,8 @@ class Configuration:
     def encode(self) -> bytes:
         """Return the payload of a configuration entry: canonical JSON, so equal configurations have equal bytes.
 
-        ``promoting`` is left out if it is empty, for versions that do not know it.
+        Fields that early versions do not know are left out if they are empty. ``standbys`` and ``arrivals`` lose the
+        names that a change has made obsolete.
         """
         value: dict[str, object] = {
             "version": 1,
@@ -129,6 +134,10 @@ class Configuration:
         }
         if self.promoting:
             value["promoting"] = sorted(self.promoting)
+        if standbys := sorted(self.standbys & self.promoting):
+            value["standbys"] = standbys
+        if arrivals := [name for name in self.arrivals if name in self.members]:
+            value["arrivals"] = arrivals
         return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
@@ -150,6 +159,8 @@ class Configuration:
             learners=frozenset(value["learners"]),
             learners_next=frozenset(value["learners_next"]),
             promoting=frozenset(value.get("promoting", ())),
+            standbys=frozenset(map(str, value.get("standbys", ()))),
+            arrivals=tuple(map(str, value.get("arrivals", ()))),
         )
 
 

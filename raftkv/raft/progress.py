@@ -38,6 +38,7 @@ class ProgressView:
     :ivar priority: its priority as leader; ``None`` if unknown.
     :ivar round_trip_seconds: how long it takes to respond to a heartbeat, smoothed; ``None`` if unknown.
     :ivar failed_snapshots: how many transfers of a snapshot have failed in a row.
+    :ivar is_fit: whether it could serve as leader, according to its last report.
     """
 
     match_index: int
@@ -50,6 +51,7 @@ class ProgressView:
     round_trip_seconds: float | None = None
     memory: Memory = Memory.AMPLE
     failed_snapshots: int = 0
+    is_fit: bool = True
 
     def answers_within(self, ticks: int) -> bool:
         """Return whether the peer has acknowledged entries in this term, and has been silent for fewer ticks."""
@@ -295,6 +297,7 @@ class PeerProgress:
             priority=self.priority,
             round_trip_seconds=self._round_trip_seconds,
             failed_snapshots=self._failed_snapshots,
+            is_fit=self.is_fit,
         )
 
     def _enter(self, state: ProgressState) -> None:

@@ -43,11 +43,12 @@ from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
 from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ENCRYPTION_LEVEL
-from raftkv.membership import MemberDirectory, Membership, RemovalWatch
+from raftkv.membership import LearnerPromoter, MemberDirectory, Membership, RemovalWatch
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.membership.successor_check import SuccessorCheck
+from raftkv.membership.vote_return import VoteReturn
 from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.key_file import needs_keys
 from raftkv.persistence.node_keyring import NodeKeyring
@@ -126,6 +127,8 @@ class NodeParts:
     reachability: Reachability
     directory: MemberDirectory
     membership: Membership
+    promoter: LearnerPromoter
+    vote_return: VoteReturn
     removal: RemovalWatch
     successors: SuccessorCheck
     replacement: MemberReplacement
@@ -190,9 +193,10 @@ class Replica(Service):
         self._may_get_users = parts.log_changes_users  # from the entries up to that index
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
+        self._is_handing_over = False
         parts.driver.on_failure(self._give_up)
         # A leader that cannot be reached would otherwise make all its possible successors unfit.
-        parts.driver.judge_fitness_by(lambda: self._readiness(needs_leader=False)[0])
+        parts.driver.judge_fitness_by(lambda: not self._is_handing_over and self._readiness(needs_leader=False)[0])
 
     # -- life ----------------------------------------------------------------------------------------------------
 
@@ -249,14 +253,20 @@ class Replica(Service):
         self._parts.watches.refuse(reason)
 
     def hand_over(self) -> Deferred[None]:
-        """Transfer leadership to another voter, if there is one. Call it before any service is stopped.
+        """Pass the vote to a standby and leadership to a voter, if there are any. Call it before any service stops.
 
         The ports still accept requests meanwhile. Writes wait here, or at the node that received them, and go to the
         successor. Fires when the successor is known and the other nodes had time to learn of it. A write that reaches a
         port after it has closed has an unknown outcome.
         """
         self._parts.lock_waiters.refuse()
-        return ensureDeferred(self._hand_over())
+        self._is_handing_over = True
+        return ensureDeferred(self._return_vote_and_hand_over())
+
+    async def _return_vote_and_hand_over(self) -> None:
+        if self.driver.failure is None:
+            await self._parts.vote_return.wait()
+        await self._hand_over()
 
     async def _hand_over(self) -> None:
         node, limit_seconds = self._node, 2 * self._config.election_timeout_seconds
@@ -548,7 +558,8 @@ class Replica(Service):
             "rpc_addr": addresses.rpc_addr,
             "http_addr": addresses.http_addr,
             "role": "voter" if voter else "learner",
-            "promoting": entering or name in configuration.promoting,
+            "promoting": entering or name in configuration.promoting - configuration.standbys,
+            **({"standby": True} if name in configuration.standbys else {}),
             **({"former": True} if name in self.replacement.former_members() else {}),
             "leader": name == node.leader,
             "feature_level": self._parts.directory.feature_level(name),
@@ -628,6 +639,7 @@ class Replica(Service):
         calls = {**self._parts.membership.calls(), **self.quarantine.calls(), **self._parts.resync.calls()}
         calls |= self._parts.tokens.calls() | self._parts.encryption_check.calls() | self._parts.successors.calls()
         calls |= self._parts.readers.calls()
+        calls |= self._parts.promoter.calls()
         calls = {name: self._unless_removed(call) for name, call in calls.items()}
         # A removed node still answers these two: others may learn from it that they were removed, and its log entries
         # are valid.

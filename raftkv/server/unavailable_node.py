@@ -24,6 +24,7 @@ from raftkv.interfaces import (
 )
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
+from raftkv.membership.learner_promotion import MAY_STOP
 from raftkv.membership.successor_check import UNREACHED
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
 from raftkv.server.snapshots.snapshot_backups import NoBackups
@@ -47,6 +48,7 @@ _CALLS: Final = (
     KEEP_REVISION,
     EXPECT_ENCRYPTION,
     UNREACHED,
+    MAY_STOP,
     LOG_ENTRIES,
 )
 

@@ -6,7 +6,7 @@ always gives the same run, so that a failure can be repeated and reduced.
 **A run:** ``simulation`` runs one seed. ``random_settings`` draws the cluster and its clients. ``workload``,
 ``client_operations`` and ``client_requests`` are the clients, ``watchers`` those that watch keys. ``liveness`` and
 ``final_scenarios`` require progress after the faults. ``features`` adds accounts, backups, ports and more.
-``discovery_simulation`` and ``kubernetes`` are runs of their own.
+``discovery_simulation``, ``rollout_simulation`` and ``kubernetes`` are runs of their own.
 
 **Faults:** ``faults`` for processes and the network, ``disk_faults``, ``disk_losses``, ``churn`` of the members,
 ``corruption`` of states; ``fault_schedule`` is their common base.

@@ -15,6 +15,7 @@ from raftkv.simulation.discovery_simulation import run_discovery_seed
 from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED
 from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
 from raftkv.simulation.outcome import Outcome
+from raftkv.simulation.rollout_simulation import run_rollout_seed
 from raftkv.simulation.semaphore_simulation import run_semaphore_seed
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
 from raftkv.simulation.simulation import run_seed
@@ -27,6 +28,7 @@ _PROGRESS_SECONDS = 5.0
 _SCENARIOS: dict[str, tuple[Run, str]] = {
     "discovery": (run_discovery_seed, "only found clusters, through an unreliable source"),
     "kubernetes": (run_kubernetes_seed, "only send the traffic of Kubernetes, and check the guarantees of etcd's API"),
+    "rollouts": (run_rollout_seed, "only let a tool replace machines by their readiness"),
     "semaphores": (run_semaphore_seed, "only let Python clients compete for a semaphore"),
 }
 

@@ -1,8 +1,7 @@
 """Simulates one node more than ``discovery.expect``, with a source that shows each node another, changing part (B96).
 
 There may never be two clusters. After the faults there has to be one, which then survives a lost disk, a change of
-all addresses (B94), and new machines under new names, also from a tool that only waits for their readiness. The nodes
-use their real protocols on the Raft port.
+all addresses (B94), and new machines under new names. The nodes use their real protocols on the Raft port.
 """
 
 from __future__ import annotations
@@ -38,19 +37,21 @@ from raftkv.testing.network import NetworkSettings, ProcessConnections
 from raftkv.testing.transport import SimulatedForwarder
 
 _FAULT_SECONDS: Final = 20.0
-_SOURCE_LAG_SECONDS: Final = (0.0, 1.0, 5.0, 30.0)
 
 
 class DiscoveringCluster(CheckedCluster):
     """Nodes that know only their source.
 
+    :param expect: ``discovery.expect``.
+    :param voters: ``discovery.voters``; 0 for none.
     :ivar counts: of faults, by kind.
     """
 
-    def __init__(self, seed: int, *, keep_trace: bool) -> None:
-        self._expect = (3, 3, 2, 5)[seed % 4]
+    def __init__(self, seed: int, *, settings: ClusterSettings, expect: int, voters: int, keep_trace: bool) -> None:
+        self._expect = expect
+        self._voters = voters
         super().__init__(
-            settings=ClusterSettings(nodes=self._expect + 1),
+            settings=settings,
             network_settings=NetworkSettings(max_delay_seconds=(0.002, 0.02, 0.05)[seed % 3]),
             seed=seed,
             compose=self._assemble,
@@ -65,6 +66,24 @@ class DiscoveringCluster(CheckedCluster):
         self._faults_end = 0.0
 
     # -- the run -----------------------------------------------------------------------------------------------------
+
+    def run(self, seed: int, *, fault_seconds: float) -> Outcome:
+        """Simulate, and return the result."""
+        began, failure, details = time.process_time(), "", ""
+        try:
+            self.simulate(fault_seconds)
+        except Exception as error:
+            failure, details = f"{type(error).__name__}: {error}".splitlines()[0], traceback.format_exc()
+        return outcome_of(
+            self,
+            seed=seed,
+            failure=failure,
+            details=details,
+            cpu_seconds=time.process_time() - began,
+            operations={},
+            faults=dict(self.counts),
+            injected=[],
+        )
 
     def simulate(self, fault_seconds: float) -> None:
         """Inject faults, and then require progress."""
@@ -94,7 +113,6 @@ class DiscoveringCluster(CheckedCluster):
         self._require(self._is_complete, "all nodes are voters at their new addresses")
         for _ in range(self.random.randint(1, 4)):
             self._replace_machine()
-        self._replace_by_readiness(lag_seconds=self.random.choice(_SOURCE_LAG_SECONDS))
 
     def _add_machine(self) -> str:
         new = f"n{len(self.nodes) + 1}"
@@ -107,27 +125,6 @@ class DiscoveringCluster(CheckedCluster):
     def _show(self, names: list[str]) -> None:
         self._views = dict.fromkeys(self.nodes, names)
 
-    def _replace_by_readiness(self, *, lag_seconds: float) -> None:
-        """Start a machine, wait until it is ready, and end an old one at once; the source shows each step late."""
-        for old in self.random.sample(self.names, 2):
-            new = self._add_machine()
-            self._views[new] = self._views[old]
-            self.clock.callLater(lag_seconds, self._show, self.names)
-            self.start(new)
-            self._require(partial(self._is_ready, new), f"{new} is ready")
-            self.counts["replaced by readiness"] += 1
-            self.random.choice((self.stop, partial(self.crash, power_loss=True)))(old)
-            self.names = [name for name in self.names if name != old]
-            self.clock.callLater(lag_seconds, self._show, self.names)
-            configuration = self.committed_configuration()
-            if len(configuration.voters.difference(self.names)) > 1 or new not in configuration.voters:
-                raise Violation("ready too early", f"{new}, with the voters {sorted(configuration.voters)}")
-        self._require(self._is_complete, "only the running nodes vote")
-
-    def _is_ready(self, name: str) -> bool:
-        life = self.nodes[name].life
-        return life is not None and life.replica is not None and life.replica.is_ready()[0]
-
     def _replace_machine(self) -> None:
         """Start a new machine and end an old one, in any order, and with a fault of the source or of a link."""
         rng = self.random
@@ -136,7 +133,8 @@ class DiscoveringCluster(CheckedCluster):
         new = self._add_machine()
         self._show(self.names)
         self.clock.callLater(rng.uniform(0, 4), self.start, new)
-        self.clock.callLater(rng.uniform(0, 6), rng.choice((self.stop, partial(self.crash, power_loss=True))), old)
+        end = rng.choice((partial(self.stop, hand_over=True), partial(self.crash, power_loss=True)))
+        self.clock.callLater(rng.uniform(0, 6), end, old)
         self.clock.callLater(rng.uniform(0, 6), rng.choice((self._garble_view, self._cut_link)), rng.choice(self.names))
         self.clock.run_until(self.clock.seconds() + 6)
         self.names = [name for name in self.names if name != old]
@@ -174,12 +172,12 @@ class DiscoveringCluster(CheckedCluster):
         self._hide_one(name)
         self.clock.callLater(0, self._restart, self.random.choice(self.names))
 
-    def _require(self, condition: Callable[[], bool], what: str) -> None:
+    def _require(self, condition: Callable[[], bool], what: str, *, step_seconds: float = 0.5) -> None:
         deadline = self.clock.seconds() + 4 * LATER_QUERY_SECONDS
         while not condition():
             if self.clock.seconds() > deadline:
                 raise Violation("no progress", what)
-            self.clock.run_until(self.clock.seconds() + 0.5)
+            self.clock.run_until(self.clock.seconds() + step_seconds)
 
     def _is_complete(self) -> bool:
         configuration, nodes = self.committed_configuration(), [self.nodes[name] for name in self.names]
@@ -257,7 +255,7 @@ class DiscoveringCluster(CheckedCluster):
             peers={},
             discovery_source="simulated",
             discovery_expect=self._expect,
-            discovery_voters=0 if self.settings.nodes % 2 else self.settings.nodes,
+            discovery_voters=self._voters,
             raft_advertised_addr=self._address_of(config.node_id),
             rpc_advertised_addr=self._address_of(config.node_id, 8081),
         )
@@ -266,19 +264,13 @@ class DiscoveringCluster(CheckedCluster):
 @paused_collector()
 def run_discovery_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
     """Simulate one seed; of a reduction, only the time applies."""
-    began, failure, details = time.process_time(), "", ""
-    cluster = DiscoveringCluster(seed, keep_trace=keep_trace)
-    try:
-        cluster.simulate(_FAULT_SECONDS if reduction.seconds is None else reduction.seconds)
-    except Exception as error:
-        failure, details = f"{type(error).__name__}: {error}".splitlines()[0], traceback.format_exc()
-    return outcome_of(
-        cluster,
-        seed=seed,
-        failure=failure,
-        details=details,
-        cpu_seconds=time.process_time() - began,
-        operations={},
-        faults=dict(cluster.counts),
-        injected=[],
+    expect = (3, 3, 2, 5)[seed % 4]
+    nodes = expect + 1
+    cluster = DiscoveringCluster(
+        seed,
+        settings=ClusterSettings(nodes=nodes),
+        expect=expect,
+        voters=0 if nodes % 2 else nodes,
+        keep_trace=keep_trace,
     )
+    return cluster.run(seed, fault_seconds=_FAULT_SECONDS if reduction.seconds is None else reduction.seconds)

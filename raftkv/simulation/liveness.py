@@ -63,9 +63,10 @@ class Liveness:
             return False
         configuration, index = first.committed_configuration()
         lost = {name for name, node in self._cluster.nodes.items() if node.was_wiped}
-        if lost - configuration.voters and not self._churn.counts:
+        if lost - configuration.voters - configuration.standbys and not self._churn.counts:
             return False
-        is_final = index == first.configuration_index and not configuration.is_joint and not configuration.promoting
+        is_promoting = configuration.is_joint or bool(configuration.promoting - configuration.standbys)
+        is_final = index == first.configuration_index and not is_promoting
         out = self._cluster.allowed_failures.out_of_service
         return is_final and all(name in out or self._is_running(each) for name, each in configuration.members.items())
 

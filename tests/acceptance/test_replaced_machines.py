@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import signal
+from collections.abc import Sequence
+
 from tests.functional.discovering import DiscoveryTestCase
-from tests.functional.processes import Node
+from tests.functional.load_test_case import LoadTestCase
+from tests.functional.processes import Node, is_ready
 from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
@@ -88,3 +92,90 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
 
     def readiness(self, node: Node) -> bytes:
         return node.request("GET", "/health/ready").body
+
+
+class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
+    """A tool replaces three machines while clients write. The source keeps listing the stopped ones."""
+
+    timeout = 600
+
+    async def begin(self, released: int = 0) -> tuple[list[Node], list[Node]]:
+        """Return the running old nodes, of which so many have release 0.5.0, and the new ones."""
+        nodes = self.make_nodes(self.names.source, 6, voters=3)
+        old, new = nodes[:3], nodes[3:]
+        self.publish(old)
+        for number, node in enumerate(old):
+            node.start(first_path=released_program("5b46097") if number < released else None)
+        self.wait_ready(*old, limit_seconds=90)
+        self.nodes = old
+        self.make_leader(old[2])
+        self.nodes = nodes
+        self.publish(nodes)
+        await self.switch_load()
+        return old, new
+
+    def add(self, *nodes: Node) -> None:
+        for node in nodes:
+            node.start()
+        self.wait_until(lambda: all(map(is_ready, nodes)), "the new nodes", limit_seconds=110)
+        self.assertEqual([node.name for node in nodes if "join_incomplete" in node.status()["alarms"]], [])
+
+    def end(self, nodes: Sequence[Node], number: int) -> None:
+        for node in nodes:
+            node.signal(number)
+        self.assertEqual({node.wait(40) for node in nodes}, {0 if number == signal.SIGTERM else -number})
+
+    def voters_of(self, nodes: Sequence[Node]) -> list[str]:
+        members = self.leader(nodes).request("GET", "/v1/cluster").json["members"]
+        return [each["id"] for each in members if each["role"] == "voter"]
+
+    async def assert_carried_by(self, nodes: list[Node]) -> None:
+        """Check that only these nodes vote, and that each has every acknowledged write."""
+        self.assertEqual(self.voters_of(nodes), [node.name for node in nodes])
+        self.assertNotIn("Traceback", "".join(node.log() for node in self.nodes))
+        everyone, self.nodes = self.nodes, nodes
+        try:
+            await self.finish()
+        finally:
+            self.nodes = everyone
+
+    async def test_clean_stops(self) -> None:
+        """The old nodes are stopped together as soon as all new ones are ready."""
+        old, new = await self.begin()
+        await self.step(self.add, *new)
+        await self.step(self.end, old, signal.SIGTERM)
+        await self.assert_carried_by(new)
+
+    async def test_kills(self) -> None:
+        """The old nodes are killed together as soon as all new ones are ready."""
+        old, new = await self.begin()
+        await self.step(self.add, *new)
+        await self.step(self.end, old, signal.SIGKILL)
+        await self.assert_carried_by(new)
+
+    async def test_given_up(self) -> None:
+        """The new nodes are stopped together after they have got all votes."""
+        old, new = await self.begin()
+        await self.step(self.add, *new)
+        self.assertEqual([node.status()["role"] for node in old], ["learner"] * 3)
+        await self.step(self.end, new, signal.SIGTERM)
+        await self.assert_carried_by(old)
+
+    async def test_given_up_beside_release(self) -> None:
+        """Nodes of 0.5.0 become standbys and get their votes back. That release opens the data of a new node."""
+        old, new = await self.begin(released=2)
+        await self.step(self.add, *new)
+        self.assertEqual([node.status()["role"] for node in old], ["learner"] * 3)
+        await self.step(self.end, new, signal.SIGTERM)
+        await self.step(self.restart_with, old[2], "5b46097")
+        await self.assert_carried_by(old)
+
+    async def test_rolling_from_release(self) -> None:
+        """Nodes of 0.5.0, one of which leads, are replaced one at a time."""
+        old, new = await self.begin(released=3)
+        for number, (gone, added) in enumerate(zip(old, new, strict=True)):
+            await self.step(self.add, added)
+            await self.step(self.end, [gone], signal.SIGTERM)
+            self.publish(self.nodes[number + 1 : number + 5])
+        await self.step(self.wait_until, lambda: len(self.voters_of(new)) == 3, "three voters", 120)
+        await self.assert_carried_by(new)

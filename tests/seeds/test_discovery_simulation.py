@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.membership import voter_choice
 from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.member_replacement import MemberReplacement
+from raftkv.membership.vote_return import VoteReturn
 from raftkv.simulation.discovery_simulation import run_discovery_seed
+from raftkv.simulation.rollout_simulation import run_rollout_seed
 from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
 
@@ -38,7 +41,23 @@ class DiscoverySimulationTests(SynchronousTestCase):
     def test_without_first_wait(self) -> None:
         """The simulator notices if a new node is ready before another one may be stopped."""
         self.patch(FirstReadiness, "reason_not_ready", lambda wait: "")
-        assert_caught(self, run_discovery_seed, "ready too early", start=2)
+        assert_caught(self, run_rollout_seed, "ready too early")
+
+    def test_rollouts(self) -> None:
+        """A cluster survives tools that replace its machines, or give up."""
+        for seed in range(4):
+            outcome = run_rollout_seed(seed)
+            self.assertEqual(outcome.failure, "", f"seed {seed}: {outcome.details}")
+
+    def test_promotion_without_limit(self) -> None:
+        """The simulator notices if a whole set of new machines votes beside the old one."""
+        self.patch(voter_choice, "_whole_set", lambda configuration, voters, size: frozenset())
+        assert_caught(self, run_rollout_seed, "ready too early")
+
+    def test_votes_not_returned(self) -> None:
+        """The simulator notices if new machines stop with their votes."""
+        self.patch(VoteReturn, "_may_votes_move", lambda vote_return: False)
+        assert_caught(self, run_rollout_seed, "majority lost")
 
     def test_replacements_with_clients(self) -> None:
         """Members become former members while clients work and other faults occur, and return."""

@@ -1,7 +1,7 @@
 """Gives the nodes a faulty ``discovery.source``, and replaces machines under new names during the other faults.
 
-The old machines return at the end, and must get their votes back. In :mod:`raftkv.simulation.discovery_simulation` they
-stay away.
+The old machines return at the end, and must get their votes back or be standbys. In
+:mod:`raftkv.simulation.rollout_simulation` they stay away.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class MachineExchanges(FaultSchedule):
         if self._is_over:
             return
         if rng.random() < 0.3:
-            self._cluster.stop(name)
+            self._cluster.stop(name, hand_over=True)
         else:
             self._cluster.crash(name, power_loss=rng.random() < 0.5)
 

@@ -7,6 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
+from twisted.internet.defer import succeed
+
 from raftkv.config import NodeConfig
 from raftkv.errors import Conflict, CorruptData, DamagedLog, NotLeader, StorageError
 from raftkv.interfaces import Identity, IStorage, Result, Standing
@@ -296,8 +298,11 @@ class SimulatedCluster:
             node.die()
         self._process_ended(name, silently=power_loss)
 
-    def stop(self, name: str) -> None:
-        """Shut a node down in order, which takes a while."""
+    def stop(self, name: str, *, hand_over: bool = False) -> None:
+        """Shut a node down in order, which takes a while.
+
+        :param hand_over: whether it first passes on its vote and its leadership while it serves, as a process does.
+        """
         life = self.nodes[name].life
         if life is None or life.replica is None or life.stopping is not None or life.clock.is_paused:
             return
@@ -305,7 +310,8 @@ class SimulatedCluster:
         replica = life.replica
 
         def stop_service() -> None:
-            life.stopping = replica.stopService()
+            handed_over = replica.hand_over() if hand_over else succeed(None)
+            life.stopping = handed_over.addCallback(lambda _: replica.stopService())
             life.stopping.addCallbacks(
                 lambda _: self._stopped(name, life), lambda failure: self.node_failed(name, failure.value)
             )

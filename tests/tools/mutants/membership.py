@@ -8,6 +8,7 @@ CHANGES = "raftkv/membership/member_changes.py"
 DIRECTORY = "raftkv/membership/member_directory.py"
 PROMOTER = "raftkv/membership/learner_promotion.py"
 FIRST_READINESS = "raftkv/membership/first_readiness.py"
+VOTERS = "raftkv/membership/voter_choice.py"
 REPLACEMENT = "raftkv/membership/member_replacement.py"
 REMOVAL = "raftkv/membership/removal_watch.py"
 SERVICE = "raftkv/membership/membership_service.py"
@@ -18,11 +19,12 @@ DIRECTORY_TESTS = ("tests.unit.membership.test_member_directory",)
 PROMOTER_TESTS = ("tests.unit.membership.test_learner_promotion",)
 REMOVAL_TESTS = ("tests.unit.membership.test_removal_watch",)
 REPLACEMENT_TESTS = ("tests.unit.starts.test_replacements",)
+WHOLE_SET_TESTS = ("tests.unit.starts.test_whole_sets",)
 
 MUTANTS = (
     Mutant(
         name="ready-without-vote",
-        rule="A future voter that joins with discovery is first ready when it votes.",
+        rule="A future voter is ready when it votes.",
         reference="docs/decisions/automatic-steps.md",
         edits=(Edit(FIRST_READINESS, "        if node_id not in committed.voters:", "        if False:"),),
         hints=REPLACEMENT_TESTS,
@@ -33,6 +35,41 @@ MUTANTS = (
         reference="docs/decisions/automatic-steps.md",
         edits=(Edit(FIRST_READINESS, "for name in self._problems() if", "for name in () if"),),
         hints=REPLACEMENT_TESTS,
+    ),
+    Mutant(
+        name="whole-set-votes-beside-the-old-one",
+        rule="The stated number of voters is always a majority.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(VOTERS, "len(voters) >= 2 * size", "len(voters) > 2 * size"),),
+        hints=WHOLE_SET_TESTS,
+    ),
+    Mutant(
+        name="votes-for-a-set-that-has-stopped",
+        rule="A whole set gets the votes only while all its nodes can serve.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(VOTERS, "if not newest <= reliable:", "if False:"),),
+        hints=WHOLE_SET_TESTS,
+    ),
+    Mutant(
+        name="stopping-node-seems-fit",
+        rule="A stopping node tells every leader that it cannot serve.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit("raftkv/server/replica.py", "not self._is_handing_over and ", ""),),
+        hints=WHOLE_SET_TESTS,
+    ),
+    Mutant(
+        name="vote-kept-beside-a-standby",
+        rule="A stopping voter waits until a standby has its vote.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(PROMOTER, "return not has_standby and (", "return ("),),
+        hints=WHOLE_SET_TESTS,
+    ),
+    Mutant(
+        name="vote-kept-without-a-majority",
+        rule="A stopping voter gives up a vote without which the others are no majority.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(VOTERS, " or 2 * len(voters - absent) <= len(voters):", ":"),),
+        hints=WHOLE_SET_TESTS,
     ),
     Mutant(
         name="keys-compared-by-id",

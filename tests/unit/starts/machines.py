@@ -196,6 +196,21 @@ class Machines:
                 self.running.pop(host).clock.die()
                 self.streams.network.on_leave(host, silently)
 
+    def shut_down(self, *hosts: str, linger_seconds: float = 0.0) -> float:
+        """Stop nodes together as SIGTERM does, and return how long that took.
+
+        :param linger_seconds: for how long each still answers its peers after the hand-over.
+        """
+
+        def stop(host: str, node: Any) -> None:
+            node.hand_over().addCallback(lambda _: self.clock.callLater(linger_seconds, self.stop, host))
+
+        began = self.clock.seconds()
+        for host in hosts:
+            self.running[host].clock.run(partial(stop, host, self.node(host)))
+        assert self.run(40, lambda: self.running.keys().isdisjoint(hosts)), self
+        return self.clock.seconds() - began
+
     def wipe(self, *hosts: str) -> None:
         self.stop(*hosts)
         for host in hosts:

@@ -2,59 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from twisted.logger import capturedLogs, formatEvent
-from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli.cluster_checks import check_cluster
 from raftkv.kvstore.commands import put, set_alarm
 from raftkv.membership import first_readiness, member_replacement
 from tests.unit.starts.machines import NAMES, Machines, config_of
-
-
-class ReplacementTestCase(SynchronousTestCase):
-    """Unless a test changes it, the source lists the running nodes."""
-
-    def begin(self, size: int = 3, **settings: Any) -> Machines:
-        """Found a cluster of three, and let it grow."""
-        machines = self.machines = Machines(0)
-        self.settings = settings
-        machines.listed = lambda: machines.running
-        machines.start(*(config_of(name, "discovery", **settings) for name in NAMES))
-        machines.settle()
-        self.join(*(f"n{number}" for number in range(4, size + 1)))
-        machines.run(7 if size >= 5 else 0)  # until the followers count it as grown
-        return machines
-
-    def join(self, *names: str, **changes: Any) -> None:
-        self.machines.start(*(config_of(name, "discovery", **self.settings | changes) for name in names))
-        self.wait(lambda: self.voters() >= set(names))
-
-    def wait(self, condition: Any) -> None:
-        self.assertTrue(self.machines.run(40, condition), f"{self.members()}; {self.machines}")
-
-    def leader(self) -> Any:
-        self.assertTrue(self.machines.run(10, self.machines.leader), "no leader")
-        return self.machines.node(self.machines.leader())
-
-    def members(self) -> dict[str, str]:
-        members = self.leader().local_cluster()["members"]
-        return {each["id"]: "former" if each.get("former") else each["role"] for each in members}
-
-    def voters(self) -> set[str]:
-        return {name for name, role in self.members().items() if role == "voter"}
-
-    def wait_until_replaced(self) -> None:
-        self.wait(lambda: self.voters() == set(self.machines.running))
-
-    def assert_voters_stay(self, count: int) -> None:
-        self.assertFalse(self.machines.run(6, lambda: len(self.voters()) != count), self.members())
-
-    def doctor(self) -> list[str]:
-        running = {name: each.node.status() for name, each in self.machines.running.items()}
-        findings = check_cluster(self.leader().local_cluster(), dict.fromkeys(self.members()) | running)
-        return [f"{each.message} -> {each.advice}" for each in findings if each.result != "ok"]
+from tests.unit.starts.replacement_test_case import ReplacementTestCase
 
 
 class ReplacementTests(ReplacementTestCase):
@@ -319,6 +275,48 @@ class FirstReadinessTests(ReplacementTestCase):
         self.wait(lambda: machines.are_ready("n4"))
         self.assertIn("n4", self.voters())
 
+    def test_without_discovery(self) -> None:
+        """Machines with ``raft.peers`` or ``raft.join`` can be rebuilt one after the other by their readiness."""
+        for settings in ("peers", "join"):
+            machines = self.machines = Machines(0)
+            machines.start(*(config_of(name, "peers") for name in NAMES))
+            machines.settle()
+            for name in NAMES:
+                machines.wipe(name)
+                machines.start(config_of(name, settings))
+                self.wait(partial(machines.are_ready, name))
+                self.assertEqual(self.voters(), set(NAMES))
+            machines.write("n1", "last")
+
+    def test_late_founder(self) -> None:
+        """A founder that starts after the others is ready when it votes."""
+        machines = self.machines = Machines(0)
+        machines.start(config_of("n1", "peers"), config_of("n2", "peers"))
+        self.wait(lambda: machines.are_ready("n1", "n2"))
+        machines.start(config_of("n3", "peers"))
+        self.wait(lambda: machines.are_ready("n3"))
+        self.assertEqual(self.voters(), set(NAMES))
+
+    def test_after_recovery(self) -> None:
+        """The survivor of a recovery is ready alone, and each empty node when it votes."""
+        machines = self.machines = Machines(0)
+        machines.start(*(config_of(name, "peers") for name in NAMES))
+        machines.settle()
+        machines.wipe("n2", "n3")
+        machines.recover("n1")
+        for count, name in enumerate(NAMES, 1):
+            machines.start(config_of(name, "peers"))
+            self.wait(partial(machines.are_ready, name))
+            self.assertEqual(self.voters(), set(NAMES[:count]))
+
+    def test_former_member_returns(self) -> None:
+        """A member that has lost its vote waits for it at its next start."""
+        machines = self.begin(4)
+        machines.stop("n1")
+        self.wait_until_replaced()
+        self.start_and_wait("n1")
+        self.assertIn("n1", self.voters())
+
     def test_restart_while_waiting(self) -> None:
         """The node names the silent voter and serves meanwhile. A restart does not end the wait."""
         self.assertRegex(self.join_beside_silent_voter().is_ready()[1], "to lose their votes: n1$")
@@ -351,7 +349,7 @@ class FirstReadinessTests(ReplacementTestCase):
         self.wait(lambda: not node.status()["alarms"])
 
     def test_others_do_not_wait(self) -> None:
-        """Neither a node that stays a learner waits, nor one without discovery."""
+        """A node that stays a learner does not wait, and one without discovery waits for no silent voter."""
         machines = self.begin()
         machines.listed = lambda: NAMES
         machines.make_leader("n2")
