@@ -124,6 +124,7 @@ class OverlayLayer(dict[bytes, Record | None]):
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` changes of a layer that is not used any more; return whether more are left."""
+        self.growth = self.size_bytes = 0  # the node may still count a store that it is freeing
         for mapping in (self, self.signs):
             for _ in range(min(limit, len(mapping))):
                 mapping.popitem()

@@ -145,7 +145,7 @@ class RemovalWatch:
             node_id=self._identity.node_id,
             index=index,
         )
-        self._store(index).addCallbacks(lambda _: self._removed(), self._not_stored)
+        self._store(index).addCallback(lambda _: self._removed()).addErrback(self._not_stored)
 
     def _not_stored(self, failure: Failure) -> None:
         if failure.value is not None:

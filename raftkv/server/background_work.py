@@ -14,10 +14,12 @@ class BackgroundWork:
     """Runs functions one after the other, each in steps of a few milliseconds.
 
     :param clock: the reactor, or a test's clock.
+    :param fatal: called with the exception of a step, which leaves the state half changed. No further step runs.
     """
 
-    def __init__(self, clock: IReactorTime) -> None:
+    def __init__(self, clock: IReactorTime, fatal: Callable[[BaseException], None]) -> None:
         self._clock = clock
+        self._fatal = fatal
         self._steps: deque[Callable[[], bool]] = deque()
         self._turn: IDelayedCall | None = None
 
@@ -44,7 +46,13 @@ class BackgroundWork:
 
     def _work(self) -> None:
         self._turn = None
-        if not self._steps[0]() and self._steps:
+        try:
+            is_more_left = self._steps[0]()
+        except Exception as error:
+            self.stop()
+            self._fatal(error)
+            return
+        if not is_more_left and self._steps:
             self._steps.popleft()
         if self._steps:
             self._turn = self._clock.callLater(0, self._work)

@@ -67,6 +67,13 @@ class AppendObserver(Protocol):
         """Entries are about to be written to the log. They may never be committed."""
 
 
+@runtime_checkable
+class Reporter(Protocol):
+    """A participant whose ticks only feed the log, alarms and metrics. Their exceptions do not stop the node."""
+
+    only_reports: bool
+
+
 class Applier(Protocol):
     """The methods of the state machine that the driver calls."""
 
@@ -121,6 +128,7 @@ class Driver(Service):
         self._steady_seconds = steady_seconds
         self._fatal = fatal
         self._participants: list[Participant] = []
+        self._failed_reporters: set[Participant] = set()
         self._gatherers: list[Callable[[], None]] = []
         self._role_observers: list[RoleObserver] = []
         self._append_observers: list[AppendObserver] = []
@@ -350,8 +358,15 @@ class Driver(Service):
         self._feed(self.node.tick)
         self._connect()
         for participant in self._participants:
-            if self.failure is None:
-                participant.tick()
+            try:
+                if self.failure is None:
+                    participant.tick()
+            except Exception:
+                if not isinstance(participant, Reporter):
+                    raise
+                if participant not in self._failed_reporters:  # it may fail at each tick
+                    self._failed_reporters.add(participant)
+                    self._log.failure("a report failed: {what}", what=type(participant).__name__)
 
     def _report_reverted_log(self) -> None:
         self._lost_term, self._reverted_until = self.node.lost_term, self._steady_seconds() + _REVERTED_ALARM_SECONDS

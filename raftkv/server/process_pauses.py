@@ -38,6 +38,7 @@ class ProcessPauses:
     """
 
     _log = Logger()
+    only_reports = True
 
     def __init__(self, config: NodeConfig, environment: Environment, *, disk_seconds: Callable[[], float]) -> None:
         self._config = config

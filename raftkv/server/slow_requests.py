@@ -30,6 +30,7 @@ class SlowRequests:
     """
 
     _log = Logger()
+    only_reports = True
 
     def __init__(self, *, waits: WaitHistory, seconds: Callable[[], float], is_encrypted: Callable[[], bool]) -> None:
         self._waits = waits

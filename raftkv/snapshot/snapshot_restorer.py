@@ -111,7 +111,7 @@ class _Restoring(Generic[T]):
         self._finished: Deferred[T] = Deferred(lambda _deferred: self._end(Failure(CancelledError())))
 
     def begin(self, open_reader: partial[SnapshotReader]) -> Deferred[T]:
-        self._calls.run(open_reader).addCallbacks(self._opened, self._end)
+        self._calls.run(open_reader).addCallback(self._opened).addErrback(self._end)
         return self._finished
 
     def _opened(self, reader: SnapshotReader) -> None:

@@ -368,7 +368,10 @@ class EngineStateStore:
             self._fatal(error)
         elif self.damage is None and self._loading is None and not self._given_up:
             self.damage = error
-            self._on_damage(error)
+            try:
+                self._on_damage(error)
+            except Exception as fault:  # the node might go on serving the damaged state
+                self._fatal(fault)
 
     def _report_later(self, error: StorageError) -> Exception:
         # A reader may be in the middle of its work, so its request must not be interrupted from here.

@@ -101,8 +101,9 @@ class SnapshotSink:
     :param check_offer: may refuse a snapshot by the size of its file, with :exc:`Conflict`.
     :param check_file: may do the same with the complete file, before it is installed; blocks.
     :param received: called with each snapshot that is complete on our disk, before the sender gets the acknowledgement.
-    :param fatal: called after an error of our own disk. A disk without space for the file is not an error: the partial
-        file is removed, and the leader can send it again. Neither is a damaged file, which is reported to the sender.
+    :param fatal: called after an error of our own disk, or of ``received``. A disk without space for the file is not an
+        error: the partial file is removed, and the leader can send it again. Neither is a damaged file, which is
+        reported to the sender.
     """
 
     def __init__(
@@ -155,7 +156,11 @@ class SnapshotSink:
 
     def _installed(self, info: SnapshotInfo) -> SnapshotMeta:
         self._directory.keyring.lacks_key = False
-        self._received(info.meta)
+        try:
+            self._received(info.meta)
+        except Exception as error:  # the caller only reports it to the sender
+            self._fatal(error)
+            raise
         return info.meta
 
     def abort(self) -> None:

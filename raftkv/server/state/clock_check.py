@@ -30,6 +30,7 @@ class ClockCheck:
     """
 
     _log = Logger()
+    only_reports = True
 
     def __init__(self, *, node: RaftNode, seconds: Callable[[], float], wall_seconds: Callable[[], float]) -> None:
         self._node = node

@@ -38,6 +38,7 @@ class EncryptionCheck:
     """
 
     _log = Logger()
+    only_reports = True
 
     def __init__(
         self,

@@ -307,6 +307,7 @@ class Quarantine:
         self._calling.add(peer)
         asked: Deferred[Any] = self._forwarder.call(address, "compare_state", document)
         asked.addCallbacks(self._answered, self._not_answered, callbackArgs=(peer, index), errbackArgs=(peer,))
+        asked.addErrback(self._stop_node)  # the verdict may be half carried out
 
     def _answered(self, answer: Any, peer: str, index: int) -> None:
         self._calling.discard(peer)
@@ -365,7 +366,7 @@ class Quarantine:
             index=index,
             alarm="fenced",
         )
-        self._store(index).addErrback(self._not_stored)
+        self._store(index).addErrback(self._stop_node)
         self._stop_serving()
 
     def state_lost(self) -> None:
@@ -395,12 +396,12 @@ class Quarantine:
         is_due = verdict.agrees and verdict.index >= self._fenced_index and self._applied_index() >= self._reached
         if self.is_fenced and is_due and not self._opening:
             self._opening = True
-            self._erase().addCallbacks(self._erased, self._not_stored)
+            self._erase().addCallback(self._erased).addErrback(self._stop_node)
 
     def _erased(self, _: None) -> None:
         self._opening = False
         if not self._verdict.agrees:
-            self._store(self._fenced_index).addErrback(self._not_stored)
+            self._store(self._fenced_index).addErrback(self._stop_node)
             return
         self._lift(self._verdict.index, "that of the majority")
 
@@ -416,7 +417,7 @@ class Quarantine:
         for listener in self._opened:
             listener()
 
-    def _not_stored(self, failure: Failure) -> None:
+    def _stop_node(self, failure: Failure) -> None:
         if failure.value is not None and not failure.check(ShuttingDown):
             self._fatal(failure.value)
 

@@ -172,7 +172,7 @@ class Resync:
             node_id=self._identity.node_id,
             index=snapshot.index,
         )
-        self._snapshotter.keep_only(snapshot).addCallbacks(self._replace, self._not_kept, callbackArgs=(snapshot,))
+        self._snapshotter.keep_only(snapshot).addCallback(self._replace, snapshot).addErrback(self._not_replaced)
 
     def _replace(self, _: object, snapshot: SnapshotMeta) -> None:
         self.fetched += 1
@@ -181,7 +181,7 @@ class Resync:
         self._node.apply_again(snapshot.index)
         self._wake()
 
-    def _not_kept(self, failure: Failure) -> None:
+    def _not_replaced(self, failure: Failure) -> None:
         if failure.value is not None and not failure.check(ShuttingDown):
             self._fatal(failure.value)
 

@@ -186,11 +186,23 @@ class StateMachine:
         if self.throttle is not None and self._next_slice is None:
             self._wait_for_throttle()
         if self._backlog and self._next_slice is None and self._loading is None:
-            self._next_slice = self._clock.callLater(self.step_seconds if self._is_paused else 0, self._work_off)
+            self._call_later(self.step_seconds if self._is_paused else 0, self._work_off)
+
+    def _call_later(self, seconds: float, step: Callable[[], None]) -> None:
+        """Schedule the next step. The reactor would only log its exception, and leave the state half changed."""
+
+        def run() -> None:
+            self._next_slice = None
+            try:
+                step()
+            except Exception as error:
+                self._fatal(error)
+
+        self._next_slice = self._clock.callLater(seconds, run)
 
     def _wait_for_throttle(self) -> None:
-        pause_seconds = 0.0 if self.throttle is None else self.throttle()
-        self._next_slice = self._clock.callLater(pause_seconds, self._end_pause) if pause_seconds else None
+        if self.throttle is not None and (pause_seconds := self.throttle()):
+            self._call_later(pause_seconds, self._end_pause)
 
     def _end_pause(self) -> None:
         self._wait_for_throttle()
@@ -198,14 +210,9 @@ class StateMachine:
             self._work_off()
 
     def _work_off(self) -> None:
-        self._next_slice = None
-        try:
-            self._apply_slice()
-        except Exception as error:
-            self._fatal(error)
-        else:
-            if not self.is_behind:
-                self._caught_up()
+        self._apply_slice()
+        if not self.is_behind:
+            self._caught_up()
 
     def _apply_one(self, entry: Entry, step_keys: int) -> None:
         if entry.index != self.store.applied_index + 1:
@@ -283,6 +290,7 @@ class StateMachine:
         if self._stopped:  # loading cancels the node's own snapshot, and a stop that waited for it continues at once
             self.suspend()
         loading.addCallbacks(self._loaded, self._load_failed, callbackArgs=(loading, snapshot), errbackArgs=(loading,))
+        loading.addErrback(lambda failure: self._fatal(failure.value))
 
     def rebuild(self, snapshot: SnapshotMeta) -> None:
         """Replace a wrong state by an older snapshot; the entries after it are delivered again."""
@@ -301,19 +309,13 @@ class StateMachine:
             count=store.key_count,
             revision=store.revision,
         )
-        try:
-            self._report_accounts()
-            for listener in self._restored:
-                listener(snapshot.index)
-        except Exception as error:
-            self._fatal(error)
-        else:
-            self._work_off()
+        self._report_accounts()
+        for listener in self._restored:
+            listener(snapshot.index)
+        self._work_off()
 
-    def _load_failed(self, failure: Failure, loading: Deferred[Store]) -> None:
-        if self._loading is loading:
-            assert failure.value is not None  # for mypy: a failure always holds an exception
-            self._fatal(failure.value)
+    def _load_failed(self, failure: Failure, loading: Deferred[Store]) -> Failure | None:
+        return failure if self._loading is loading else None  # otherwise it was cancelled
 
     def stop(self) -> None:
         """Cancel a running restore, and apply nothing more."""

@@ -248,4 +248,17 @@ MUTANTS = (
         edits=(Edit(RECORDS, "        self.weight -= token * digest.weight(old)\n", ""),),
         hints=DIGEST_TESTS,
     ),
+    Mutant(
+        name="failed-restore-ignored",
+        rule="An exception while a snapshot replaces the state stops the node.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/server/state/state_machine.py",
+                "loading.addErrback(lambda failure: self._fatal(failure.value))",
+                "loading.addErrback(lambda failure: None)",
+            ),
+        ),
+        hints=("tests.unit.server.test_interrupted_changes",),
+    ),
 )

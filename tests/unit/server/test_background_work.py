@@ -24,7 +24,7 @@ class ChoresTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = TurnByTurn()
-        self.chores = BackgroundWork(self.clock)
+        self.chores = BackgroundWork(self.clock, self.fail)
         self.done: list[str] = []
         self.addCleanup(lambda: self.assertEqual(self.clock.getDelayedCalls(), []))
 
