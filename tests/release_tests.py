@@ -21,6 +21,8 @@ PLANTED_BUGS = (
     "tests.seeds.test_broken_rules.ShrinkageTests.test_round_waits_for_those_who_left",
     "tests.seeds.test_broken_store_rules",
     "tests.seeds.test_corrupted_states.CorruptionTests.test_never_comparing",
+    "tests.seeds.test_discovery_simulation.DiscoverySimulationTests.test_promotion_without_limit",
+    "tests.seeds.test_discovery_simulation.DiscoverySimulationTests.test_votes_not_returned",
     "tests.seeds.test_discovery_simulation.DiscoverySimulationTests.test_without_first_wait",
     "tests.seeds.test_discovery_simulation.DiscoverySimulationTests.test_without_promises",
     "tests.seeds.test_discovery_simulation.DiscoverySimulationTests.test_without_replacement",

@@ -201,6 +201,8 @@ def _show(calls: ClusterCalls, cluster: Cluster) -> None:
 def _role(each: Member) -> str:
     if each.former:
         return "former"
+    if each.standby:
+        return "learner, standby"
     if each.leader:
         return f"{each.role}, leader"
     return f"{each.role}, to be promoted" if each.promoting else each.role

@@ -221,6 +221,7 @@ class Member:
     :ivar leader_priority: its ``raft.leaderPriority``; ``None`` if the leader does not know it.
     :ivar round_trip: seconds from a heartbeat of the leader to its response; ``None`` for the leader, or if unknown.
     :ivar former: whether it is a learner whose machine has been replaced.
+    :ivar standby: whether a whole set of new machines has replaced it; it gets a vote only in place of another node.
     """
 
     id: str
@@ -236,6 +237,7 @@ class Member:
     leader_priority: int | None = None
     round_trip: float | None = None
     former: bool = False
+    standby: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -157,12 +157,13 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
         """The new nodes are stopped together after they have got all votes."""
         old, new = await self.begin()
         await self.step(self.add, *new)
-        self.assertEqual([node.status()["role"] for node in old], ["learner"] * 3)
+        listed = await self.step(self.call, f"member list -a {new[0].url}")
+        self.assertEqual(listed.count("learner, standby"), 3, listed)
         await self.step(self.end, new, signal.SIGTERM)
         await self.assert_carried_by(old)
 
     async def test_given_up_beside_release(self) -> None:
-        """Nodes of 0.5.0 become standbys and get their votes back. That release opens the data of a new node."""
+        """Nodes of 0.5.0 become standbys and get their votes back. That release opens this one's data."""
         old, new = await self.begin(released=2)
         await self.step(self.add, *new)
         self.assertEqual([node.status()["role"] for node in old], ["learner"] * 3)

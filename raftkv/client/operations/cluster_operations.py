@@ -140,6 +140,7 @@ def _read_member(body: Fields) -> Member:
         last_contact=body.number("last_contact") if body.has("last_contact") else None,
         promoting=body.raw.get("promoting") is True,
         former=body.raw.get("former") is True,
+        standby=body.raw.get("standby") is True,
         leader_priority=body.integer("leader_priority") if body.has("leader_priority") else None,
         round_trip=body.number("round_trip") if body.has("round_trip") else None,
     )

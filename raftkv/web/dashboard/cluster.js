@@ -71,7 +71,7 @@ function healthOf(member, status, voter) {
   if (voter?.state === "stuck") return ["warning", "No progress"];
   if (voter?.state === "disconnected") return ["warning", "Lacks a connection"];
   if (member.promoting || voter?.state === "behind") return ["warning", "Catching up"];
-  return ["good", "Healthy"];
+  return ["good", member.standby ? "Standby" : "Healthy"];
 }
 
 /** Older nodes do not report their memory, and others may have no limit. */
