@@ -1,0 +1,277 @@
+"""Thousands of clients with a connection each, which all act at the same time.
+
+One thread serves them with prepared bytes, and parses only enough of a response to know whether it is a success.
+"""
+
+from __future__ import annotations
+
+import resource
+import select
+import socket
+import ssl
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import cache
+from typing import Final
+
+import hpack
+import msgpack
+
+from benchmarks.load import grpc
+from benchmarks.load.grpc import field, frame
+from raftkv.etcd.protobuf_schema import varint
+from raftkv.kvstore import commands
+from raftkv.protocols.framing import pack_lines
+from raftkv.protocols.handshake import HELLO, Hello, Purpose, client_identity, encode_hello
+from raftkv.protocols.rpc_port import rpc_messages
+
+LEASE_SECONDS: Final = 60
+_FIRST_LEASE: Final = 2**40
+_PATIENCE_SECONDS: Final = 300.0
+_BEGUN_TOGETHER: Final = 128
+_RETRY_SECONDS: Final = 1.0  # the first pause of gRPC's clients
+_WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+
+
+class Client:
+    """One client; a subclass has its protocol.
+
+    :ivar unanswered: number of its requests.
+    :ivar error: of the latest ones; empty for none.
+    """
+
+    alpn = "http/1.1"
+
+    def __init__(self, number: int, token: bytes = b"") -> None:
+        self.number = number
+        self.key = b"crowd/%d" % number
+        self.token = token
+        self.socket: socket.socket | None = None
+        self.output = self.input = b""
+        self.unanswered = 0
+        self.error = ""
+
+    def greeting(self) -> bytes:
+        """Return the first bytes of a new connection."""
+        return b""
+
+    def request(self, action: str) -> bytes:
+        """Return a request, which has one response."""
+        raise NotImplementedError
+
+    def take_responses(self) -> None:
+        """Remove the complete responses from the input, and count them."""
+        raise NotImplementedError
+
+
+class HttpClient(Client):
+    """HTTP/1.1. After a watch, its connection takes no further request."""
+
+    def request(self, action: str) -> bytes:
+        line = {"write": b"PUT /v1/kv/%b", "read": b"GET /v1/kv/%b", "watch": b"GET /v1/watch?key=%b"}[action]
+        rest = {"write": b"Content-Length: 1\r\n\r\nv", "watch": b"Accept: text/event-stream\r\n\r\n"}
+        return line % self.key + b" HTTP/1.1\r\nHost: 127.0.0.1\r\n" + rest.get(action, b"\r\n")
+
+    def take_responses(self) -> None:
+        data, self.input = self.input, b""  # a response is small enough to arrive at once
+        if data.startswith(b"HTTP/1.1 "):
+            self.unanswered -= 1
+            self.error = "" if data[9:12] in (b"200", b"201", b"404") else f"status {data[9:12].decode()}"
+
+
+class RpcClient(Client):
+    """raftkv's own protocol, which has no watches."""
+
+    def greeting(self) -> bytes:
+        return pack_lines([encode_hello(Hello(identity=client_identity(), purpose=Purpose.CLIENT))])
+
+    def request(self, action: str) -> bytes:
+        if action == "write":
+            return pack_lines([(rpc_messages.WRITE, 1, (commands.put(self.key, b"v"),), 0)])
+        return pack_lines([(rpc_messages.GET, 1, (self.key,), 0)])
+
+    def take_responses(self) -> None:
+        unpacker = msgpack.Unpacker(read_size=1024)
+        unpacker.feed(self.input)
+        self.input = b""
+        for message in unpacker:
+            if isinstance(message, list) and message[0] != HELLO:
+                self.unanswered -= 1
+                self.error = "" if message[0] == rpc_messages.RESULT else str(message[1:3])
+
+
+class GrpcClient(Client):
+    """etcd's API. Like Kubernetes, it writes by compare-and-swap, and its watches require a leader."""
+
+    alpn = "h2"
+
+    def greeting(self) -> bytes:
+        self._stream, self._waiting = -1, dict[int, str]()
+        return grpc.GREETING
+
+    def request(self, action: str) -> bytes:
+        lease = bytes(varint(_FIRST_LEASE + self.number))
+        operation, message = {
+            "write": lambda: ("cas", grpc.swap_body(self.key, 0, b"v")),
+            "read": lambda: ("get", field(1, self.key)),
+            "watch": lambda: ("watch", field(1, field(1, self.key))),
+            "grant": lambda: ("grant", b"\x08%c\x10%b" % (LEASE_SECONDS, lease)),
+            "renew": lambda: ("keepalive", b"\x08" + lease),
+        }[action]()
+        self._stream += 2
+        self._waiting[self._stream] = action
+        flags = 0 if action in ("watch", "renew") else grpc.END_STREAM
+        head = frame(grpc.HEADERS, grpc.END_HEADERS, self._stream, _headers(operation, self.token))
+        return head + frame(grpc.DATA, flags, self._stream, len(message).to_bytes(5) + message)
+
+    def take_responses(self) -> None:
+        data, at = self.input, 0
+        while len(data) - at >= 9:
+            high, low, kind, flags, stream = grpc.FRAME_HEAD.unpack_from(data, at)
+            if (end := at + 9 + (high << 16 | low)) > len(data):
+                break
+            payload, at = data[at + 9 : end], end
+            if kind in (grpc.SETTINGS, grpc.PING) and not flags & grpc.ACK:
+                self.output += frame(kind, grpc.ACK, 0, payload if kind == grpc.PING else b"")
+            elif stream in self._waiting and (kind in (grpc.DATA, grpc.RST_STREAM) or flags & grpc.END_STREAM):
+                action = self._waiting.pop(stream)
+                self.unanswered -= 1
+                if kind != grpc.DATA:
+                    self.error = f"{action} refused"
+                elif action == "renew" and not payload.endswith(b"\x18%c" % LEASE_SECONDS):
+                    self.error = "lease lost"
+        self.input = data[at:]
+
+
+@cache
+def _headers(operation: str, token: bytes) -> bytes:
+    fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", grpc.PATHS[operation]), (b":authority", b"a")]
+    fields += [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
+    fields += [(b"token", token)] * bool(token) + [(b"hasleader", b"true")] * (operation == "watch")
+    return hpack.Encoder().encode([(name, value, True) for name, value in fields], huffman=False)  # without a table
+
+
+class Crowd:
+    """Clients of one protocol.
+
+    :ivar errors: how often each has occurred, also if a repetition has succeeded.
+    :ivar while_sending: is entered while the requests of a burst are sent.
+    """
+
+    def __init__(self, clients: Sequence[Client], *, has_tls: bool) -> None:
+        _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+        self.errors: Counter[str] = Counter()
+        self.while_sending: Callable[[], AbstractContextManager[object]] = nullcontext
+        self._clients = clients
+        self._by_descriptor: dict[int, Client] = {}
+        self._poller = select.epoll()
+        self._context = None
+        if has_tls:  # checking the certificate would only make the generator slower than the server
+            self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            self._context.check_hostname, self._context.verify_mode = False, ssl.CERT_NONE
+            self._context.set_alpn_protocols([clients[0].alpn])
+
+    def connect(self, addresses: Sequence[str], *actions: str) -> float:
+        """Let all connect and send requests, again after an error. Return the seconds until all are served."""
+
+        def begin(client: Client) -> None:
+            self._disconnect(client)
+            self._dial(client, addresses[client.number % len(addresses)])
+            self._ask(client, actions)
+
+        began = time.monotonic()
+        self._wait(begin)
+        return time.monotonic() - began
+
+    def send(self, action: str) -> float:
+        """Let each send one request, and return the seconds until the last response."""
+        for client in self._clients:
+            self._ask(client, [action])
+        with self.while_sending():
+            began = time.monotonic()
+            for client in self._clients:
+                self._exchange(client, reads=False)
+        self._wait(None)
+        return time.monotonic() - began
+
+    def disconnect(self) -> None:
+        """Close all connections."""
+        with self.while_sending():
+            for client in self._clients:
+                self._disconnect(client)
+
+    def close(self) -> None:
+        """Release everything."""
+        self.while_sending = nullcontext
+        self.disconnect()
+        self._poller.close()
+
+    def _ask(self, client: Client, actions: Iterable[str]) -> None:
+        requests = [client.request(action) for action in actions]
+        client.output += b"".join(requests)
+        client.unanswered, client.error = len(requests), "" if client.socket else "no connection"
+
+    def _dial(self, client: Client, address: str) -> None:
+        host, _, port = address.rpartition(":")
+        connection = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._context is not None:
+            connection = self._context.wrap_socket(connection, do_handshake_on_connect=False)
+        connection.connect_ex((host, int(port)))
+        client.socket, client.input, client.output = connection, b"", client.greeting()
+        self._by_descriptor[connection.fileno()] = client
+        self._poller.register(connection, select.EPOLLIN | select.EPOLLOUT | select.EPOLLET)
+
+    def _disconnect(self, client: Client) -> None:
+        if client.socket is not None:
+            del self._by_descriptor[client.socket.fileno()]
+            client.socket.close()
+            client.socket = None
+
+    def _exchange(self, client: Client, *, reads: bool = True) -> None:
+        """Send and receive until the socket would block. TLS continues its handshake in either call."""
+        connection = client.socket
+        try:
+            while connection is not None:
+                if client.output:
+                    client.output = client.output[connection.send(client.output) :]
+                if not reads:
+                    return
+                if not (data := connection.recv(65536)):
+                    raise ConnectionAbortedError
+                client.input += data
+                client.take_responses()
+        except _WOULD_BLOCK:
+            return
+        except OSError as error:
+            client.error = type(error).__name__
+            self._disconnect(client)
+
+    def _wait(self, begin: Callable[[Client], None] | None) -> None:
+        """Serve the sockets until all clients have their responses.
+
+        :param begin: starts or repeats the attempt of a client. Only a few start between two polls: otherwise their
+            handshakes would time out while this process begins the others.
+        """
+        due, failed = [*self._clients] if begin else [], list[Client]()
+        waiting = set() if begin else {each for each in self._clients if not each.error}
+        self.errors.update(each.error for each in self._clients if each.error and not begin)
+        give_up, next_repetition = time.monotonic() + _PATIENCE_SECONDS, 0.0
+        while count := len(waiting) + len(failed) + len(due):
+            if (now := time.monotonic()) > give_up:
+                raise RuntimeError(f"{count} clients were not served; errors: {dict(self.errors)}")
+            if now > next_repetition:
+                due, failed, next_repetition = due + failed, [], now + _RETRY_SECONDS
+            for _ in range(min(len(due), _BEGUN_TOGETHER)):
+                assert begin is not None
+                waiting.add(client := due.pop())
+                begin(client)
+            for descriptor, _ in self._poller.poll(0 if due else 0.1, len(self._clients)):
+                self._exchange(client := self._by_descriptor[descriptor])
+                if client in waiting and (client.error or not client.unanswered):
+                    waiting.remove(client)
+                    self.errors.update([client.error] if client.error else [])
+                    failed += [client] if begin and client.error not in ("", "lease lost") else []
