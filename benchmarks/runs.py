@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import kubernetes, large_state, written_bytes
+from benchmarks import crowds, kubernetes, large_state, written_bytes
 from benchmarks.load import past_reads, peaks, wrk
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.generator import Generator
@@ -34,7 +34,7 @@ _LARGE_START_SECONDS: Final = 900.0
 _GRPC_CONNECTIONS: Final = 16
 _PRELOAD_OUTSTANDING: Final = 512
 _PRELOAD_BYTES: Final = 4 * MIB  # of all outstanding values
-_NEED_NEW_CLUSTER: Final = ("failover", "written", "kubernetes", "past_reads")  # for each round
+_NEED_NEW_CLUSTER: Final = ("failover", "written", "kubernetes", "past_reads", "crowd")  # for each round
 
 Figures = dict[str, float]
 
@@ -301,6 +301,10 @@ def _peak(
     return measure(load, cluster.servers[cluster.leader()], cluster.servers)
 
 
+def _crowd(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    return crowds.comparison_round(cluster, clients=work.keys)  # each has a key
+
+
 def _single_client(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
     return generate(replace(mix_load(cluster, work, lengths), generator=work.kind), cluster)
 
@@ -415,6 +419,7 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "burst": partial(_peak, peaks.burst),
     "large-range": partial(_peak, peaks.large_range),
     "overload": partial(_peak, peaks.overload),
+    "crowd": _crowd,
     "pages": _single_client,
     "past_reads": partial(_peak, past_reads.measure),
     "lock_cycles": _single_client,

@@ -10,6 +10,7 @@ Better = Literal["higher", "lower"]
 Kind = Literal[
     "native", "threads", "python_locks", "http", "grpc", "watch", "failover", "footprint", "snapshot",
     "mix", "written", "kubernetes", "pages", "past_reads", "lock_cycles", "burst", "large-range", "overload",
+    "crowd",
 ]  # fmt: skip
 Operation = Literal["put", "get", "mixed", "cas", "grant", "keepalive", "watch"]
 
@@ -168,6 +169,13 @@ def _peak_works() -> Iterator[Workload]:
     yield peak("large-range", "slowest get beside a range of 60 MB", "slowest_get_ms", "lower")
     overload = peak("overload", "share of the capacity served in time at twice the load", "in_time_percent", "higher")
     yield replace(overload, outstanding=600, seconds=12.0, weight=_ONCE)
+    yield Workload(
+        name="crowd",
+        title="10,000 gRPC clients send a swap at once: the last response",
+        kind="crowd",
+        weight=_MINOR,
+        measures=(Measure(figure="burst_seconds", better="lower"),),
+    )
 
 
 def _for_a_minute(work: Workload) -> Workload:
