@@ -80,6 +80,7 @@ class Access:
         self._journal = local.journal
         self._key_value = local.key_value
         self._overload = local.overload
+        self._scheduler = local.scheduler
         self._is_default = rights.namespace_name == DEFAULT_NAMESPACE
 
     def require(self, right: str) -> None:
@@ -197,7 +198,8 @@ class Access:
     def _written(
         self, commands: Sequence[Command], done: _Written, cohort: Cohort, outcome: Sequence[Result] | RaftKVError
     ) -> None:
-        self._overload.end(cohort, len(commands), is_write=True, is_success=not isinstance(outcome, RaftKVError))
+        count = len(commands)
+        self._overload.end(cohort, count, is_write=True, is_success=not isinstance(outcome, RaftKVError))
         records_writes = self._journal.records_writes
         if not isinstance(outcome, RaftKVError):
             for result in outcome:
@@ -207,7 +209,10 @@ class Access:
         elif records_writes and outcome.outcome == "unknown":
             for command in commands:
                 self.rights.record(WRITE, command_fields(command), "unknown")
-        done(outcome)
+        if self._scheduler.must_wait(count):
+            self._scheduler.add(partial(done, outcome))
+        else:
+            done(outcome)
 
     def _recorded(self, command: Command, result: Result) -> Result:
         """Record the leader's decision, and return the result that the client gets."""

@@ -154,8 +154,14 @@ class GuardedWatch:
         self._receiver.progress(revision)
 
     def ended(self, error: RaftKVError) -> None:
+        # The events stop at once. Only the report may wait, since all watches of a node can end together.
         receiver = self._receiver
         self.cancel()
+        self._receiver = receiver  # a cancellation before the report prevents it
+        self._local.scheduler.run(partial(self._report_end, error))
+
+    def _report_end(self, error: RaftKVError) -> None:
+        receiver, self._receiver = self._receiver, NO_RECEIVER
         receiver.ended(error)
 
 

@@ -18,6 +18,7 @@ from raftkv.interfaces import IKeyValue, INode
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.rate_limits import RateLimits
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.transport.reactor_calls import reactor_calls
 
 _PATIENCE_SECONDS: Final = 0.5
 
@@ -70,7 +71,8 @@ class LocalAccounts:
         self.wall_seconds = wall_seconds
         self.read_rates = RateLimits()
         self.namespace_turns: defaultdict[int, TurnBudget] = defaultdict(lambda: TurnBudget(clock))
-        self.overload = OverloadControl(lambda: self.config.limits, clock.seconds)
+        self.scheduler = reactor_calls(clock).scheduler
+        self.overload = OverloadControl(lambda: self.config.limits, clock.seconds, self.scheduler)
         self.guards: dict[Callable[[], None], None] = {}
         self.watch_guards: dict[object, WatchGuards] = {}
         self.renewals = TokenRenewals(

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import Overloaded
+from raftkv.transport.scheduler import Scheduler
 
 FEW_REQUESTS: Final = 64  #: so many waiting requests are no overload, however slow the node is
 
@@ -62,24 +63,27 @@ class OverloadControl:
 
     :param limits: returns those in force.
     :param seconds: the reactor's clock.
+    :param scheduler: in which input waits before it is read.
     :ivar few_requests: :data:`FEW_REQUESTS`; tests lower it.
     :ivar refused: number of requests since the start.
     """
 
     _log = Logger()
 
-    def __init__(self, limits: Callable[[], Limits], seconds: Callable[[], float]) -> None:
+    def __init__(self, limits: Callable[[], Limits], seconds: Callable[[], float], scheduler: Scheduler) -> None:
         self.few_requests = FEW_REQUESTS
         self.refused = 0
         self._limits = limits
         self._seconds = seconds
+        self._scheduler = scheduler
+        scheduler.max_wait_seconds = lambda: limits().max_queue_delay_seconds
         self._limit_seconds = self._period_seconds = inf
         self._pending = 0
         self._cohorts: list[Cohort] = []  # oldest first
         self._period = _Period(seconds())
         self._past: deque[_Period] = deque(maxlen=_REMEMBERED_PERIODS)  # those with a successful request
-        # Of each late period in a row: its mean wait, and the pending requests at its end.
-        self._late: deque[tuple[float, int]] = deque(maxlen=_LATE_PERIODS)
+        # Of each late period in a row: its mean wait, and the pending requests and unread connections at its end.
+        self._late: deque[tuple[float, int, int]] = deque(maxlen=_LATE_PERIODS)
         self._usual_seconds = 0.0  # that a request takes without a queue
         self._age_seconds = 0.0  # of the oldest pending requests
         self._service_seconds = 0.0  # between two successes; 0 unless there is a queue
@@ -95,11 +99,13 @@ class OverloadControl:
         """Return whether requests that have just been read are answered with :func:`overload_error`.
 
         :param connection: its ``id``; ``None`` if it has only one request at a time.
-        :param waited_seconds: before they were read, as far as that is known.
+        :param waited_seconds: before they were read, if the port knows of a longer wait than the scheduler.
         :param passes: returns whether they are exempt. It is only called before a refusal, so it may decode them.
         """
         if (now := self._seconds()) >= self._cohort_ends:
             self._advance(now)
+        if waited_seconds < self._scheduler.waited_seconds:
+            waited_seconds = self._scheduler.waited_seconds
         wait_seconds = waited_seconds
         if (queued := self._pending - self.few_requests) > 0:
             wait_seconds += max(0.0, max(self._age_seconds, queued * self._service_seconds) - self._usual_seconds)
@@ -191,9 +197,11 @@ class OverloadControl:
             return is_overloaded and is_shared
         if period.slowest_seconds <= self._usual_seconds + self._period_seconds and not period.has_unread:
             return False  # the store may be waiting for its leader
-        self._late.append((total_seconds / period.late_count, self._pending))
-        waits, counts = zip(*self._late, strict=True)
+        self._late.append((total_seconds / period.late_count, self._pending, self._scheduler.waiting_requests))
+        waits, counts, unread = zip(*self._late, strict=True)
         if len(waits) < _LATE_PERIODS or waits[-1] < waits[0] - _SHRINKING_SHARE * self._limit_seconds:
             return False
+        if unread[-1] < unread[0] - self.few_requests:
+            return False  # a burst, whose requests grow older but fewer
         # Requests that were read together after a pause grow older while the node catches up, but fewer.
         return period.has_unread or counts[-1] >= counts[0] - self.few_requests

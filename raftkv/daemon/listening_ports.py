@@ -28,7 +28,8 @@ from raftkv.errors import ConfigurationError
 _log = Logger()
 _NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 _PAUSE_SECONDS: Final = 0.5
-_BACKLOG = 1024  #: all clients of a cluster may reconnect at once; the kernel has its own maximum
+_BACKLOG: Final = 65_535  # all clients of a cluster may reconnect at once; the kernel has its own maximum
+ACCEPTS_AT_ONCE: Final = 64  #: Twisted would raise its number for as long as the backlog is full
 
 
 def bind(setting: str, address: Address) -> socket.socket:
@@ -112,7 +113,8 @@ class BoundEndpoint:
 class BackoffSocket:
     """The socket of a listening port that pauses after the system had no resources for a connection.
 
-    Twisted would try again at once, use all of the processor, and log thousands of lines a second.
+    Twisted would try again at once, use all of the processor, and log thousands of lines a second. The socket also
+    limits the connections that one event accepts.
 
     :param port: a listening port.
     """
@@ -121,12 +123,17 @@ class BackoffSocket:
         self._port = port
         self._socket = port.socket
         self._pause: IDelayedCall | None = None
+        self._accepted = 0  # since the last error, with which an event usually ends
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Accept a connection; the port calls this and handles errors."""
         try:
+            if self._accepted == ACCEPTS_AT_ONCE:
+                raise BlockingIOError(errno.EAGAIN, "the next event accepts further connections")
+            self._accepted += 1
             return self._socket.accept()  # type: ignore[no-any-return]
         except OSError as error:
+            self._accepted = 0
             if error.errno in _NO_RESOURCES and self._pause is None:
                 self._port.stopReading()
                 self._pause = self._port.reactor.callLater(_PAUSE_SECONDS, self._resume)

@@ -1,7 +1,8 @@
 """Twisted's epoll reactor with less overhead for each event. Linux only.
 
 A node handles thousands of small events a second. Twisted adds a log context to each of them and checks timers in each
-iteration, which costs more than many of the events. This reactor also handles more events at once.
+iteration, which costs more than many of the events. This reactor also handles more events at once, but leaves those of
+clients to its :class:`~raftkv.transport.scheduler.Scheduler` when a turn has become long.
 """
 
 from __future__ import annotations
@@ -21,16 +22,18 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raftkv.transport.reactor_calls import INodeReactor
+from raftkv.transport.scheduler import Place, Scheduler
 
 if sys.platform != "linux":
     raise ImportError("the node's reactor needs Linux")
 
 _EPOLLIN: Final = select.EPOLLIN
+_EPOLLOUT: Final = select.EPOLLOUT
 _FURTHER_POLLS: Final = 8  # in one iteration, while each finds new events
 # Private names of Twisted's reactors that are used here.
 _PRIVATE_NAMES: Final = (
     *("_pendingTimedCalls", "_newTimedCalls", "_justStopped"),
-    *("_selectables", "_poller", "_doReadOrWrite", "_disconnectSelectable"),
+    *("_selectables", "_reads", "_writes", "_poller", "_doReadOrWrite", "_disconnectSelectable"),
 )
 
 
@@ -44,7 +47,7 @@ def make_reactor() -> EPollReactor:
 
 @implementer(INodeReactor)
 class NodeReactor(EPollReactor):
-    """Adds :meth:`call_soon` and :meth:`call_after_events` to Twisted's reactor."""
+    """Adds :meth:`call_soon`, :meth:`call_after_events` and a scheduler to Twisted's reactor."""
 
     _node_log = Logger()
 
@@ -52,12 +55,18 @@ class NodeReactor(EPollReactor):
         self._soon: deque[Callable[[], object]] = deque()
         self._after_events: deque[Callable[[], object]] = deque()
         self._is_waiting = False  # for events, or about to
+        self._postponed: dict[object, int] = {}  # the event of each selectable that waits in the scheduler
+        # The process replaces ``seconds`` later.
+        self._scheduler = Scheduler(lambda: self.seconds(), soon=self.call_soon, after_events=self.call_after_events)
         super().__init__()
         # Edge-triggered, so that each write ends a wait and nothing has to be read, unlike with Twisted's pipe.
         self._wake_descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         weakref.finalize(self, os.close, self._wake_descriptor).atexit = False
         if hasattr(self, "_poller"):  # otherwise make_reactor discards this reactor
             self._poller.register(self._wake_descriptor, _EPOLLIN | select.EPOLLET)
+
+    def get_scheduler(self) -> Scheduler:
+        return self._scheduler
 
     def call_soon(self, call: Callable[[], object]) -> None:
         """Queue a call, at a third of the cost of ``callLater(0, call)``."""
@@ -111,8 +120,9 @@ class NodeReactor(EPollReactor):
             raise
         finally:
             self._is_waiting = False
+        is_crowded = bool(self._postponed)
         self._handle(events)
-        if events and self._soon:
+        if events and self._soon and not is_crowded:
             handled = dict(events)
             for _ in range(_FURTHER_POLLS):
                 if not (events := [each for each in self._poller.poll(0, max_events) if each[0] not in handled]):
@@ -123,23 +133,47 @@ class NodeReactor(EPollReactor):
     doIteration = doPoll
 
     def _handle(self, events: list[tuple[int, int]]) -> None:
-        selectables = self._selectables
+        selectables, must_wait, count = self._selectables, self._scheduler.must_wait, len(events)
         for descriptor, event in events:
             selectable = selectables.get(descriptor)
             if selectable is None:
                 continue  # the wake descriptor, or closed by the handler of an earlier event
-            try:
-                if event == _EPOLLIN:
-                    self._read(selectable, descriptor)
-                else:
-                    self._doReadOrWrite(selectable, descriptor, event)
-            except Exception:  # an error in connectionLost must not affect other connections
-                self._node_log.failure("error in connectionLost")
+            place = getattr(selectable, "place", None)
+            if place is not None and place.lane is not None and must_wait(count):
+                self._postpone(selectable, descriptor, event, place)
+            else:
+                self._dispatch(selectable, descriptor, event)
         while self._after_events:
             try:
                 self._after_events.popleft()()
             except Exception:
                 self._node_log.failure("error in a function passed to call_after_events")
+
+    def _postpone(self, selectable: Any, descriptor: int, event: int, place: Any) -> None:
+        """Leave the input in its socket, which is not polled meanwhile: each poll would report all that wait."""
+        self._poller.modify(descriptor, select.EPOLLONESHOT)  # a hang-up cannot be masked, but is reported only once
+        self._postponed[selectable] = self._postponed.get(selectable, 0) | event
+        if not place.is_waiting:
+            place.is_waiting = True
+            self._scheduler.add(partial(self._resume, selectable, descriptor, place), place.lane)
+
+    def _resume(self, selectable: Any, descriptor: int, place: Place) -> None:
+        """Handle a postponed event, as far as its transport still reads or writes."""
+        event, place.is_waiting = self._postponed.pop(selectable), False
+        if self._selectables.get(descriptor) is selectable:
+            wanted = _EPOLLIN * (descriptor in self._reads) | _EPOLLOUT * (descriptor in self._writes)
+            self._poller.modify(descriptor, wanted)
+            if event := event & (wanted | select.EPOLLHUP | select.EPOLLERR):
+                self._dispatch(selectable, descriptor, event)
+
+    def _dispatch(self, selectable: Any, descriptor: int, event: int) -> None:
+        try:
+            if event == _EPOLLIN:
+                self._read(selectable, descriptor)
+            else:
+                self._doReadOrWrite(selectable, descriptor, event)
+        except Exception:  # an error in connectionLost must not affect other connections
+            self._node_log.failure("error in connectionLost")
 
     def _read(self, selectable: Any, descriptor: int) -> None:
         """Handle a read event, the most frequent kind."""

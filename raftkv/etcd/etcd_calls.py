@@ -25,6 +25,7 @@ from raftkv.config import Limits
 from raftkv.errors import InvariantViolation, NoLeader, RaftKVError, RequestTimeout, StorageError, Unauthenticated
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, INVALID_ARGUMENT, EtcdError, etcd_error, server_error
 from raftkv.etcd.response_memory import ResponseMemory
+from raftkv.etcd.shared_poll import SharedPoll
 from raftkv.interfaces import Command, Consistency, IBackups, INode, Result
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
@@ -41,6 +42,7 @@ Response = dict[str, Any]  #: the fields of a message by name
 Resume = Callable[[Any], None]  #: continues a handler with a value, or raises an exception in it
 
 _POLL_SECONDS: Final = 0.05  # while a call waits for a leader
+_LEADER_CHECK_SECONDS: Final = 1.0  # for the streams that require one
 
 _T = TypeVar("_T")
 _log: Final = Logger()
@@ -110,6 +112,9 @@ class EtcdMember:
     :ivar remaining_counts: the number of keys after each recent page, by namespace, revision, start and end.
     :ivar encoded_event_bytes: size of the incomplete revisions that watches hold.
     :ivar turns: limits the work of long reads in one turn of the reactor.
+    :ivar lost_leader: calls back when :meth:`has_lost_leader` holds.
+    :ivar election_end: also calls back when there is a leader.
+    :ivar next_attempt: calls back after a short time.
     """
 
     def __init__(
@@ -143,6 +148,11 @@ class EtcdMember:
         account.responses.count(lambda: self.encoded_event_bytes)
         self.turns = TurnBudget(clock)
         self.checker = CommandChecker(limits)
+        self.lost_leader = SharedPoll(clock, _LEADER_CHECK_SECONDS, self.has_lost_leader)
+        self.election_end = SharedPoll(
+            clock, _POLL_SECONDS, lambda: node.leadership().leader is not None or self.has_lost_leader()
+        )
+        self.next_attempt = SharedPoll(clock, _POLL_SECONDS, lambda: True)
 
     def id_of(self, node_id: str) -> int:
         """Return the number by which etcd's clients know a member."""
@@ -296,7 +306,7 @@ class EtcdCall:
         while self.member.node.leadership().leader is None:
             if self.member.has_lost_leader():
                 raise NoLeader
-            await self._sleep()
+            await self._await_poll(self.member.election_end)
 
     async def patiently(self, step: Callable[[], Awaitable[object]]) -> None:
         """Repeat a step of a watch until there is a leader: after ``no leader``, Go's client gives up all watches."""
@@ -308,15 +318,14 @@ class EtcdCall:
                 # The subclasses say that this node cannot serve even with a leader.
                 if self.context.requires_leader or type(error) not in (NoLeader, RequestTimeout):
                     raise
-            await self._sleep()
+            await self._await_poll(self.member.next_attempt)
 
-    async def _sleep(self) -> None:
-        timer = self.member.clock.callLater(_POLL_SECONDS, self._resume, None)
+    async def _await_poll(self, poll: SharedPoll) -> None:
+        poll.add(resume := partial(self._resume, None))
         try:
             await self.interruptible(lambda resume: None)
         finally:
-            if timer.active():
-                timer.cancel()
+            poll.discard(resume)
 
     async def interruptible(self, start: Callable[[Resume], object]) -> Any:
         """Wait like :func:`callback`, for an event that may never come.

@@ -60,7 +60,6 @@ class EtcdStream:
         self._taken_in_turn = 0
         self._is_half_closed = False
         self._waiting: Resume | None = None
-        self._leader_check: IDelayedCall | None = None
 
     # -- called by the transport ----------------------------------------------------------------------------------
 
@@ -99,8 +98,8 @@ class EtcdStream:
         self._sink = self._waiting = self._on_request = self.on_resume = None
         self._requests.clear()
         self._count(-self._queued_bytes)
-        if self._leader_check is not None and self._leader_check.active():
-            self._leader_check.cancel()
+        if self.call.context.requires_leader:
+            self.call.member.lost_leader.discard(self.require_leader)
         self.call.cancel()
 
     # -- called by the handler ------------------------------------------------------------------------------------
@@ -171,9 +170,7 @@ class EtcdStream:
         if self.call.member.has_lost_leader():
             self.fail(NoLeader())
         elif self._sink is not None:
-            # At whole seconds, so that the streams share one wake-up: Kubernetes has one for each kind of object.
-            clock = self.call.member.clock
-            self._leader_check = clock.callLater(1.5 - (clock.seconds() + 0.5) % 1, self.require_leader)
+            self.call.member.lost_leader.add(self.require_leader)
 
 
 async def keep_alive(stream: EtcdStream) -> None:

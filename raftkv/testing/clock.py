@@ -17,6 +17,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
 
 from raftkv.transport.reactor_calls import INodeReactor
+from raftkv.transport.scheduler import Scheduler
 
 
 @implementer(IDelayedCall)
@@ -215,6 +216,7 @@ class NodeClock:
         self._soon: deque[Callable[[], object]] = deque()
         self._due: deque[tuple[float, VirtualCall]] = deque()  # timers without a delay, and when they were set
         self._will_iterate = False
+        self._scheduler = Scheduler(self.seconds, soon=self.call_soon, after_events=self.call_after_events)
 
     def seconds(self) -> float:
         """See :class:`IReactorTime`; it continues while the process is paused."""
@@ -254,6 +256,9 @@ class NodeClock:
             for call in (*due, *self.world.getDelayedCalls())
             if isinstance(call, VirtualCall) and call.owner is self and not self.is_dead
         ]
+
+    def get_scheduler(self) -> Scheduler:
+        return self._scheduler
 
     def call_after_events(self, call: Callable[[], object]) -> None:
         self._after_events.append(call)

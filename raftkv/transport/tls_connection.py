@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.tls import ssl_problem
+from raftkv.transport.scheduler import Scheduler
 from raftkv.transport.sending import send_at_once
 
 _RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
@@ -117,7 +118,11 @@ class TlsConnection(Protocol):
         if not self.is_open:
             self.received_before_open(data)
             return
-        if self._incoming.write(data) <= _BATCHED_BYTES and self.batch is not None:
+        if (
+            self._incoming.write(data) <= _BATCHED_BYTES
+            and self.batch is not None
+            and not self.batch.scheduler.is_serving
+        ):
             self.batch.add(self.batch.readers, self)
         else:
             self._deliver(self._read_records())
@@ -256,11 +261,13 @@ class TlsBatch:
     Alternating between OpenSSL, the interpreter and the kernel for each small request doubles the cost of TLS.
 
     :param call_soon: calls a function before the reactor waits for events.
+    :ivar scheduler: input that has waited in it is not batched, since it measures the work and reports the wait.
     """
 
     _log = Logger()
 
-    def __init__(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
+    def __init__(self, call_soon: Callable[[Callable[[], None]], object], scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
         self.readers: dict[TlsConnection, None] = {}
         self.writers: dict[TlsConnection, None] = {}
         self._call_soon = call_soon

@@ -7,14 +7,13 @@ their handshake. It receives data only after the certificate was accepted.
 from __future__ import annotations
 
 import json
-from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Literal
 
+from twisted.internet.abstract import FileDescriptor
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
     IAddress,
-    IDelayedCall,
     IListeningPort,
     IProtocol,
     IProtocolFactory,
@@ -30,12 +29,12 @@ from raftkv.transport import wrongport
 from raftkv.transport.connection_facts import ConnectionFacts, host_of
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.reactor_calls import reactor_calls
+from raftkv.transport.scheduler import Lane, Place
 from raftkv.transport.sending import send_at_once, set_up_socket
 from raftkv.transport.tls_connection import TlsBatch, TlsConnection, TlsRefusal
 
 PortKind = Literal["raft", "rpc", "http"]
 
-HANDSHAKES_PER_TURN: Final = 10  #: begun by one port; each takes about a millisecond, in which heartbeats wait
 _ALERT, _HANDSHAKE = 21, 22  # first byte of a TLS record
 _MSGPACK_ARRAYS: Final = range(0x90, 0xA0)
 _TLS_REQUIRED: Final = "this port requires TLS (tls.mode)"
@@ -114,7 +113,7 @@ class _NodeConnection(TlsConnection):
 
 @implementer(IStreamServerEndpoint)
 class TlsListener:
-    """One of the three ports of a node."""
+    """One of the three ports of a node. It gives the sockets of clients their places in the scheduler."""
 
     def __init__(self, tls: NodeTls, endpoint: IStreamServerEndpoint, kind: PortKind) -> None:
         self._tls = tls
@@ -122,9 +121,8 @@ class TlsListener:
         self._kind = kind
         # The other ports have few connections, which combine their messages themselves.
         calls = reactor_calls(tls.clock)
-        self._batch = TlsBatch(calls.soon) if calls.is_ordered and kind == "http" else None
-        self._waiting: deque[Callable[[], None]] = deque()
-        self._next_turn: IDelayedCall | None = None
+        self._batch = TlsBatch(calls.soon, calls.scheduler) if calls.is_ordered and kind == "http" else None
+        self._scheduler = calls.scheduler
 
     def listen(self, protocolFactory: IProtocolFactory) -> Deferred[IListeningPort]:
         """Serve the port with a factory."""
@@ -134,35 +132,45 @@ class TlsListener:
             if protocol is None:
                 return None
             if not self._tls.is_on:
-                return _PlainConnection(self._tls, protocol)
+                return _PlainConnection(self._tls, protocol, self._kind)
             connection = _AcceptedConnection(self._tls, protocol, self._kind, self._queue_handshake)
             connection.batch = self._batch
             return connection
 
-        return self._endpoint.listen(CallingFactory(build, f"{self._kind} port"))
+        listening = self._endpoint.listen(CallingFactory(build, f"{self._kind} port"))
+        return listening if self._kind == "raft" else listening.addCallback(pace_arrivals)
 
     def _queue_handshake(self, begin: Callable[[], None]) -> None:
-        self._waiting.append(begin)
-        if self._next_turn is None:
-            self._next_turn = self._tls.clock.callLater(0, self._begin_handshakes)
+        # Also those of members wait, since anybody can begin one. But they do not wait for those of clients.
+        self._scheduler.add(begin, Lane.RENEWALS if self._kind == "raft" else Lane.ARRIVALS)
 
-    def _begin_handshakes(self) -> None:
-        due = [self._waiting.popleft() for _ in range(min(HANDSHAKES_PER_TURN, len(self._waiting)))]
-        self._next_turn = self._tls.clock.callLater(0, self._begin_handshakes) if self._waiting else None
-        for begin in due:
-            begin()
+
+def pace_arrivals(port: Any) -> Any:
+    """Let a listening port wait for the handshakes of its earlier connections, and return it.
+
+    Further clients then wait in the kernel's backlog, where their time limit has not begun.
+    """
+    if isinstance(port, FileDescriptor):
+        port.place = Place(Lane.ARRIVALS)  # type: ignore[attr-defined]  # for the node's reactor
+    return port
+
+
+def _new_place(kind: PortKind) -> Place:
+    return Place(None if kind == "raft" else Lane.REQUESTS)
 
 
 class _PlainConnection(Protocol):
     """Registers a connection of a node without TLS, and leaves it to its protocol, so that it costs nothing more."""
 
-    def __init__(self, tls: NodeTls, protocol: IProtocol) -> None:
+    def __init__(self, tls: NodeTls, protocol: IProtocol, kind: PortKind) -> None:
         self._tls = tls
         self._protocol = protocol
+        self._kind = kind
 
     def makeConnection(self, transport: Any) -> None:
         self._tls.plain.add(transport)
         transport.protocol = self._protocol
+        transport.place = _new_place(self._kind)
         self._protocol.makeConnection(transport)
 
 
@@ -177,9 +185,11 @@ class _AcceptedConnection(_NodeConnection):
         self._kind = kind
         self._queue = queue
         self._is_plain = False
+        self.place = _new_place(kind)
 
     def connectionMade(self) -> None:
         super().connectionMade()
+        self.transport.place = self.place
         self.protocol.makeConnection(self)
 
     def received_before_open(self, data: bytes) -> None:

@@ -28,7 +28,6 @@ from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.transport.request_queue import RequestQueue
 from raftkv.web.account_routes import AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
@@ -69,7 +68,7 @@ class Api:
     :ivar common_headers: headers of all responses.
     :ivar seconds: the reactor's clock.
     :ivar etcd: etcd's API; ``None`` if it is switched off.
-    :ivar queue: of the requests of HTTP/1.1 that wait for a turn of the reactor.
+    :ivar scheduler: shares the turns of the reactor among the clients.
     :ivar open_bodies: streamed responses that have not ended.
     :ivar probes: the routes that are also served over HTTP/2, by path. They answer at once.
     """
@@ -103,7 +102,7 @@ class Api:
         self.etcd = etcd
         self.authorizer = authorizer
         self.overload = authorizer.overload
-        self.queue = RequestQueue(clock, lambda: limits.max_queue_delay_seconds)
+        self.scheduler = reactor_calls(clock).scheduler
         self.limits = limits
         self.account = account
         self.access_log = access_log
@@ -111,7 +110,7 @@ class Api:
         self.metrics = RequestMetrics()
         self.observer = RequestObserver(node, etcd, self.metrics, limits, clock.seconds)
         self.common_headers = CommonHeaders(node, wall_seconds)
-        self.open_bodies = OpenBodies()
+        self.open_bodies = OpenBodies(self.scheduler)
         self.turns = turns = TurnBudget(clock)
         store = StoreAccess(limits, turns, reactor_calls(clock).after_events)
         tokens = ContinueTokens(lambda: str(node.status()["cluster_id"]))
@@ -155,7 +154,7 @@ class Api:
 
     def refuses(self, passes: Callable[[], bool] = bool) -> bool:
         """Return whether the present request of HTTP/1.1 is refused because of an overload, unless it ``passes``."""
-        return self.overload.refuses(None, 1, self.queue.waited_seconds, passes)
+        return self.overload.refuses(None, 1, 0.0, passes)
 
     def serve(self, route: HttpRoute, exchange: Exchange) -> None:
         """Answer a request, now or later, after the checks that apply to all requests."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict
-from functools import partial
 from typing import Any, Final
 
 from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol, IPushProducer, IReactorTime
@@ -20,7 +19,6 @@ from raftkv import __version__
 from raftkv.config import Limits, NodeConfig
 from raftkv.errors import ConfigurationError
 from raftkv.transport.connection_facts import facts_of
-from raftkv.transport.request_queue import RequestQueue
 from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.web.http.exchange import JSON, STATUS_LINES, header_lines
 from raftkv.workers.key_requests import KeyRequest, KeyRequestParser
@@ -200,8 +198,6 @@ class LinkToNode(LinkEnd[ClientRelay]):
         super().__init__(clock)
         self.parser: KeyRequestParser | None = None
         self._batches: dict[tuple[str, tuple[Any, ...], float], dict[int, object]] = {}  # by peer, kind and wait
-        self._max_wait_seconds = 0.0
-        self._queue = RequestQueue(clock, lambda: self._max_wait_seconds)
         self._batched_bytes = self._max_bytes = self._max_requests = 0
 
     def abort(self, connection: ClientRelay) -> None:
@@ -214,14 +210,13 @@ class LinkToNode(LinkEnd[ClientRelay]):
             self.parser = None
         elif self.parser is None or self.parser.limits != limits:  # a frozen parser is never freed
             self.parser = KeyRequestParser(limits)
-        self._max_wait_seconds = limits.max_queue_delay_seconds
+        self.scheduler.max_wait_seconds = lambda: limits.max_queue_delay_seconds
         self._max_requests = min(_MAX_BATCH_REQUESTS, limits.max_combined_commands)
         self._max_bytes = min(_MAX_BATCH_BYTES, limits.max_batch_bytes)
 
     def on_configure(self, version: str, settings: dict[str, Any], limits: dict[str, Any]) -> None:
         if version != __version__:
             raise ConfigurationError(f"raftkv {__version__} is installed, but the node runs {version}; restart it")
-        self._queue.serve_all()
         self._send_batches()  # were checked against the previous limits, so they must precede the confirmation
         self.configure(NodeConfig(data_dir="", limits=Limits(**limits), **settings))
         self.send("configured", 0)
@@ -230,17 +225,11 @@ class LinkToNode(LinkEnd[ClientRelay]):
         self.send("pong", 0)
 
     def offer(self, number: int, peer: str, request: KeyRequest, size_bytes: int) -> None:
-        """Send the operation of a request together with the others of its kind; in this turn, if that is short."""
-        if self._queue.must_wait():
-            self._queue.add(partial(self._add_to_batch, number, peer, request, size_bytes))
-        else:
-            self._add_to_batch(number, peer, request, size_bytes)
-
-    def _add_to_batch(self, number: int, peer: str, request: KeyRequest, size_bytes: int) -> None:
+        """Send the operation of a request in this turn, together with the others of its kind."""
         if self._batched_bytes + size_bytes > self._max_bytes:
             self._send_batches()
         self._batched_bytes += size_bytes
-        waited_seconds = self._queue.waited_seconds
+        waited_seconds = self.scheduler.waited_seconds
         key = peer, request.kind, waited_seconds and round(waited_seconds, 1)
         batch = self._batches.get(key)
         if batch is None:

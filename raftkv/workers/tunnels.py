@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES
 from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.transport.scheduler import Lane, Place
 from raftkv.web.http.http_connection import HttpConnection
 from raftkv.web.http.http_server import ApiSite
 from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, OUTPUT_WINDOW_BYTES, LinkEnd
@@ -30,6 +31,7 @@ class Tunnel:
     :ivar bufferSize: of output beyond the buffer of the worker's transport, at which the producer is paused.
     :ivar backlog: messages that wait for room in the link. They are kept here, so that an abort frees them.
     :ivar connection_facts: known before the first input.
+    :ivar place: its input and its end wait in the scheduler, like the events of a socket.
     """
 
     connection_facts: ConnectionFacts
@@ -43,6 +45,9 @@ class Tunnel:
         self.bufferSize = FileDescriptor.bufferSize
         self.backlog: deque[tuple[object, ...]] | None = None
         self.disconnecting = False
+        self.place = Place()
+        self._input: list[bytes] = []  # that waits in the scheduler
+        self._input_bytes = 0
         self._link = link
         self._peer = peer
         self._host = host
@@ -78,6 +83,33 @@ class Tunnel:
 
     def on_input(self, data: bytes) -> None:
         """Pass input on, even during a pause: the connection counts it against the limit, and the window ends it."""
+        scheduler = self._link.scheduler
+        if not self.place.is_waiting:
+            if not scheduler.must_wait():
+                self._pass_on(data)
+                return
+            self.place.is_waiting = True
+            scheduler.add(self._take_turn, self.place.lane or Lane.REQUESTS)
+        self._input.append(data)
+        self._input_bytes += len(data)
+        if self.site.count_buffered(self._input_bytes - len(data), self._input_bytes):
+            self._pass_on_waiting()  # the connection refuses what it cannot serve at once
+
+    def _take_turn(self) -> None:
+        self.place.is_waiting = False
+        try:
+            self._pass_on_waiting()
+        except Exception:
+            self.abortConnection()  # as the link does
+            raise
+
+    def _pass_on_waiting(self) -> None:
+        if self._input:
+            data, self._input, self._input_bytes = b"".join(self._input), [], 0
+            self.site.count_buffered(len(data), 0)
+            self._pass_on(data)
+
+    def _pass_on(self, data: bytes) -> None:
         if not self.disconnecting:
             self._unconfirmed_bytes += len(data)
             self.connection.dataReceived(data)
@@ -160,7 +192,10 @@ class Tunnel:
 
     def on_end(self) -> None:
         """The client has closed its side, which ends a connection as it does in Twisted."""
-        self._link.call_soon(self._end)  # after the driver's turn, which may answer the last request
+        if self.place.is_waiting:
+            self._link.scheduler.add(self.on_end, self.place.lane or Lane.REQUESTS)
+        else:
+            self._link.call_soon(self._end)  # after the driver's turn, which may answer the last request
 
     def _end(self) -> None:
         if not self.disconnecting:
@@ -172,6 +207,9 @@ class Tunnel:
         self._drained_bytes = 0
         self._borrow(0)
         del self._link.connections[self.number]
+        self._link.scheduler.run(self._report_lost)
+
+    def _report_lost(self) -> None:
         self.connection.connectionLost(connectionDone)
         del self.connection  # ends a reference cycle
 

@@ -59,7 +59,9 @@ class LinkEnd(Protocol, Generic[ConnectionT]):
         self.clock = clock
         self.connections: dict[int, ConnectionT] = {}
         self.is_full = False
-        self.call_soon = reactor_calls(clock).soon
+        calls = reactor_calls(clock)
+        self.call_soon = calls.soon
+        self.scheduler = calls.scheduler
         self._unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
         self._output: list[bytes] = []
         self._output_bytes = 0

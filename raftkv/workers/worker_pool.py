@@ -28,7 +28,7 @@ from zope.interface import implementer
 
 from raftkv.config import NodeConfig
 from raftkv.transport.node_tls import NodeTls
-from raftkv.transport.tls_endpoints import CallingFactory
+from raftkv.transport.tls_endpoints import CallingFactory, pace_arrivals
 from raftkv.web.http.http_server import ApiSite
 from raftkv.web.metric_descriptions import METRICS
 from raftkv.workers.key_batches import LinkToWorker
@@ -264,7 +264,8 @@ class WorkerEndpoint:
             fallback = protocolFactory.buildProtocol(address)
             return None if fallback is None else _Handover(self._pool, self._site, fallback)
 
-        return self._endpoint.listen(CallingFactory(build, "http port")).addCallback(self._pool.hold)
+        listening = self._endpoint.listen(CallingFactory(build, "http port"))
+        return listening.addCallback(pace_arrivals).addCallback(self._pool.hold)
 
 
 class _Handover(Protocol):

@@ -7,6 +7,7 @@ import socket
 import time
 from typing import Any
 
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import connectionDone
 from twisted.logger import LogEvent, LogLevel, eventAsText, globalLogBeginner
 from twisted.python.failure import Failure
@@ -39,8 +40,9 @@ class _Worker(LinkToNode):
         relays = CallingFactory(lambda _: ClientRelay(self, self._number))
         TlsListener(self._tls, self, "http").listen(relays)  # type: ignore[arg-type]  # only calls listen
 
-    def listen(self, factory: CallingFactory) -> None:
+    def listen(self, factory: CallingFactory) -> Deferred[None]:
         self._factory = factory
+        return succeed(None)
 
     def configure(self, config: NodeConfig) -> None:
         super().configure(config)

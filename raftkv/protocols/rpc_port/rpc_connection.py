@@ -78,6 +78,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
 )
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import SHORTAGE
+from raftkv.transport.scheduler import Lane, place_of
 from raftkv.transport.sending import limit_silence
 
 _WRITE_TYPES: Final = ((int, int, tuple, int), (int, int, tuple, int, tuple))
@@ -173,6 +174,7 @@ class RpcServerProtocol(HandshakeProtocol):
     def handshake_done(self, hello: Hello) -> None:
         """Note whether the other side is a client or a node."""
         self._from_node = hello.purpose is Purpose.NODE
+        self._place = place_of(self.transport)
         self._expects_text_keys = not self._from_node and hello.identity.feature_level < TENANCY_LEVEL
         self._expects_positions = self._from_node and hello.identity.feature_level >= POSITION_LEVEL
         self._login = RpcLogin(
@@ -180,6 +182,8 @@ class RpcServerProtocol(HandshakeProtocol):
         )
         self._totals.clients += not self._from_node
         self.weighs_objects = not self._login.is_member
+        if not self.weighs_objects:
+            self._place.lane = None  # the writes and keepalives of all clients of another node
 
     # -- requests ----------------------------------------------------------------------------------------------------
 
@@ -271,6 +275,8 @@ class RpcServerProtocol(HandshakeProtocol):
             self._login.write_as_member(commands, written, forwarded=forwarded, callers=callers)
         else:
             flags = _RENEWING if only_renews(commands) else _PASSING if passes_overload(commands) else 0
+            if flags == _RENEWING:
+                self._place.lane = Lane.RENEWALS
             self._add_write(request_id, commands, size_bytes, flags)
 
     def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int, flags: int) -> None:

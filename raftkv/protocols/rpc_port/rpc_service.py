@@ -21,6 +21,8 @@ from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
 from raftkv.transport.descriptors import ConnectionQuota
 from raftkv.transport.memory_account import MemoryAccount
+from raftkv.transport.reactor_calls import reactor_calls
+from raftkv.transport.scheduler import Lane
 
 _NOT_CLIENTS: Final = 64  # connections of other nodes, and those before the handshake
 
@@ -51,6 +53,7 @@ class RpcService(Service):
         """
         self._identity = identity
         self._clock = clock
+        self._scheduler = reactor_calls(clock).scheduler
         self._authorizer = authorizer
         self._calls = calls
         self._settings = settings
@@ -120,11 +123,10 @@ class RpcService(Service):
     def _close_idle(self) -> None:
         for connection in list(self._port.connections):
             if isinstance(connection, RpcServerProtocol):
-                connection.close_when_idle()
+                self._scheduler.run(connection.close_when_idle, Lane.REQUESTS)  # after its waiting input
 
     def _abort_all(self) -> None:
-        for connection in list(self._port.connections):
-            connection.abort()
+        self._scheduler.run_each(MessageLineReceiver.abort, self._port.connections)
 
     def _stopped(self, result: Failure | None) -> Failure | None:
         for timer in self._stop_timers:

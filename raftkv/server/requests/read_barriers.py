@@ -25,6 +25,7 @@ from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import ReadState, SoftState
 from raftkv.server.state.state_machine import StateMachine
 from raftkv.transport.limit_log import LimitLog
+from raftkv.transport.scheduler import Scheduler
 
 _KEEP_FRESH_SECONDS: Final = 10.0  # how long the age is kept up to date after a stale read, since more usually follow
 
@@ -90,6 +91,7 @@ class Reads:
     :param node: confirms the read index, as leader or through the leader.
     :param state_machine: reports when an index has been applied.
     :param seconds: the monotonic clock for time-outs.
+    :param scheduler: spreads the callbacks of many reads over several turns.
     :param state_age: tracks the age of the state.
     :param wake: requests a turn of the driver.
     :param full_disk_wait_seconds: how long a read waits for missing entries while the disk of this node is full.
@@ -106,6 +108,7 @@ class Reads:
         node: RaftNode,
         state_machine: StateMachine,
         seconds: Callable[[], float],
+        scheduler: Scheduler,
         state_age: StateAge,
         wake: Callable[[], None],
         limits: Limits,
@@ -116,6 +119,7 @@ class Reads:
         self._node = node
         self._state_machine = state_machine
         self._seconds = seconds
+        self._scheduler = scheduler
         self._limit_log = LimitLog(seconds)
         self._state_age = state_age
         self._wake = wake
@@ -125,6 +129,7 @@ class Reads:
         self._arrived: list[_Read] = []
         self._asked: dict[int, _Asked] = {}
         self._applying: dict[int, _Asked] = {}  # by the index that they wait for
+        self._postponed: dict[_Read, RaftKVError | None] = {}  # with their outcomes; they wait in the scheduler
         self._next_context = first_context
         self._reported = Position()  # which the state may not have reached
         # While it is unknown what was reported, as before this start: the first request whose index covers it.
@@ -344,8 +349,12 @@ class Reads:
         for read, error in expired:
             self._answer(read, error)
 
-    def _answer(self, read: _Read, error: RaftKVError | None) -> None:
+    def _answer(self, read: _Read, error: RaftKVError | None, has_waited: bool = False) -> None:
         if read.answered:
+            return
+        if not has_waited and self._scheduler.must_wait():
+            self._postponed[read] = error
+            self._scheduler.add(partial(self._answer_postponed, read))
             return
         read.answered = True
         self._pending -= 1
@@ -354,6 +363,15 @@ class Reads:
         except Exception:
             # A failing callback must not affect other callers.
             self._log.failure("the receiver of a read barrier failed")
+
+    def _answer_postponed(self, read: _Read) -> None:
+        """A later state is as good as the confirmed one, unless it is half changed or being replaced."""
+        error = self._postponed.pop(read)
+        if error is None and not self._state_machine.is_readable:
+            self._arrived.append(read)
+            self._wake()
+        else:
+            self._answer(read, error, has_waited=True)
 
     # -- stopping ------------------------------------------------------------------------------------------------
 
@@ -369,6 +387,7 @@ class Reads:
         """Fail all pending reads. Later ones are accepted."""
         # An older state may replace this one, whose revision may be wrong.
         self._reported = max(self._reported, Position(self._state_machine.store.applied_index))
+        self._postponed = {read: error or reason() for read, error in self._postponed.items()}
         waiting = list(self._arrived)
         for asked in (*self._applying.values(), *self._asked.values()):
             waiting.extend(asked.reads)

@@ -9,6 +9,7 @@ import json
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any, Final
@@ -29,6 +30,7 @@ from raftkv.protocols.rpc_port import rpc_messages
 from raftkv.protocols.rpc_port.rpc_errors import decode_error
 from raftkv.simulation.ports.grpc_client import LOOPBACK, ClientConnection
 from raftkv.testing.clock import NodeClock
+from raftkv.transport.scheduler import Lane
 
 _SPLIT_EVERY: Final = 7  # input of every so many lengths takes two reads
 _PIPELINED_SHARE: Final = 0.1  # of the HTTP requests that find all connections busy
@@ -115,7 +117,7 @@ class NodeSocket(FileDescriptor):
         raise NotImplementedError
 
     def _event(self, handle: Callable[[], None]) -> None:
-        self._clock.world.callLater(0, self._clock.run, handle)
+        self._clock.world.callLater(0, self._clock.run, partial(self._clock.get_scheduler().run, handle, Lane.REQUESTS))
 
     def _read(self) -> None:
         if self._input and self._is_reading and not self.disconnecting:

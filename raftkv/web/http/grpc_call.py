@@ -37,6 +37,7 @@ from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
 from raftkv.http2.http2_session import PIECE_BYTES, Http2Session, Http2Stream
 from raftkv.reading.turn_budget import TurnBudget
+from raftkv.transport.scheduler import Lane, Place
 from raftkv.web.etcd_gateway import HTTP_STATUSES
 from raftkv.web.http.exchange import READING_METHODS, Exchange, HttpResponse
 from raftkv.web.http_api import Api
@@ -55,6 +56,7 @@ _STEP_RECORDS: Final = 400
 _UNCUT_BYTES: Final = 8 * PIECE_BYTES  # of a response that is queued in one piece
 _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
 _MEMBER_LIST: Final = METHODS["/etcdserverpb.Cluster/MemberList"]
+_KEEP_ALIVE: Final = METHODS["/etcdserverpb.Lease/LeaseKeepAlive"]
 _STREAMING_METHODS: Final = {path for path, method in METHODS.items() if method.streams_responses}
 _ENDLESS_METHODS: Final = WAITING_METHODS | (_STREAMING_METHODS - {RANGE_STREAM})
 #: Those with long responses. Their reads are refused before they are encoded.
@@ -112,6 +114,7 @@ class CallHost(Protocol):
     limits: Limits
     session: Http2Session
     turns: TurnBudget
+    place: Place
     received_seconds: float
     waited_seconds: float
     last_context: CallContext
@@ -170,10 +173,10 @@ class GrpcCall(Http2Stream):
         self._requests: RequestStream | None = None
         self._abandon: Callable[[], None] | None = None
 
-    def is_late(self, now_seconds: float, share: float = 1.0) -> bool:
-        """Return whether the client's deadline, or a share of it, has passed. A malformed one is ignored."""
+    def deadline(self, share: float = 1.0) -> float:
+        """Return when the client's deadline, or a share of it, passes. A malformed one is ignored."""
         found = _TIMEOUT.fullmatch(self._timeout)
-        return found is not None and self._started + share * int(found[1]) * _UNIT_SECONDS[found[2]] <= now_seconds
+        return inf if found is None else self._started + share * int(found[1]) * _UNIT_SECONDS[found[2]]
 
     def reset_cost(self) -> float:
         if self._connection.received_seconds >= self._started + _PATIENT_SECONDS:
@@ -239,6 +242,8 @@ class GrpcCall(Http2Stream):
         connection.incomplete_bytes += CALL_BYTES
         if method.streams_requests:
             self.is_silent = True
+            if method is _KEEP_ALIVE:
+                connection.place.lane = Lane.RENEWALS
             self._open()
             connection.check_turn()
         else:
@@ -586,7 +591,7 @@ class GrpcCall(Http2Stream):
         if not self._is_over and self.has_responded:
             connection.report(self.route, 200, self._started, self._sent_bytes, True)
         elif not self._is_over:
-            is_late = self.is_late(connection.api.seconds(), _NEARLY)
+            is_late = self.deadline(_NEARLY) <= connection.api.seconds()
             status = HTTP_STATUSES[codes.DEADLINE_EXCEEDED] if is_late else _CANCELLED_STATUS
             self._report_slow(
                 "cancelled", connection.report(self.route, status, self._started, 0, bool(self._requests))

@@ -27,6 +27,7 @@ from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session
 from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import SHORTAGE
+from raftkv.transport.scheduler import place_of
 from raftkv.transport.sending import limit_silence, send_at_once
 from raftkv.web.http.grpc_call import STEP_BYTES, STOPPED, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
@@ -53,11 +54,10 @@ class GrpcConnection(Protocol):
 
     :param turns: shared by all connections, to encode long responses.
     :param refusal: why the site does not serve this connection; empty if it does.
+    :ivar deadline: when :meth:`expire` is called. Any activity sets it to 0, and that call finds the next one.
     """
 
     _log = Logger()
-
-    deadline: float | None = 0.0  # every sweep of the site calls expire(), which looks at all calls
 
     def __init__(self, site: ConnectionSite, etcd: EtcdApi, turns: TurnBudget, refusal: str) -> None:
         self._site = site
@@ -76,6 +76,7 @@ class GrpcConnection(Protocol):
         )
         self._calls = cast(dict[int, GrpcCall], self.session.streams)
         self._next_turn: IDelayedCall | None = None
+        self.deadline: float | None = 0.0
         self.refuses_waits = False
         self.is_closed = False
         # input
@@ -103,6 +104,7 @@ class GrpcConnection(Protocol):
         """Take over a transport on which data has arrived, so that the facts of TLS are known."""
         self._tcp = cast(Any, self.transport)  # see HttpConnection
         self._tcp.registerProducer(self, True)
+        self.place = place_of(self._tcp)
         self.last_context = CallContext(peer=facts_of(self._tcp), is_binary=True)
         if self._refusal:
             self._reject(Http2Error(Http2Code.ENHANCE_YOUR_CALM, self._refusal))
@@ -113,6 +115,7 @@ class GrpcConnection(Protocol):
     def dataReceived(self, data: bytes) -> None:
         if self.is_closed:
             return
+        self.deadline = 0.0
         self.received_seconds = self._seconds()
         self.waited_seconds = self.received_seconds - self.session.pings[0] if self.session.pings else 0.0
         self._will_flush = True
@@ -151,6 +154,7 @@ class GrpcConnection(Protocol):
         self._stop_serving()
         self._cancel_calls()
         self.session.take_output()  # frees it before the garbage collector finds this connection
+        self.deadline = None
         self._site.remove_connection(self)
 
     def pauseProducing(self) -> None:
@@ -262,7 +266,7 @@ class GrpcConnection(Protocol):
             self._forget_unread()
         if size_bytes:
             if self._unread_since is None:
-                self._unread_since = self._seconds()
+                self._unread_since, self.deadline = self._seconds(), 0.0
             self._site.unread.update(self, size_bytes)
 
     def free_output(self) -> None:
@@ -328,7 +332,7 @@ class GrpcConnection(Protocol):
             for call in [*self._calls.values()]:
                 if call.incomplete_since is not None:
                     self._check_age(call.incomplete_since, "body_timeout_seconds", "a message did not arrive")
-                if call.is_late(now_seconds):
+                if call.deadline() <= now_seconds:
                     call.fail(EtcdError(codes.DEADLINE_EXCEEDED, "context deadline exceeded"))
         except Http2Error as error:
             self._reject(error)
@@ -342,6 +346,17 @@ class GrpcConnection(Protocol):
         idle_seconds = NEXT_REQUEST_SECONDS if self.refuses_waits else self.limits.idle_timeout_seconds
         if now_seconds >= self._active_seconds + idle_seconds and self.is_idle:
             self.close()
+        elif self._unread_since is None and not (self.is_closed or self.refuses_waits):
+            self.deadline = self._next_deadline(now_seconds)
+
+    def _next_deadline(self, now_seconds: float) -> float:
+        """Return before which time no time-out can pass, unless input arrives or output waits."""
+        calls = self._calls.values()
+        if self.session.incomplete_since is not None or any(call.incomplete_since is not None for call in calls):
+            return 0.0
+        seconds = self.limits.idle_timeout_seconds
+        idle_since = self._active_seconds if self._active_seconds + seconds > now_seconds else now_seconds
+        return min([idle_since + seconds, *(call.deadline() for call in calls)])
 
     def _drop_stalled(self, now_seconds: float) -> None:
         """End the calls whose windows have stayed closed, except ``RangeStream``.
@@ -375,7 +390,8 @@ class GrpcConnection(Protocol):
     @property
     def is_idle(self) -> bool:
         """Whether no request is served. Pings, and streams without any request, do not keep a connection open."""
-        return not self.is_closed and not self.is_choked and all(call.is_silent for call in self._calls.values())
+        is_busy = self.is_closed or self.is_choked or self.place.is_waiting
+        return not is_busy and all(call.is_silent for call in self._calls.values())
 
     def announce_stop(self) -> None:
         """Send the client to another node, but still accept the calls that are on their way.
@@ -390,7 +406,7 @@ class GrpcConnection(Protocol):
         if self.is_closed:
             return
         is_quiet = self.spared_until <= self._seconds()
-        self.refuses_waits = True
+        self.refuses_waits, self.deadline = True, 0.0
         for call in [*self._calls.values()]:
             if call.may_never_end:
                 call.fail(STOPPED)
@@ -424,6 +440,7 @@ class GrpcConnection(Protocol):
 
     def _stop_serving(self) -> None:
         self.is_closed = self.session.is_paused = True
+        self.deadline = 0.0
         self._active_seconds = self._seconds()
         if self._next_turn is not None:
             self._next_turn.cancel()

@@ -30,6 +30,7 @@ from raftkv.http2.http2_frames import PREFACE
 from raftkv.transport import wrongport
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
+from raftkv.transport.scheduler import Lane, place_of
 from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.web.etcd_gateway import GATEWAY_PREFIX, gateway_error
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
@@ -258,20 +259,7 @@ class HttpConnection(Protocol):
             self._http2.dataReceived(data)
             return
         self._buffer = self._buffer + data if self._buffer else data
-        queue = self._site.api.queue
-        if queue.must_wait() and self._buffer is data and self._read == self._read_head:
-            queue.add(self._serve_queued)
-            self._count_input()
-        else:
-            self._advance()
-
-    def _serve_queued(self) -> None:
-        if self._buffer:  # otherwise more input has had it served, or the connection has ended
-            try:
-                self._advance()
-            except Exception:
-                self.abort()  # as the reactor does after an error in dataReceived
-                raise
+        self._advance()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Cancel the request that is being served."""
@@ -548,6 +536,8 @@ class HttpConnection(Protocol):
         if plain and self._block is not _FORGOTTEN and plain.serve(self._method, target, self._head.headers, body):
             return
         path, _, query = target.partition(b"?")
+        if path.endswith(b"/keepalive"):
+            place_of(self._tcp).lane = Lane.RENEWALS
         app = site.api.app
         endpoint = app.direct_endpoint(self._method, path) if site.uses_direct_path else None
         if endpoint is not None:
@@ -810,7 +800,8 @@ class HttpConnection(Protocol):
     @property
     def is_idle(self) -> bool:
         """Whether no request is served, and no part of one has arrived."""
-        return self._read == self._read_head and self._position == len(self._buffer) and self._refusal is None
+        has_no_input = self._position == len(self._buffer) and not place_of(self._tcp).is_waiting
+        return self._read == self._read_head and has_no_input and self._refusal is None
 
     def close_if_idle(self) -> None:
         """Close now if idle. While the server stops, any other connection closes after its response."""

@@ -7,7 +7,7 @@ and responses, and their deadlines.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from heapq import nsmallest
 from typing import Final
 
@@ -206,12 +206,20 @@ class ApiSite(Factory):
         else:
             connection.abort()
 
+    def _for_each(self, step: Callable[[SiteConnection], None], connections: Iterable[SiteConnection]) -> None:
+        """Run a step for each connection that is still open at its turn."""
+        self.api.scheduler.run_each(lambda each: step(each) if each in self._connections else None, connections)
+
+    def _expire(self, connection: SiteConnection) -> None:
+        if connection.deadline is not None and connection.deadline <= self.now_seconds:  # it may have moved meanwhile
+            connection.expire()
+
     def _sweep(self) -> None:
         now_seconds = self.now_seconds = self._reactor.seconds()
-        for connection in [*self._connections]:
-            deadline = connection.deadline
-            if deadline is not None and deadline <= now_seconds:
-                connection.expire()
+        due = [
+            each for each in self._connections if (deadline := each.deadline) is not None and deadline <= now_seconds
+        ]
+        self._for_each(self._expire, due)
         self._log_dropped_readers()
 
     def _log_dropped_readers(self) -> None:
@@ -239,9 +247,7 @@ class ApiSite(Factory):
         """
         self.is_stopping = True
         self.api.open_bodies.stop()
-        for connection in [*self._connections]:
-            if isinstance(connection, GrpcConnection):
-                connection.announce_stop()
+        self._for_each(_announce_stop, self._connections)
         if not self._connections:
             return succeed(None)
         drained: Deferred[None] = Deferred()
@@ -259,14 +265,17 @@ class ApiSite(Factory):
         return drained.addCallback(closed)
 
     def _close_idle(self) -> None:
-        for connection in [*self._connections]:
-            connection.close_if_idle()
+        self._for_each(lambda connection: connection.close_if_idle(), self._connections)
 
     def _abort_all(self) -> None:
         if self._connections:
             self._log.warn("aborted {count} HTTP connections that were still busy", count=len(self._connections))
-        for connection in [*self._connections]:
-            connection.abort()
+        self._for_each(lambda connection: connection.abort(), self._connections)
+
+
+def _announce_stop(connection: SiteConnection) -> None:
+    if isinstance(connection, GrpcConnection):
+        connection.announce_stop()
 
 
 class HttpService(Service):

@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.errors import InvariantViolation, RaftKVError, StorageError
+from raftkv.transport.scheduler import Scheduler
 
 
 class BodySource:
@@ -209,7 +210,8 @@ class OpenBodies:
     :ivar are_stopping: whether sources without an end have to finish.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self._bodies: dict[OpenResponse, None] = {}  # not a set: simulations need a fixed order
         self.are_stopping = False
 
@@ -225,7 +227,10 @@ class OpenBodies:
     def stop(self) -> None:
         """Ask all sources to finish, also those of later responses."""
         self.are_stopping = True
-        for body in [*self._bodies]:
+        self._scheduler.run_each(self._stop_one, self._bodies)
+
+    def _stop_one(self, body: OpenResponse) -> None:
+        if body in self._bodies:
             body.stop()
 
     def reopen(self) -> None:

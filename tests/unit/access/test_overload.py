@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -16,9 +17,12 @@ STEPS = 100  # in a second
 class OverloadTests(SynchronousTestCase):
     """Requests wait in the node."""
 
+    has_many_connections = False  # so that each unread request waits in the scheduler
+
     def setUp(self):
         self.now, self.limits, self.latency = 0.0, Limits(), 0.01
-        self.control = OverloadControl(lambda: self.limits, lambda: self.now)
+        self.scheduler = SimpleNamespace(waited_seconds=0.0, waiting_requests=0)
+        self.control = OverloadControl(lambda: self.limits, lambda: self.now, self.scheduler)
         self.unread, self.pending = deque(), deque()
 
     def may_read(self):
@@ -33,6 +37,7 @@ class OverloadTests(SynchronousTestCase):
                 self.unread += [(self.now, connection)] * ((step + 1) * rate // STEPS - step * rate // STEPS)
             while self.unread and self.may_read() and not is_paused:
                 sent, connection = self.unread.popleft()
+                self.scheduler.waiting_requests = len(self.unread) * self.has_many_connections
                 if not self.control.refuses(connection, 1, self.now - sent):
                     self.pending.append((self.now + self.latency, sent, self.control.begin(1)))
             for _ in range((step + 1) * capacity // STEPS - step * capacity // STEPS):
@@ -94,3 +99,17 @@ class UnreadRequestTests(OverloadTests):
 
     def may_read(self):
         return len(self.pending) < CAPACITY * (self.latency + 0.02)
+
+    def test_crowd_overload(self):
+        """The same overload is refused if each request waits in the scheduler."""
+        self.has_many_connections = True
+        self.offer(3, 500, 500, 500, 500)
+        self.assertGreater(self.control.refused, 0)
+
+    def test_burst(self):
+        """All requests of a burst are served, although each waits longer than the one before."""
+        self.has_many_connections = True
+        self.offer(2, 100, 100)
+        self.unread += [(self.now, connection) for connection in range(4 * CAPACITY)]
+        self.assertGreater(max(self.offer(5, 100, 100)), 3.9)
+        self.assertEqual(self.control.refused, 0)

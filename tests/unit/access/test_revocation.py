@@ -27,6 +27,18 @@ class OpenRequestTests(ServedClusterTestCase):
         self.assertEqual(self.finish(poll).status, 403)
         self.assertEqual(self.node.replica.counters()["watchers"], 1)
 
+    def test_lost_right_in_long_turn(self) -> None:
+        """The events stop at once, even if the report of the end has to wait."""
+        lost, reports = self.watch("GET /v1/watch?prefix=app/", self.user("ann")), []
+        self.patch(self.node.api.scheduler, "run", reports.append)
+        self.revoke("ann")
+        self.control("PUT /v1/kv/app/secret", b"v")
+        self.advance(1)
+        (report,) = reports
+        report()
+        self.assertIn(b"event: unauthorized", self.finish(lost).body)
+        self.assertNotIn(b"app/secret", lost.value())
+
     def test_b79_expired_login(self) -> None:
         """B79: a watch ends with its login, and resumes without a gap after the next one."""
         self.node.configure(login_ttl_seconds=2)

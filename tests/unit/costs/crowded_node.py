@@ -12,6 +12,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import NamedTuple
 
+from benchmarks.load.crowd import GrpcClient
 from raftkv.config import Limits
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_messages import METHODS
@@ -161,6 +162,17 @@ class CrowdedNode(ServedClusterTestCase):
             streams[number % 10].receive(_WATCH.request.create(create_request=watch))
         self.wait(lambda: len(created) == count)
         self.assertNotIn(-1, created)
+
+    def with_connections(self, count):
+        """Each has a watch that requires a leader. ``bursts.py`` lets such connections act together."""
+        token = self.user("watcher", prefix="").split()[-1].encode()
+        sockets = [ClientSocket(peer=REMOTE) for _ in range(count)]
+        for number, socket in enumerate(sockets):
+            client = GrpcClient(number, token)
+            socket.protocol = self.node.site.buildProtocol(None)
+            socket.protocol.makeConnection(socket)
+            socket.send(client.greeting() + client.request("watch"))
+        self.wait(lambda: self.node.replica.counters()["watchers"] == count)
 
     def with_leases(self, count):
         self.write([commands.grant(_HOUR_MS, lease) for lease in Random(1).sample(range(2**32, 2**62), count)])

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 from zope.interface import directlyProvides
 
 from raftkv.config import Address
-from raftkv.daemon.listening_ports import BackoffSocket, BoundEndpoint, bind
+from raftkv.daemon.listening_ports import ACCEPTS_AT_ONCE, BackoffSocket, BoundEndpoint, bind
 from raftkv.errors import ConfigurationError
 
 
@@ -64,6 +64,20 @@ class BindTests(SynchronousTestCase):
 
 class PatientSocketTests(TestCase):
     """A port that cannot accept for want of descriptors or memory."""
+
+    def test_many_arrivals(self) -> None:
+        """One event accepts a limited number of connections, and the next one the others."""
+        from twisted.internet import reactor
+
+        accepted, factory, address = [], ServerFactory(), Address("127.0.0.1", free_port())
+        factory.buildProtocol = accepted.append
+        port = self.successResultOf(BoundEndpoint(reactor=reactor, setting="httpAddr", address=address).listen(factory))
+        self.addCleanup(port.stopListening)
+        for _ in range(ACCEPTS_AT_ONCE + 6):
+            self.addCleanup(socket.create_connection((address.host, address.port), timeout=30).close)
+        for expected in (ACCEPTS_AT_ONCE, ACCEPTS_AT_ONCE + 6):
+            port.doRead()
+            self.assertEqual(len(accepted), expected)
 
     def test_pause(self) -> None:
         """It does not try again at once, and does after a while; a pause ends with the port."""

@@ -20,6 +20,8 @@ from zope.interface import implementer
 
 from raftkv.daemon.node_process import install_reactor
 from raftkv.testing.clock import NodeClock, VirtualClock
+from raftkv.transport import scheduler
+from raftkv.transport.scheduler import Lane, Place
 
 
 @implementer(IReadDescriptor)
@@ -109,6 +111,48 @@ class NodeReactorTests(SynchronousTestCase):
         self.assertEqual(self.events, ["read"])
         self.iterate()
         self.assertEqual(self.events, ["read", "again"])
+
+    def crowd(self, count):
+        """Return readers with the place of a client, of which a turn serves four."""
+        self.patch(scheduler, "TURN_STEPS", 4)
+        self.patch(scheduler, "UNTIMED_STEPS", 1)
+        self.patch(scheduler, "TURN_SECONDS", 3600)
+        readers = [self.reader() for _ in range(count)]
+        for each in readers:
+            each.place = Place()
+        return readers
+
+    def test_crowd(self) -> None:
+        """Clients take turns, but a member is read in each, and a client that renews leases in the next."""
+        clients, member, holder = self.crowd(20), self.reader(), self.reader()
+        member.place, holder.place = Place(None), Place(Lane.RENEWALS)
+        served = []
+        for number in range(1, 7):
+            self.iterate()
+            served.append(sum(each.reads for each in clients))
+            self.assertEqual((member.reads, holder.reads), (number, min(number - 1, 1)))
+            member.far.send(b"x")
+        self.assertEqual(served, [5, 8, 12, 16, 20, 20])
+
+    def test_changes_while_waiting(self) -> None:
+        """A waiting reader is not read once it is paused, gets all its input before its end, and is polled again."""
+        *_, paused, closed, other = self.crowd(20)
+        closed.read = lambda reader: self.events.append(reader.near.recv(1)) if reader.reads < 3 else CONNECTION_DONE
+        self.iterate()
+        self.assertTrue(paused.place.is_waiting)
+        paused.doWrite = lambda: None
+        self.reactor.addWriter(paused)
+        self.reactor.removeReader(paused)
+        closed.far.send(b"y")
+        closed.far.close()
+        for _ in range(10):
+            self.iterate()
+        self.assertEqual((paused.reads, self.events, len(closed.lost), other.reads), (0, [b"x", b"y"], 1, 1))
+        self.reactor.removeWriter(paused)
+        self.reactor.addReader(paused)
+        other.far.send(b"x")
+        self.iterate()
+        self.assertEqual((paused.reads, paused.place.is_waiting, other.reads), (1, False, 2))
 
     def chain(self, length, *, wants_turn):
         """Add readers, each of which gets its data while the previous one is read, and at once has more."""

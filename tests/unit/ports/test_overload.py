@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 from raftkv.access.overload import overload_error
 from raftkv.http2.http2_frames import PING
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
-from raftkv.transport import request_queue
+from raftkv.transport import scheduler
+from raftkv.transport.scheduler import Lane
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
 from tests.unit.ports import request_paths
-from tests.unit.ports.connections import GrpcClient, connect
+from tests.unit.ports.connections import GrpcClient, RpcClient, connect
 from tests.unit.ports.paths_test_case import PathsTestCase
 from tests.unit.ports.request_paths import KV, LEASE, OK, Request, delete, get, grant, keepalive, put, revoke, swap
 from tests.unit.web.api_test_case import request
@@ -149,36 +151,70 @@ class ManyConnectionsTests(ServedClusterTestCase):
         super().setUp()
         self.node.api.access_log = False
         self.expect(200, "PUT /v1/kv/k", body=b"v")
-        self.patch(request_queue, "UNTIMED_REQUESTS", 2)
-        self.patch(request_queue, "TURN_REQUESTS", 6)
-        self.patch(
-            self.node.api.overload, "refuses", lambda _, count, waited_seconds, passes=bool: waited_seconds > 0.5
-        )
+        self.patch(scheduler, "TURN_STEPS", 6)
+        self.scheduler = self.node.api.scheduler
+        self.node.api.overload._overload_ends = float("inf")
 
-    def assert_late_ones_refused(self, connections):
+    def assert_late_ones_refused(self, sends):
+        """Call functions with a key each, as the reactor does in a long turn."""
         self.advance(0.1)
         self.node.clock.pause()
-        for number, (send, _) in enumerate(connections):
-            self.advance({10: 0.1, 20: 1.0}.get(number, 0))
-            send(request("PUT", f"/v1/kv/{number}", body=b"v"))
+        for number, send in enumerate(sends):
+            self.advance({10: 1.0}.get(number, 0))
+            self.scheduler.add(partial(send, number), Lane.REQUESTS)
         self.node.clock.resume()
-        self.wait(lambda: all(transport.value() for _, transport in connections))
-        statuses = [int(transport.value().split()[1]) for _, transport in connections]
-        self.assertEqual(statuses, [200] * 10 + [429] * 10 + [200] * 10)
+        self.advance(0.1)
         get = self.node.replica.state().get
-        self.assertIsNone(get(b"15"))
-        self.assertLess(get(b"29")[1], get(b"20")[1])
+        self.assertEqual([get(b"%d" % number) is not None for number in range(30)], [False] * 10 + [True] * 20)
+        self.assertEqual(self.node.api.overload.refused, 10)
+        self.assertLess(get(b"29")[1], get(b"10")[1])
 
-    def test_node(self):
-        """Their wait in the queue counts, and the newest ones do not wait for the refusals of the others."""
+    def http(self, send):
+        return lambda number: send(request("PUT", f"/v1/kv/{number}", body=b"v"))
+
+    def test_http(self):
+        """Their wait in the scheduler counts, and the newest ones do not wait for the refusals of the others."""
         protocols = [self.node.site.buildProtocol(None) for _ in range(30)]
-        self.assert_late_ones_refused([(each.dataReceived, connect(each)) for each in protocols])
+        transports = [*map(connect, protocols)]
+        self.assert_late_ones_refused([self.http(each.dataReceived) for each in protocols])
+        self.assertEqual([int(each.value().split()[1]) for each in transports], [429] * 10 + [200] * 20)
+
+    def test_grpc(self):
+        """The same holds for gRPC."""
+
+        def send(client, number):
+            client.h2.send_data(client.open(PUT).number, message(PUT, key=b"%d" % number), end_stream=True)
+            client.connection.dataReceived(client.h2.data_to_send())
+
+        self.assert_late_ones_refused([partial(send, GrpcClient(self.node)) for _ in range(30)])
+
+    def test_rpc(self):
+        """The same holds for the RPC port."""
+
+        def send(client, number):
+            client.send((WRITE, 1, (commands.put(b"%d" % number, b""),), 0))
+
+        self.assert_late_ones_refused([partial(send, RpcClient(self.node)) for _ in range(30)])
 
     def test_worker(self):
-        """The same holds for the queue of a worker."""
+        """The same holds for the wait in a worker."""
         worker = MemoryWorker(self.node.site, self.node.clock)
-        sockets = [worker.accept(ClientSocket(peer=REMOTE)) for _ in range(30)]
-        self.assert_late_ones_refused([(each.send, each) for each in sockets])
+        self.assert_late_ones_refused([self.http(worker.accept(ClientSocket(peer=REMOTE)).send) for _ in range(30)])
+
+    def test_relayed_input(self):
+        """Input from a worker that waits in the node keeps its order, counts as memory, and spares its connection."""
+        worker = MemoryWorker(self.node.site, self.node.clock)
+        client = worker.accept(ClientSocket(peer=REMOTE))
+        client.send(request("GET", "/health/live"))
+        self.advance(0.1)
+        (tunnel,), held_bytes = worker.node_end.connections.values(), self.node.api.account.requests.held_bytes
+        data = request("PUT", "/v1/kv/k", body=b"1") + request("PUT", "/v1/kv/k", body=b"2")
+        self.scheduler.add(lambda: None)
+        tunnel.on_input(data[:30])
+        tunnel.on_input(data[30:])
+        self.assertEqual((held_bytes(), tunnel.connection.is_idle), (len(data), False))
+        self.advance(0.1)
+        self.assertEqual((self.node.replica.state().get(b"k")[0], held_bytes()), (b"2", 0))
 
 
 class UnreadCallTests(GrpcTestCase):

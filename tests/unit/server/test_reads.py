@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -17,6 +18,7 @@ from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.raft.ready import ReadState, Role, SoftState
 from raftkv.server.requests.read_barriers import Reads, StateAge
 from raftkv.server.state.state_machine import StateMachine
+from raftkv.transport.scheduler import Scheduler
 from tests.unit.server.fakes import FakeNode
 
 
@@ -32,10 +34,13 @@ class ReadsTests(SynchronousTestCase):
         self.state_machine = StateMachine(
             store=Store(), clock=self.clock, load=self._load, discard=self.discarded.append, fatal=self.fail
         )
+        soon = partial(self.clock.callLater, 0)
+        self.scheduler = Scheduler(self.clock.seconds, soon=soon, after_events=soon)
         self.reads = Reads(
             node=self.node,  # type: ignore[arg-type]
             state_machine=self.state_machine,
             seconds=self.clock.seconds,
+            scheduler=self.scheduler,
             state_age=StateAge(steady_seconds=self.clock.seconds, drift_bound=0.2),
             wake=lambda: None,
             limits=Limits(request_timeout_seconds=5, leader_wait_seconds=2, max_pending_writes=3),
@@ -74,6 +79,38 @@ class ReadsTests(SynchronousTestCase):
         self.assertEqual(self.answers, {})
         self.reads.resolved((ReadState(context=40, index=0),))
         self.assertEqual(self.answers, {"x": None, "y": None})
+
+    def confirm_in_long_turn(self) -> None:
+        self.barrier("x")
+        self.reads.gather()
+        self.scheduler.add(lambda: None)
+        self.reads.resolved((ReadState(context=40, index=0),))
+        self.assertEqual(self.answers, {})
+
+    def test_long_turn(self) -> None:
+        """A read that is confirmed in a long turn is served in a later one."""
+        self.confirm_in_long_turn()
+        self.clock.advance(0)
+        self.assertEqual(self.answers, {"x": None})
+
+    def test_restore_after_long_turn(self) -> None:
+        """Such a read is not served from a state that is being replaced by then."""
+        self.confirm_in_long_turn()
+        self.state_machine.restore(SnapshotMeta(index=5, term=1, configuration=Configuration(), configuration_index=0))
+        self.clock.advance(0)
+        self.reads.gather()
+        self.reads.resolved((ReadState(context=41, index=0),))
+        self.assertEqual(self.answers, {})
+        self.loading[0].callback(Store())
+        self.apply(1)
+        self.assertEqual(self.answers, {"x": None})
+
+    def test_interruption_after_long_turn(self) -> None:
+        """It fails like the other pending reads, since the state may be wrong."""
+        self.confirm_in_long_turn()
+        self.reads.interrupt(StateBehind)
+        self.clock.advance(0)
+        self.assertIsInstance(self.answers["x"], StateBehind)
 
     def test_waits_for_apply(self) -> None:
         """A read whose index is confirmed is served only once the state machine has applied that far (B32)."""

@@ -14,8 +14,9 @@ from twisted.logger import Logger
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.handshake import HandshakeProtocol, Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.transport import scheduler
 from raftkv.transport.tls_connection import TlsRefusal
-from raftkv.transport.tls_endpoints import HANDSHAKES_PER_TURN, NoTls
+from raftkv.transport.tls_endpoints import NoTls
 from tests.unit.transport.wires import KINDS, Client, Port, Recorder, TlsTestCase
 
 NODE_PURPOSES = [purpose for purpose in Purpose if purpose is not Purpose.CLIENT]
@@ -132,16 +133,18 @@ class DataTests(TlsTestCase):
     def test_handshakes_take_turns(self) -> None:
         """A port begins few handshakes in one turn of the reactor, and all of them in the end."""
         port, context = Port(self, self.tls, "http"), self.context()
+        self.patch(scheduler, "TURN_STEPS", 10)
         for _ in range(25):
             port.attach(Client(context))
         for client, server in self.wires:
             server.protocol.dataReceived(client.value())
             client.clear()
         answered = []
-        self.clock.callLater(0, lambda: answered.append(sum(bool(server.value()) for _, server in self.wires)))
+        count = lambda: answered.append(sum(bool(server.value()) for _, server in self.wires))  # noqa: E731
+        self.clock.callLater(0, self.clock.callLater, 0, count)
         self.clock.advance(0)
         self.pump()
-        self.assertEqual((answered, {each.received for each in port.accepted}), ([HANDSHAKES_PER_TURN], {b"hello"}))
+        self.assertEqual((answered, {each.received for each in port.accepted}), ([10], {b"hello"}))
 
 
 class IdentityTests(TlsTestCase):

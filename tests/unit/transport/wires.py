@@ -21,12 +21,20 @@ from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.reactor_calls import INodeReactor
+from raftkv.transport.scheduler import Scheduler
 from raftkv.transport.tls_endpoints import MemberDialer, PortKind, TlsListener
 
 
 @implementer(INodeReactor)
 class NodeClock(Clock):
     """Has the additional methods of a node's reactor."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._scheduler = Scheduler(self.seconds, soon=self.call_soon, after_events=self.call_soon)
+
+    def get_scheduler(self) -> Scheduler:
+        return self._scheduler
 
     def call_soon(self, call: Any) -> None:
         """Call a function in the next turn."""
@@ -118,9 +126,10 @@ class Port:
         endpoint: Any = self
         TlsListener(tls, endpoint, kind).listen(Factory.forProtocol(accept))
 
-    def listen(self, factory: Any) -> None:
+    def listen(self, factory: Any) -> Deferred[None]:
         """Keep the factory."""
         self._factory = factory
+        return succeed(None)
 
     def connect(self, factory: Any) -> Deferred[Any]:
         """Connect a new protocol."""

@@ -1,0 +1,168 @@
+"""Shares the turns of a reactor among the clients of all ports, so that no turn grows with their number.
+
+Work for a client is done at once while the turn is short, and otherwise in a later one. Work for Raft never passes
+through here. The scheduler refuses nothing, but reports how long input has waited. ``docs/decisions/pauses.md`` has the
+reasons.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from enum import IntEnum
+from functools import partial
+from math import inf
+from typing import Final, TypeVar
+
+UNTIMED_STEPS: Final = 32  #: between two turns that are timed, so that a quiet node does not read the clock
+TURN_STEPS: Final = 256  #: also bounds the work that steps leave to the end of their turn, such as sending
+TURN_SECONDS: Final = 0.02
+
+Step = Callable[[], object]
+_Item = TypeVar("_Item")
+
+
+class Lane(IntEnum):
+    """The queues of a scheduler. Output may use a whole turn; the other lanes get equal shares of the rest."""
+
+    OUTPUT = 0  #: responses, and other work that the node has begun
+    RENEWALS = 1  #: events of connections that renew leases
+    ARRIVALS = 2  #: new connections, and their handshakes
+    REQUESTS = 3  #: events of all other connections
+
+
+@dataclass(slots=True)
+class Place:
+    """How the events of one socket are scheduled. Its transport has this as the attribute ``place``.
+
+    :ivar lane: ``None`` if they never wait, like those of a socket without a place.
+    :ivar is_waiting: whether an event waits, so that the connection only seems idle.
+    """
+
+    lane: Lane | None = Lane.REQUESTS
+    is_waiting: bool = False
+
+
+def place_of(transport: object) -> Place:
+    """Return the place of a transport; one without effect if it has none."""
+    return getattr(transport, "place", None) or Place()
+
+
+class Scheduler:
+    """The work that waits for a turn of one reactor.
+
+    :param soon: see :class:`~raftkv.transport.reactor_calls.INodeReactor`; likewise ``after_events``.
+    :param limits_turns: if false, only steps that are passed to :meth:`add` wait.
+    :ivar max_wait_seconds: returns after which wait a request may be refused; 0 for never.
+    :ivar waited_seconds: of the step that is running; 0 if it has not waited.
+    :ivar is_serving: whether a step that has waited is running.
+    """
+
+    def __init__(
+        self,
+        seconds: Callable[[], float],
+        *,
+        soon: Callable[[Step], object],
+        after_events: Callable[[Step], object],
+        limits_turns: bool = True,
+    ) -> None:
+        self.max_wait_seconds: Callable[[], float] = float
+        self.waited_seconds = 0.0
+        self.is_serving = False
+        self._seconds = seconds
+        self._soon = soon
+        self._after_events = after_events
+        self._limits_turns = limits_turns
+        self._lanes: list[deque[tuple[float, Step]]] = [deque() for _ in Lane]
+        self._untimed = 0 if limits_turns else -inf
+        self._is_timing = False  # while a call of _end_turn or _take_turn is due
+        self._turn_ends = 0.0
+        self._steps_left = 0  # none while a step waits, so that later ones do not overtake it
+
+    @property
+    def waiting_requests(self) -> int:
+        """The number of connections that wait in the lane of ordinary requests."""
+        return len(self._lanes[Lane.REQUESTS])
+
+    def must_wait(self, size: int = 1) -> bool:
+        """Count a step, and return whether it has to be passed to :meth:`add`.
+
+        :param size: how many requests or events are at hand; many let the timing begin at once.
+        """
+        if self._is_timing:
+            self._steps_left -= 1
+            return self._limits_turns and (self._steps_left < 0 or self._seconds() > self._turn_ends)
+        self._untimed += size
+        if self._untimed >= UNTIMED_STEPS:
+            self._untimed = 0
+            self._begin_timing()
+        return False
+
+    def add(self, step: Step, lane: Lane = Lane.OUTPUT) -> None:
+        """Run a step in one of the next turns."""
+        if not self._is_timing:
+            self._begin_timing()
+        self._steps_left = 0
+        self._lanes[lane].append((self._seconds(), step))
+
+    def run(self, step: Step, lane: Lane = Lane.OUTPUT) -> None:
+        """Run a step at once if this turn has time left, or else in one of the next."""
+        if self.must_wait():
+            self.add(step, lane)
+        else:
+            step()
+
+    def run_each(self, step: Callable[[_Item], object], items: Iterable[_Item]) -> None:
+        """Run a step for each of the present items. An item may have ended by the time of its step."""
+        remaining = deque(items)
+        while remaining and not self.must_wait():
+            step(remaining.popleft())
+        if remaining:
+            self.add(partial(self._run_next, step, remaining))
+
+    def _run_next(self, step: Callable[[_Item], object], remaining: deque[_Item]) -> None:
+        item = remaining.popleft()
+        if remaining:
+            self._lanes[Lane.OUTPUT].append((self._seconds(), partial(self._run_next, step, remaining)))
+        step(item)
+
+    def _begin_timing(self) -> None:
+        self._is_timing = True
+        self._steps_left, self._turn_ends = TURN_STEPS, self._seconds() + TURN_SECONDS
+        self._soon(self._end_turn)
+
+    def _end_turn(self) -> None:
+        if any(self._lanes):
+            # Among the events, so that what a step leaves to the end of its turn precedes the next event of its socket.
+            self._after_events(self._take_turn)
+        else:
+            self._is_timing = False
+
+    def _take_turn(self) -> None:
+        busy = [lane for lane in Lane if self._lanes[lane]]
+        ends, steps_left = self._seconds() + TURN_SECONDS, TURN_STEPS
+        self.is_serving = True
+        try:
+            for number, lane in enumerate(busy):
+                shares, now = 1 if lane is Lane.OUTPUT else len(busy) - number, self._seconds()
+                steps_left -= self._serve(lane, steps_left // shares, now + (ends - now) / shares)
+        finally:
+            self.is_serving, self.waited_seconds = False, 0.0
+            if not any(self._lanes):  # else the responses of this turn would wait, and then the next requests, for ever
+                self._steps_left, self._turn_ends = TURN_STEPS, self._seconds() + TURN_SECONDS
+            self._soon(self._end_turn)
+
+    def _serve(self, lane: Lane, max_steps: int, ends: float) -> int:
+        """Run at least one step of a lane, and return how many have run."""
+        queue, count, now = self._lanes[lane], 0, self._seconds()
+        late_seconds = (lane is Lane.REQUESTS and self.max_wait_seconds()) or inf
+        while queue and (not count or (count < max_steps and now <= ends)):
+            # A refusal costs half as much as a small request. In strict order, there may be time for nothing else.
+            takes_newest = count % 3 and now - queue[0][0] > late_seconds
+            added, step = queue.pop() if takes_newest else queue.popleft()
+            self.waited_seconds = now - added
+            count += 1
+            step()
+            now = self._seconds()
+        return count

@@ -1,0 +1,63 @@
+"""Violations of the rules for work that waits for a later turn of the reactor."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+SCHEDULER = "raftkv/transport/scheduler.py"
+REACTOR = "raftkv/daemon/node_reactor.py"
+READS = "raftkv/server/requests/read_barriers.py"
+
+
+def _mutant(name: str, rule: str, edit: Edit, hint: str) -> Mutant:
+    return Mutant(name=name, rule=rule, reference="our design", edits=(edit,), hints=(hint,))
+
+
+MUTANTS = (
+    _mutant(
+        "response-overtakes-waiting-one",
+        "While a step waits for a turn, later ones wait too.",
+        Edit(SCHEDULER, "        self._steps_left = 0\n", ""),
+        "tests.unit.transport.test_scheduler",
+    ),
+    _mutant(
+        "members-wait-behind-clients",
+        "The sockets of members are read in every turn.",
+        Edit(REACTOR, "and place.lane is not None and must_wait", "and must_wait"),
+        "tests.unit.daemon.test_node_reactor",
+    ),
+    _mutant(
+        "paused-socket-is-read",
+        "A socket that was paused while its event waited is not read.",
+        Edit(REACTOR, "event & (wanted | ", "event & (_EPOLLIN | wanted | "),
+        "tests.unit.daemon.test_node_reactor",
+    ),
+    _mutant(
+        "postponed-read-of-replaced-state",
+        "A read that has waited for a turn is served only from a readable state.",
+        Edit(READS, "if error is None and not self._state_machine.is_readable:", "if False:"),
+        "tests.unit.server.test_reads",
+    ),
+    _mutant(
+        "postponed-read-outlasts-interruption",
+        "A read that waits for a turn fails like other pending reads.",
+        Edit(READS, "{read: error or reason() for", "{read: error for"),
+        "tests.unit.server.test_reads",
+    ),
+    _mutant(
+        "watch-outlasts-its-right-in-long-turn",
+        "A watch that has lost its right gets no event while the report of its end waits.",
+        Edit(
+            "raftkv/access/guarded_requests.py",
+            "        self.cancel()\n        self._receiver = receiver",
+            "        pass",
+        ),
+        "tests.unit.access.test_revocation",
+    ),
+    _mutant(
+        "relayed-input-overtakes",
+        "Input from a worker stays behind that of its connection which waits for a turn.",
+        Edit("raftkv/workers/tunnels.py", 'b"".join(self._input)', 'b"".join(self._input[::-1])'),
+        "tests.unit.ports.test_overload",
+    ),
+)

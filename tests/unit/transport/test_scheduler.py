@@ -1,0 +1,103 @@
+"""The scheduler that shares the turns of a reactor among all clients."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.transport.reactor_calls import reactor_calls
+from raftkv.transport.scheduler import TURN_SECONDS, TURN_STEPS, UNTIMED_STEPS, Lane, Scheduler
+
+
+class SchedulerTests(SynchronousTestCase):
+    def setUp(self):
+        self.now, self.due, self.done = 0.0, [], []
+        self.scheduler = Scheduler(lambda: self.now, soon=self.due.append, after_events=lambda call: call())
+
+    def step(self, name, seconds=0.0):
+        self.now += seconds
+        self.done.append(name)
+
+    def add(self, lane, count, seconds=0.0):
+        for _ in range(count):
+            self.scheduler.add(partial(self.step, lane, seconds), lane)
+
+    def turn(self):
+        """Run a turn, and return what it has done."""
+        self.done = []
+        self.due.pop()()
+        return self.done
+
+    def test_order(self):
+        """Steps run at once until the turn has had many, and then in order, a limited number in each turn."""
+        for number in range(1000):
+            self.scheduler.run(partial(self.step, number))
+        turns = [self.done]
+        while self.due:
+            turns.append(self.turn())
+        self.assertEqual([number for turn in turns for number in turn], [*range(1000)])
+        self.assertEqual([*map(len, turns[:2])], [UNTIMED_STEPS + TURN_STEPS, TURN_STEPS])
+        self.assertFalse(self.scheduler.must_wait())
+
+    def test_no_overtaking(self):
+        """While a step waits, a new one waits too, also in a turn that has done nothing yet."""
+        self.add(Lane.OUTPUT, TURN_STEPS + 1)
+        self.turn()
+        self.assertTrue(self.scheduler.must_wait())
+
+    def test_catching_up(self):
+        """The turn that runs the last waiting step serves its responses at once."""
+        self.add(Lane.REQUESTS, 1)
+        self.turn()
+        self.assertFalse(self.scheduler.must_wait())
+
+    def test_time(self):
+        """A long turn takes no further steps."""
+        self.scheduler.must_wait(UNTIMED_STEPS)
+        self.scheduler.run_each(partial(self.step, seconds=0.3 * TURN_SECONDS), range(10))
+        self.assertEqual([self.done, self.turn(), self.turn()], [[0, 1, 2, 3], [4, 5, 6, 7], [8, 9]])
+
+    def test_shares(self):
+        """Keepalives and requests do not wait for each other, or for slow handshakes."""
+        self.add(Lane.ARRIVALS, 1000, TURN_SECONDS / 10)
+        self.add(Lane.REQUESTS, 1000, TURN_SECONDS / 100)
+        self.add(Lane.RENEWALS, 3)
+        counts = Counter(self.turn())
+        self.assertEqual(counts[Lane.RENEWALS], 3)
+        self.assertIn(counts[Lane.ARRIVALS], (5, 6))
+        self.assertIn(counts[Lane.REQUESTS], range(39, 52))
+
+    def test_output_first(self):
+        """Hardly any input is read while responses wait, so that they cannot pile up."""
+        self.add(Lane.REQUESTS, 10)
+        self.add(Lane.OUTPUT, 1000)
+        self.assertEqual(Counter(self.turn()), {Lane.OUTPUT: TURN_STEPS, Lane.REQUESTS: 1})
+
+    def test_late_requests(self):
+        """Only ordinary requests may overtake those that are late, and each step learns its wait."""
+        self.scheduler.max_wait_seconds = lambda: 0.5
+        for lane, expected in ((Lane.REQUESTS, [3, 0, 1, 2]), (Lane.RENEWALS, [3, 2, 1, 0])):
+            for _ in range(4):
+                self.now += 1
+                self.scheduler.add(lambda: self.step(self.scheduler.waited_seconds), lane)
+            self.assertEqual(self.turn(), expected)
+        self.assertEqual(self.scheduler.waited_seconds, 0)
+
+    def test_error(self):
+        """An error reaches the reactor, and the other steps run in the next turn."""
+        self.add(Lane.OUTPUT, 1)
+        self.scheduler.run_each(lambda number: self.step(1 // number), [0, 1])
+        self.assertRaises(ZeroDivisionError, self.turn)
+        self.assertEqual(self.turn(), [1])
+
+    def test_other_reactor(self):
+        """On Twisted's own reactor, only the steps that are added wait."""
+        clock = Clock()
+        scheduler = reactor_calls(clock).scheduler
+        scheduler.add(partial(self.step, "added"))
+        scheduler.run_each(self.step, range(1000))
+        clock.advance(0)
+        self.assertEqual((self.done, clock.getDelayedCalls()), ([*range(1000), "added"], []))
