@@ -140,7 +140,10 @@ class PasswordChecks:
 
         Equal attempts share one place in the queue, as those of a pool of connections that has just started.
         Those from other addresses share only a success: each failure has to count for its own address.
+        A password that has just failed is not hashed again: programs with an outdated one repeat it for hours.
         """
+        if (failures := self._failures.get(attempt.source)) is not None and self._digest(attempt) in failures.times:
+            return succeed(self._count(False, attempt))
         result: Deferred[bool] = Deferred()
         waiting = self._pending.setdefault(self._digest(attempt), [])
         waiting.append((attempt, result))

@@ -173,6 +173,14 @@ class GuessingTests(ServedClusterTestCase):
             self.expect(401, SELF, basic("root", "last year's"))
         self.expect(200, SELF, basic("root"))
 
+    def test_repeats_are_not_hashed(self) -> None:
+        """A wrong password is hashed once, whether or not its user exists, and works once it is the user's."""
+        for user in ("root", "missing") * 10:
+            self.expect(401, LOGIN, body={"user": user, "password": "next year's"})
+        self.assertEqual(len(self.hashed), 2)
+        self.control("PUT /v1/auth/users/root", {"password_hash": cheap_hash("next year's")})
+        self.expect(200, LOGIN, body={"user": "root", "password": "next year's"})
+
     def test_parallel_guesses(self) -> None:
         """Guesses that are already queued meet the limit too."""
         self.assertEqual(self.statuses([basic("root", str(n)) for n in range(65)]), [401] * 5 + [429] * 60)
