@@ -457,13 +457,12 @@ class ElectionProgram:
         try:
             result: T = await self._engine.runtime.interruptible(work, lock.keeper.lost)
         except Exception as error:
-            causes = _leaves(error)
-            if not all(isinstance(cause, RaftKVError | Stopped) for cause in causes):
+            if not all(isinstance(cause, RaftKVError | Stopped) for cause in _leaves(error)):
                 raise
             was_lost = await lock.release_after_work(has_failed=True)
             # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
-            if all(remedy_of(cause) is not Remedy.PROGRAM for cause in causes):
-                await recovery.pause(causes[0])
+            if all(remedy_of(cause) is not Remedy.PROGRAM for cause in _leaves(error)):
+                await recovery.pause(_leaves(error)[0])
             elif not was_lost:
                 raise
             return []

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.tools.mutants.mutant import Edit, Mutant
 
 LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
+RECOVERY = "raftkv/client/programs/recovery.py"
 RETRY = "raftkv/client/retry.py"
 
 MUTANTS = (
@@ -28,6 +29,27 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(LOCK_PROGRAM, "        if tenure.is_released:\n", "        if False:\n"),),
         hints=("tests.unit.client.test_granting",),
+    ),
+    Mutant(
+        name="lead-retries-wrong-credentials",
+        rule="Wrong credentials fail at the start.",
+        reference="our design",
+        edits=(Edit(RECOVERY, "self.is_accepted or remedy is not Remedy.ACCESS", "True"),),
+        hints=("tests.unit.client.test_recovery",),
+    ),
+    Mutant(
+        name="waiting-candidate-counts-as-starting",
+        rule="A candidate that was queued outlasts the replacement of its token.",
+        reference="our design",
+        edits=(Edit(LOCK_PROGRAM, "math.inf if recovery.is_accepted else 0.0", "math.inf"),),
+        hints=("tests.unit.client.test_recovery",),
+    ),
+    Mutant(
+        name="provisional-copy-counts-as-current",
+        rule="A cache is not current, and max_stale refuses reads, until a leader has filled it.",
+        reference="our design",
+        edits=(Edit("raftkv/client/programs/cache_program.py", "max(0.0, now - self.read_at)", "0.0"),),
+        hints=("tests.unit.client.test_recovery",),
     ),
     Mutant(
         name="update-drops-lease",

@@ -20,7 +20,7 @@ import raftkv
 from raftkv.client import KVClient, NativeClient, aio, sync
 from raftkv.client.programs import cache_program
 from raftkv.client.runtime import Flag
-from raftkv.errors import BadRequest, Conflict, LockNotHeld, RaftKVError
+from raftkv.errors import BadRequest, Conflict, Forbidden, LockNotHeld, RaftKVError
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
 from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, FlavouredTestCase
 from tests.unit.client.forking import Child
@@ -192,6 +192,18 @@ class BlockingForkTests(ForkTests):
         self.assertEqual(flags["a"], "later")
         self.leave(flags)
         self.in_child(lambda: str(self.assertRaises(Conflict, len, flags))).result()
+
+    def test_cache_without_a_cluster(self) -> None:
+        """With ``start_within``, a child that no node serves begins with the parent's copy, which is not current."""
+        self.client.set("flags/a", "parent")
+        flags = self.enter(self.client.cache("flags/", start_within=90, fallback={"a": "fallback"}))
+
+        def refuse(_: object) -> None:
+            raise Forbidden("no role")
+
+        self.cluster.before["GET /v1/kv"] = refuse
+        self.assertEqual(self.in_child(lambda: (flags["a"], flags.is_current)).result(), ("parent", False))
+        self.leave(flags)
 
     def test_cache_read_while_it_starts(self) -> None:
         """While one thread of a child starts the cache, another one does not get the parent's old content."""

@@ -471,6 +471,7 @@ class TimingTests(ClientTestCase):
         waiting = leaders.__anext__()
         self.refuse_for(100, 503, "no_leader")
         self.error_of(limited, errors.RequestTimeout)
+        self.assertNoResult(waiting)
         while self.treq.last.responding.called:
             self.clock.advance(0.25)
         self.treq.last.answer(200, EMPTY_PAGE)
