@@ -28,7 +28,7 @@ GRANTED: Final = 0  # created by a client
 OF_KEY: Final = 1  # created by a put for its key; ends when it has neither a key nor a ticket
 OF_LOCK: Final = 2  # created for the ticket with the same number; ends with it
 
-_FEW_KEYS: Final = 64  # so many are sorted for each request
+FEW_KEYS: Final = 64  #: of a small lease or delete: so many are sorted for each request, and wait for no memory
 _MOVED_AT_ONCE: Final = 8  # entries of an old heap, for each new deadline
 
 PackedLease = tuple[int, int, int, int]  #: its number, then the lease
@@ -90,6 +90,29 @@ class Deadlines:
                 heapq.heapreplace(heap, (present, number))
             yield from budget.spend(1)
         return None
+
+    def due(self, now_ms: int) -> list[int]:
+        """Return all numbers whose deadline has passed, in any order. It visits all entries, and changes none."""
+        noted = {number for at_ms, number in chain(self._old, self._heap) if at_ms <= now_ms}
+        return [number for number in noted if (at_ms := self._deadline(number)) is not None and at_ms <= now_ms]
+
+    def due_in_order(self, now_ms: int) -> Iterator[int | None]:
+        """Yield them in order, and ``None`` for each other entry that is visited, so that a caller can stop early."""
+        heaps, seen = (self._heap, self._old), set()
+        # Each item is an entry with its heap and its place there; a corrected one has no place.
+        front = sorted([(*heap[0], which, 0) for which, heap in enumerate(heaps) if heap])
+        while front and front[0][0] <= now_ms:
+            at_ms, number, which, place = heapq.heappop(front)
+            for child in range(2 * place + 1, min(2 * place + 3, len(heaps[which]))) if place >= 0 else ():
+                heapq.heappush(front, (*heaps[which][child], which, child))
+            present = self._deadline(number)
+            if present == at_ms and number not in seen:
+                seen.add(number)
+                yield number
+                continue
+            if present is not None and present > at_ms:
+                heapq.heappush(front, (present, number, which, -1))
+            yield None
 
     def earliest_ms(self) -> int | None:
         """Return the earliest deadline, or ``None``. That may take long."""
@@ -181,6 +204,14 @@ class Leases:
         """Return the number of keys of a lease."""
         return len(self._keys.get(number, ()))
 
+    def largest(self) -> int:
+        """Return the lease with the most keys; 0 if all have only a few."""
+        return max(self._ordered, key=self.key_count, default=0)
+
+    def has_large_due(self, now_ms: int) -> bool:
+        """Return whether the deadline of a lease with more than a few keys has passed."""
+        return any(self.key_count(number) > FEW_KEYS and not self.is_alive(number, now_ms) for number in self._ordered)
+
     def numbers(self) -> list[int]:
         """Return the numbers of all leases, in order."""
         return sorted(self._by_number)
@@ -263,7 +294,7 @@ class Leases:
         keys.add(key)
         if (ordered := self._ordered.get(number)) is not None:
             ordered.add(key)
-        elif len(keys) > _FEW_KEYS:
+        elif len(keys) > FEW_KEYS:
             ordered = self._ordered[number] = OrderedKeys()
             ordered.extend(sorted(keys))
 

@@ -97,6 +97,18 @@ def retained_bytes(parts: Sequence[Any]) -> int:
     return replaced_bytes(parts) + object_bytes(parts)
 
 
+def deleted_bytes(parts: Sequence[Any]) -> int:
+    """Return the memory of the records that they have deleted, on a node with an engine."""
+    size_bytes = 0
+    for stored, record, old in () if all(parts[1::3]) else slots_in(parts):
+        if type(stored) is not bytes:
+            size_bytes += stored.deleted_bytes if type(stored) is LargeRevision else deleted_bytes(stored)
+        elif record is None:
+            is_small = type(old) is tuple and type(old[0]) is bytes and len(old[0]) < LARGE_VALUE_BYTES
+            size_bytes += RECORD_BYTES + _TOMBSTONE_BYTES + len(stored) + (len(old[0]) if is_small else 0)
+    return size_bytes
+
+
 def _nested(parts: Sequence[Any]) -> list[Any]:
     """Return the blocks and large revisions that stand in place of keys."""
     return [stored for stored in parts[::3] if type(stored) is not bytes]
@@ -122,14 +134,18 @@ class LargeRevision:
     Ranges and leases delete their keys in order, so the blocks form a few ascending runs, which are bisected.
 
     :ivar blocks: only for reading.
-    :ivar replaced_bytes: the result of that function for all blocks; likewise ``object_bytes`` and ``put_count``.
+    :ivar replaced_bytes: the result of that function for all blocks; likewise ``object_bytes``, ``deleted_bytes`` and
+        ``put_count``.
     """
 
-    __slots__ = ("_firsts", "_offsets", "_runs", "blocks", "object_bytes", "put_count", "replaced_bytes")
+    __slots__ = (
+        *("_firsts", "_offsets", "_runs", "blocks"),
+        *("deleted_bytes", "object_bytes", "put_count", "replaced_bytes"),
+    )
 
     def __init__(self, blocks: Iterable[Block] = ()) -> None:
         self.blocks: list[Block] = []
-        self.replaced_bytes = self.object_bytes = self.put_count = 0
+        self.replaced_bytes = self.object_bytes = self.deleted_bytes = self.put_count = 0
         self._firsts: list[bytes] = []  # the first key of each block
         self._offsets = [0]  # number of slots before each block, and of all slots
         self._runs: list[range] = []  # of blocks, the longest first; empty until the next search
@@ -157,6 +173,7 @@ class LargeRevision:
     def _count(self, block: Block, sign: int) -> None:
         self.replaced_bytes += sign * replaced_bytes(block)
         self.object_bytes += sign * object_bytes(block)
+        self.deleted_bytes += sign * deleted_bytes(block)
         self.put_count += sign * put_count(block)
 
     def copy(self) -> LargeRevision:

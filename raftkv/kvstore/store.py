@@ -148,8 +148,7 @@ class Store:
         This does not change the state. Applying entries frees some, too.
         """
         self._sessions.reap()
-        # Not during an entry: a failing transaction could put back a tombstone that would then never be freed.
-        return not self._is_discarded and (self.is_applying or self._records.tidy(limit))
+        return not self._is_discarded and self._records.tidy(limit)
 
     # -- status ------------------------------------------------------------------------------------------------------
 
@@ -505,6 +504,11 @@ class Store:
         return self._records.history.last_replacing(size_bytes)
 
     # -- leases and locks ----------------------------------------------------------------------------------------
+
+    #: The leases with their keys and deadlines; only for reading.
+    lease_table: Leases = _read_only("_leases_and_locks.leases")
+    #: Likewise the tickets of the locks.
+    lock_table: Locks = _read_only("_leases_and_locks.locks")
 
     @property
     def next_deadline_ms(self) -> int | None:

@@ -136,7 +136,7 @@ MUTANTS = (
         name="revert-forgets-a-ghost",
         rule="A deleted key that a refused transaction would have created stays in the list of deleted keys.",
         reference="our design",
-        edits=(Edit(RECORDS, "        elif type(before) is int:\n            self.tombstones.add(key, before)\n", ""),),
+        edits=(Edit(RECORDS, "elif type(before) is int and before >=", "elif False and before >="),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
