@@ -17,11 +17,11 @@ from raftkv.cli.argument_parsing import DashedArguments, Duration, read_standard
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure
-from raftkv.cli.printing import counted, fields_of_key, json_line, one_line, record_fields
+from raftkv.cli.printing import counted, fields_of_key, json_line, one_line, progress_bar, record_fields
 from raftkv.key_text import encode_key
 
 if TYPE_CHECKING:
-    from raftkv.client import Fence, Page, Record
+    from raftkv.client import DeletedRange, Fence, KVClient, Page, Record
 
 _CONSISTENCIES = ("linearizable", "lease", "stale")
 _PAGE_SIZE = 1000
@@ -179,6 +179,11 @@ def _value(value: str | None, file: str | None) -> bytes:
 @click.command(cls=DashedArguments)
 @click.argument("key", shell_complete=complete_key)
 @click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY, in one revision.")
+@click.option(
+    "--in-parts",
+    is_flag=True,
+    help="With --prefix: delete the keys in many revisions, so that any number passes. Needs the right to read.",
+)
 @click.option("--yes", is_flag=True, help="With --prefix and an empty KEY: delete all keys without a question.")
 @_condition_options
 @lock_option
@@ -187,6 +192,7 @@ def delete(
     calls: ClusterCalls,
     key: str,
     prefix: bool,
+    in_parts: bool,
     yes: bool,
     if_exists: bool,
     if_revision: int | None,
@@ -199,8 +205,10 @@ def delete(
     if prefix:
         if if_exists or if_revision is not None:
             raise click.UsageError("--if-exists and --if-revision are for one KEY.")
-        _delete_prefix(calls, key, yes, lock)
+        _delete_prefix(calls, key, lock, yes=yes, in_parts=in_parts)
         return
+    if in_parts:
+        raise click.UsageError("--in-parts needs --prefix.")
     with calls.client() as client:
         result = client.delete(key, if_exists=if_exists, if_mod_revision=if_revision, lock=lock)
     calls.show(
@@ -209,7 +217,7 @@ def delete(
     )
 
 
-def _delete_prefix(calls: ClusterCalls, prefix: str, yes: bool, lock: Fence | None) -> None:
+def _delete_prefix(calls: ClusterCalls, prefix: str, lock: Fence | None, *, yes: bool, in_parts: bool) -> None:
     with calls.client() as client:
         if not prefix and not yes:
             where = f"namespace {calls.settings.namespace}" if calls.settings.namespace else "cluster"
@@ -217,11 +225,37 @@ def _delete_prefix(calls: ClusterCalls, prefix: str, yes: bool, lock: Fence | No
             if not sys.stdin.isatty():
                 raise Failure(f"add --yes to delete all {keys}", "not_confirmed")
             click.confirm(f"Delete all {keys}?", abort=True, err=True)
-        result = client.delete_prefix(prefix, lock=lock)
+        result = _delete_in_parts(client, prefix, lock) if in_parts else client.delete_prefix(prefix, lock=lock)
     calls.show(
         {"deleted": result.deleted, "revision": result.revision},
         f"{counted(result.deleted, 'key')} deleted, revision {result.revision}",
     )
+
+
+def _delete_in_parts(client: KVClient, prefix: str, lock: Fence | None) -> DeletedRange:
+    """Delete the first page of a prefix until none is left. The cluster compacts the deleted keys when it has to."""
+    from raftkv.client import Compacted, DeletedRange, Overloaded
+    from raftkv.kvstore.leases import FEW_KEYS
+
+    deleted, limit = 0, _PAGE_SIZE
+    with progress_bar("deleting") as show:
+        while True:
+            try:
+                page = client.page(prefix=prefix, limit=limit, keys_only=True)
+                if not (keys := page.keys):
+                    return DeletedRange(deleted=deleted, revision=page.revision)
+                show(deleted, deleted + page.count)
+                part = client.delete_range(start=keys[0], end=f"{keys[-1]}\0", lock=lock)
+            except Compacted:
+                continue  # while the page was read
+            except Overloaded:
+                if limit == FEW_KEYS:
+                    raise
+                limit = FEW_KEYS  # such a delete does not wait for a slow voter
+                continue
+            deleted += part.deleted
+            if page.next is None:
+                return DeletedRange(deleted=deleted, revision=part.revision)
 
 
 @click.command(cls=DashedArguments)

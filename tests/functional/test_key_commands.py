@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 
+from raftkv.client import KVClient
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import RAFTKV
 
@@ -59,6 +60,16 @@ class KeyCommandTests(CommandTestCase):
         self.expect("Error: add --yes to delete all 2 keys of the cluster\n", "delete", "--prefix", "", status=1)
         self.expect("2 keys deleted, revision 6\n", "delete", "--prefix", "", "--yes")
         self.expect("of config", "get", "config", "--revision", "5")
+
+    def test_delete_in_parts(self) -> None:
+        """A prefix is deleted in several revisions, with its binary keys, and without its neighbours."""
+        with KVClient(self.variables["RAFTKV_ADDRESSES"]) as client:
+            client.put_many(dict.fromkeys((b"a.", b"a/\xfe", b"a0", *(b"a/%d" % n for n in range(2100))), b""))
+            revision = client.page(limit=1).revision + 3
+        self.expect(f"2,101 keys deleted, revision {revision}\n", "delete", "--prefix", "--in-parts", "a/")
+        self.expect(f"0 keys deleted, revision {revision}\n", "delete", "--prefix", "--in-parts", "a/")
+        self.expect("a.\na0\n", "ls", "-r")
+        self.assertIn("--in-parts needs --prefix", self.raftkv("delete", "--in-parts", "a.").stderr)
 
     def test_get_is_light(self) -> None:
         """``get`` imports neither the client library nor Twisted, which would take most of its time."""
