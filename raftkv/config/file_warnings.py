@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from raftkv.config.node_config import Address, NodeConfig
+from raftkv.config.node_config import MIB, Address, NodeConfig
+
+#: The smallest memory limit for which the defaults are made; below it, those in bytes follow the limit.
+LEAST_MEMORY_BYTES = 512 * MIB
 
 
 def file_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
@@ -13,6 +16,12 @@ def file_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
     for warning in config.warnings:
         key, _, text = warning.partition(": ")
         yield key, text
+    if 0 < (limit_bytes := config.limits.max_memory_bytes) < LEAST_MEMORY_BYTES:
+        yield (
+            "limits.maxMemoryBytes",
+            f"{limit_bytes // MIB} MiB leave little room for data, history and requests; expected at least "
+            f"{LEAST_MEMORY_BYTES // MIB} MiB",
+        )
     yield from _member_warnings(config)
     yield from _address_warnings(config)
 

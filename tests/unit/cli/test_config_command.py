@@ -135,6 +135,7 @@ class ConfigCommandTests(SynchronousTestCase):
             (', c: "c.example:8082"', "", 8, "2 members tolerate no failed nodes, as 1 would; expected an odd number"),
             ("c.example:8082", "b.example:8083", 8, "b and c are on b.example and fail together; expected a machine"),
             ('{a: "a.example', '{a: "x.example', 8, "a has x.example:8082; expected raft.advertisedAddr, a.example:8"),
+            ("limits.", "limits.maxMemoryBytes: 128MiB\nlimits.", 13, "128 MiB leave little room for data, history"),
             ('rpcAddr: ":8081"', "# none", None, "rpcAddr: other machines cannot reach 127.0.0.1:8081; expected :8081"),
             ("limits.", "httpAdvertisedAddr: 'localhost:1'\nlimits.", 13, "other machines cannot reach localhost:1"),
         ):
