@@ -544,18 +544,22 @@ class PastStates:
     :ivar hits: how many of them were used; counted by the reader.
     """
 
-    __slots__ = ("_blocks", "_credit", "hits", "states")
+    __slots__ = ("_blocks", "_credit", "_history", "hits", "states")
 
     def __init__(self, history: History, revision: int) -> None:
         self.states: dict[bytes, Previous] = {}
         self.hits = 0
+        self._history = history
         is_loaded = history.first_revision <= revision + 1  # loading postponed changes would be a pause
         self._blocks = history.blocks_after(revision) if is_loaded else iter(())
         self._credit = PORTION_KEYS  # in changes
 
-    def read_on(self) -> None:
-        """Read the changes that are due, since a key has to go back through several versions."""
-        self._credit += _CHANGES_PER_KEY
+    def read_on(self, changed: int) -> None:
+        """Read the changes that are due, since a key has to go back through several versions.
+
+        :param changed: the revision of the next one. Each step back searches the keys of such a revision.
+        """
+        self._credit += _CHANGES_PER_KEY + len(self._history.blocks(changed)[0]) // _STRIDE
         while self._credit + _CHANGES_PER_KEY * self.hits > 0 and (block := next(self._blocks, None)) is not None:
             deque(map(self.states.setdefault, block[::_STRIDE], block[2::_STRIDE]), maxlen=0)
             self._credit -= len(block) // _STRIDE + _CHANGES_PER_KEY

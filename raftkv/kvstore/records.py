@@ -153,7 +153,7 @@ class Records:
                 if steps % INDEXED_VERSIONS == 2:  # most keys need only one step, and then no index
                     changed = self.history.nearer_change(key, revision, changed)
                     if past is not None:
-                        past.read_on()
+                        past.read_on(changed)
                 found = self.history.previous(changed, key)
         return None
 

@@ -117,6 +117,13 @@ class WorkTests(SynchronousTestCase):
             self.assertLess(page, 25)
             self.assertLess(count, 10)
 
+    def test_random_groups(self):
+        """Neither do most keys that transactions have written in random groups among ten times as many others."""
+        puts, chance = [c.put(key, b"") for key in (*KEYS, *(b"o/%d" % number for number in range(2000)))], Random(1)
+        rounds = [chance.sample(puts, len(puts)) for _ in range(10)]
+        page, _ = self.lines(*[c.transaction([], each[at : at + 100]) for each in rounds for at in range(0, 2200, 100)])
+        self.assertLess(page, 50)
+
     def test_quiet_range(self):
         """The work for keys with few of the writes does not grow with the other writes."""
         other, puts = c.transaction([], [c.put(b"a", b""), c.put(b"b", b"")]), [c.put(key, b"") for key in KEYS]
