@@ -7,6 +7,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 
 from twisted.logger import Logger
 
@@ -126,6 +127,7 @@ class MemberDirectory:
         return known
 
 
+@lru_cache(maxsize=64)  # an idle leader asks for the same few in each second
 def _is_reachable(address: str) -> bool:
     try:
         return bool(Address.parse(address).host)
