@@ -10,6 +10,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -21,11 +22,14 @@ import click
 import grpc
 
 from benchmarks.load import lease_pauses
+from benchmarks.load.grpc import LIKE_GO
 from benchmarks.load.tenant_watches import Tenants
 from benchmarks.peers.cluster import Cluster, running
 from benchmarks.peers.etcd import PROGRAM, Etcd, EtcdCluster
 from benchmarks.peers.raftkv import Baseline, RaftKV, RaftKVCluster
 from benchmarks.processes import http_get, settle
+from benchmarks.runs import generate
+from raftkv.bench.load import Load
 from raftkv.client.sync import KVClient
 from raftkv.etcd.etcd_messages import METHODS
 
@@ -165,6 +169,26 @@ class Jobs:
         time.sleep(_IDLE_SECONDS)
         return f"{(sum(each.cpu_seconds() for each in servers) - before) * 1000 / _IDLE_SECONDS:.1f} ms"
 
+    def spread_puts(self) -> str:
+        """the leader's time for a put: sent to it, or to all nodes"""
+        return self._spread("put")
+
+    def spread_swaps(self) -> str:
+        """the same for a compare-and-swap"""
+        return self._spread("cas")
+
+    def _spread(self, operation: str) -> str:
+        cluster = self._cluster
+        everywhere = tuple(cluster.http_address(each) for each in range(len(cluster.servers)))
+        leader = cluster.leader()
+        load = Load(generator="closed", protocol="grpc", addresses=(), interface=LIKE_GO, operation=operation)
+        load = replace(load, connections=18, outstanding=500, seconds=2.0, warmup_seconds=0.5)
+        times: list[list[float]] = [[], []]
+        for _ in range(3):
+            for own, addresses in zip(times, ((everywhere[leader],), everywhere), strict=True):
+                own.append(generate(replace(load, addresses=addresses), cluster)["leader_cpu_us"])
+        return ", ".join(f"{median(each):.0f}" for each in times) + " µs"
+
     def dead_client(self) -> str:
         """longest pause when one of 99,000 leases is not renewed"""
         return self._pause(lease_pauses.with_dead_client)
@@ -192,7 +216,14 @@ class Jobs:
 
 
 _JOBS: Final = {name: job for name, job in vars(Jobs).items() if not name.startswith("_")}
-_WITH_THREE_NODES: Final = (Jobs.pages, Jobs.idle, Jobs.dead_client, Jobs.replaced_leases)
+_WITH_THREE_NODES: Final = (
+    Jobs.pages,
+    Jobs.idle,
+    Jobs.spread_puts,
+    Jobs.spread_swaps,
+    Jobs.dead_client,
+    Jobs.replaced_leases,
+)
 _WITH_LONG_HISTORY: Final = (Jobs.versions, Jobs.scattered, Jobs.pages)
 
 

@@ -49,7 +49,8 @@ _HEADLINES: Final[Mapping[_Row, str]] = {
 
 #: By the last word of a figure's name.
 _UNITS = {"second": "/s", "seconds": " s", "ms": " ms", "us": " µs", "mib": " MiB", "kib": " KiB", "percent": " %"}
-_DETAILS = ("p50 ms", "p99 ms", "CPU µs", "MiB")
+_DETAILS = ("p50 ms", "p99 ms", "CPU µs", "leader µs", "MiB")
+_LEADER: Final = "leader's CPU time: raftkv, etcd"
 _COLUMNS = ("workload", "contestant", "median", "spread", *_DETAILS, "errors", "raftkv's figure is (in single rounds)")
 _LEVEL: Final = 1.15  # smaller differences change from run to run
 _PUBLISHED_DIGITS: Final = 2  # the third one changes from run to run
@@ -132,7 +133,7 @@ def show(session: Session, console: Console) -> None:
         if line.work.name != known:
             table.add_section()
         spread = "-" if math.isnan(line.spread) else f"{100 * line.spread:.0f} %"
-        names = ("p50_ms", "p99_ms", "cpu_us", "memory_mib")
+        names = ("p50_ms", "p99_ms", "cpu_us", "leader_cpu_us", "memory_mib")
         cells = (number(line.medians.get(name), _TERMINAL_DIGITS) for name in names)
         what = ": ".join(filter(None, (line.work.title, line.measure.label)))
         median = _figure(line, line.value, _TERMINAL_DIGITS)
@@ -178,7 +179,7 @@ def page(sessions: Sequence[Session]) -> str:
     chosen = [(text, *found[row]) for row, text in PAGE_ROWS.items() if row in found]
     marks = _marks([session for _, _, session in chosen])
     rows = [(text + marks[_setup(session)], *_cells(line), ahead(line)) for text, line, session in chosen]
-    table = _markdown([("", HOME, "etcd", "times better", "ahead"), *rows])
+    table = _with_leaders([("", HOME, "etcd", "times better", "ahead"), *rows], [line for _, line, _ in chosen])
     notes = [f"Rows with{mark}: {setup}." if mark else f"Measured on {setup}." for setup, mark in marks.items()]
     return f"{table}\n\n{_paragraph(notes)}\n"
 
@@ -201,7 +202,8 @@ def details(sessions: Sequence[Session]) -> str:
         times = ratios if line.measure.better == "higher" else [1 / each for each in ratios if each]
         rounds = f"{_range(times)} in {len(times)}" if len(times) > 1 else "one round"
         rows.append((title(line), *_cells(line), rounds, ahead(line), str(sessions.index(session) + 1)))
-    parts = [_markdown([("workload", HOME, "etcd", "times better", "in single rounds", "ahead", "run"), *rows])]
+    head = ("workload", HOME, "etcd", "times better", "in single rounds", "ahead", "run")
+    parts = [_with_leaders([head, *rows], compared_lines(sessions))]
     for place, session in enumerate(sessions, 1):
         facts = session.machine
         where = f"**Run {place}** is of {session.made[:10]}, with revision `{facts['revision']}` and {facts['system']}"
@@ -233,6 +235,18 @@ def _rows(sessions: Sequence[Session]) -> dict[_Row, tuple[Line, Session]]:
 
 def _cells(line: Line) -> tuple[str, str, str]:
     return _figure(line, line.value), _figure(line, line.rivals["etcd"]), number(advantage(line))
+
+
+def _with_leaders(rows: Sequence[Sequence[str]], lines: Sequence[Line]) -> str:
+    """Return a table, and beside each rate the CPU time that a request takes in each leader, if that was measured."""
+    cells = []
+    for line in lines:
+        times = [each.get("leader_cpu_us") for each in (line.medians, line.rival_medians["etcd"])]
+        is_shown = line.measure.figure == "per_second" and None not in times
+        cells.append(", ".join(f"{number(each)}\u00a0µs" for each in times) if is_shown else "")
+    if any(cells):
+        rows = [(*row, cell) for row, cell in zip(rows, (_LEADER, *cells), strict=True)]
+    return _markdown(rows)
 
 
 def _setup(session: Session) -> str:

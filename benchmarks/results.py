@@ -28,6 +28,7 @@ class Line:
 
     :ivar value: the median of its rounds.
     :ivar rivals: for raftkv only: the median of each rival, with the same interface or else its best one.
+    :ivar rival_medians: all figures of these rivals.
     :ivar round_ratios: raftkv's figure divided by that rival's, for each round.
     """
 
@@ -40,6 +41,7 @@ class Line:
     errors: float
     rounds: int
     rivals: Mapping[str, float]
+    rival_medians: Mapping[str, Mapping[str, float]]
     round_ratios: Mapping[str, Sequence[float]]
 
 
@@ -86,14 +88,18 @@ class Session:
                 contestant=each,
                 value=medians[each],
                 spread=spread(values[each]),
-                medians={name: median(self._values(work, each, name)) for name in self._names(work, each)},
+                medians=self._medians(work, each),
                 errors=sum(self._values(work, each, "errors")),
                 rounds=len(values[each]),
                 rivals={rival.rival: medians[rival] for rival in rivals[each]},
+                rival_medians={rival.rival: self._medians(work, rival) for rival in rivals[each]},
                 round_ratios={rival.rival: self._ratios(work, each, rival, measure.figure) for rival in rivals[each]},
             )
             for each in contestants
         ]
+
+    def _medians(self, work: Workload, contestant: Contestant) -> dict[str, float]:
+        return {name: median(self._values(work, contestant, name)) for name in self._names(work, contestant)}
 
     def _ratios(self, work: Workload, ours: Contestant, rival: Contestant, figure: str) -> list[float]:
         own, theirs = self._by_round(work, ours, figure), self._by_round(work, rival, figure)

@@ -241,7 +241,7 @@ def _preload(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestan
 
 
 def generate(load: Load, cluster: Cluster) -> dict[str, Any]:
-    """Run a generator; add the CPU time of all servers, also for one request, and the memory of the largest."""
+    """Run a generator; add the CPU time of all servers, theirs and the leader's for a request, and the most memory."""
     servers = cluster.servers
     generator = Generator(load)
     generator.wait_until_begun()
@@ -250,7 +250,9 @@ def generate(load: Load, cluster: Cluster) -> dict[str, Any]:
     used = [server.cpu_seconds() - old for server, old in zip(servers, before, strict=True)]
     result["server_cpu_seconds"] = sum(used)
     # The requests that are outstanding at the end are served, but not counted.
-    result["cpu_us"] = 1e6 * sum(used) / max(1, result["requests"] + load.outstanding)
+    served = max(1, result["requests"] + load.outstanding)
+    result["cpu_us"] = 1e6 * sum(used) / served
+    result["leader_cpu_us"] = 1e6 * max(used) / served  # no follower has more work under these loads
     result["memory_mib"] = max(server.memory_bytes() for server in servers) / MIB
     return result
 

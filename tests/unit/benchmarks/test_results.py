@@ -200,6 +200,15 @@ class ShownTests(SynchronousTestCase):
         )
         self.assertIn("| reads and writes from 50 Python threads | 1,400/s | 1,100/s | 1.3 |", report.summary([rate]))
 
+    def test_leaders(self) -> None:
+        """A rate has the CPU time of each leader beside it, and a delay does not."""
+        made = [session({"raftkv": [2.0], "etcd": [1.0]}, named(name)) for name in ("threads-50", "put-1")]
+        for sample in (*made[0].samples, *made[1].samples):
+            sample.figures["leader_cpu_us"] = 49.4 if sample.contestant.peer == "raftkv" else 115.1
+        for table in (report.page(made), report.details(made)):
+            cells = [row.split("|")[-2].strip() for row in table.replace("\u00a0", " ").splitlines()[:4]]
+            self.assertEqual((cells[0], sorted(cells[2:])), ("leader's CPU time: raftkv, etcd", ["", "49 µs, 120 µs"]))
+
     def test_details(self) -> None:
         """The details have the ratios of single rounds, the revision, failed requests, and the missing workloads."""
         text = " ".join(report.details([session({"raftkv": [1.0, 2.0], "etcd": [4.0, 4.0]}, named("lock"))]).split())
