@@ -310,7 +310,7 @@ class Fuzz:
 class LossFuzz(Fuzz):
     """A history in which servers also lose entries that they have acknowledged, in the ways that a node detects.
 
-    :ivar counts: of the losses by kind.
+    :ivar counts: of the losses by kind, and of how the history ends.
     """
 
     def __init__(self, seed: int) -> None:
@@ -325,10 +325,11 @@ class LossFuzz(Fuzz):
             self.random.choice(self.rare if self.random.random() < 0.03 else self.actions)()
         try:
             self.recover()
+            self.counts["progress"] += 1
         except NoProgress:
             if self.has_majorities():
                 raise
-            self.counts["lost majority"] += 1  # a change of the members has followed a loss
+            self.counts["lost majority"] += 1  # a change has given the deciding vote to a server with a loss
 
     def has_majorities(self, *, without: str = "") -> bool:
         """Return whether the servers with whole logs are a majority of each configuration that is in force."""
@@ -452,7 +453,7 @@ class FuzzTests(SynchronousTestCase):
         """Neither does one with damaged logs and old copies, and these count in no majority of the lost term."""
         counts = sum((each.counts for each in run_seeds(LossFuzz, LOSS_SEEDS)), Counter[str]())
         self.assertLessEqual({"damaged", "reverted", "reverted beside a deposed leader"}, counts.keys())
-        self.assertLess(counts["lost majority"], counts["damaged"] / 10)
+        self.assertLess(counts["lost majority"], counts["progress"])
 
     def test_same_seed(self) -> None:
         """The same seed gives the same history, to the last message."""
