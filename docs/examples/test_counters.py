@@ -1,4 +1,4 @@
-"""Run this with ``pytest``."""
+"""A test with three nodes."""
 
 import pytest
 from counters import is_allowed

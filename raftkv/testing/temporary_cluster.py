@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
+import os
 import tempfile
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from raftkv.client import sync
@@ -97,6 +98,22 @@ class TemporaryCluster(ABC, Generic[Node]):
         """Return a new blocking client, which is closed with the cluster."""
         return self._resources.enter_context(sync.KVClient(self.addresses, **options))
 
+    @contextmanager
+    def environment(self) -> Iterator[Self]:
+        """Point ``from_env()`` and the command ``raftkv`` at these nodes during a ``with`` block.
+
+        All other variables ``RAFTKV_*`` are hidden. A client that exists already keeps its addresses.
+        """
+        if not self.nodes:  # an empty variable would select the default addresses
+            raise RuntimeError("the cluster is not running; use 'with', or start() first")
+        hidden = _remove_variables()
+        os.environ["RAFTKV_ADDRESSES"] = ",".join(self.addresses)
+        try:
+            yield self
+        finally:
+            _remove_variables()
+            os.environ.update(hidden)
+
     def leader(self) -> Node:
         """Wait until there is exactly one leader, and return it."""
 
@@ -114,6 +131,11 @@ class TemporaryCluster(ABC, Generic[Node]):
     @abstractmethod
     def _make_node(self, settings: dict[str, Any]) -> Node:
         """Return a node that is not started, from the content of its configuration file."""
+
+
+def _remove_variables() -> dict[str, str]:
+    """Remove the variables of raftkv from the environment, and return them."""
+    return {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("RAFTKV_")}
 
 
 def wait_for(what: str, find: Callable[[], T | None]) -> T:

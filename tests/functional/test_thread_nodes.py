@@ -85,7 +85,6 @@ class ThreadNodeTests(SynchronousTestCase):
         """The tests in the manual pass."""
         command = [sys.executable, "-Bm", "pytest", "-praftkv.testing.pytest_plugin", "-pno:cacheprovider"]
         environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-        done = subprocess.run(
-            [*command, "docs/examples"], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
-        )
+        command += ["docs/examples/test_counters.py", "docs/examples/test_expiry.py"]
+        done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
         self.assertIn("2 passed", done.stdout, done.stdout + done.stderr)
