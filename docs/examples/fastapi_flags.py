@@ -9,7 +9,10 @@ from raftkv.client.aio import KVClient
 
 @asynccontextmanager
 async def lifespan(app):
-    async with KVClient.from_env() as client, client.cache("shop/flags/") as app.state.flags:
+    async with (
+        KVClient.from_env() as client,
+        client.cache("shop/flags/", start_within=2, fallback={"dark": "off"}) as app.state.flags,
+    ):
         yield
 
 

@@ -6,12 +6,12 @@ import random
 
 def announce(client, service, address):
     """Announce a server during a ``with`` block. If it dies, it disappears within ten seconds."""
-    return client.register_service(service, address=address, ttl=10)
+    return client.register_service(service, address=address, ttl=10, start_within=2)
 
 
 def open_directory(client, service):
     """Return the servers of a service, for a ``with`` block."""
-    return client.cache(f"services/{service}/")
+    return client.cache(f"services/{service}/", start_within=2)
 
 
 def choose(directory):

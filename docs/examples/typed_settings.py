@@ -26,7 +26,7 @@ def parse(texts) -> Settings:
 @contextmanager
 def follow_settings(client) -> Iterator[Callable[[], Settings]]:
     """Provide a function that returns the latest valid settings, without a request."""
-    cache = client.cache("shop/settings/")
+    cache = client.cache("shop/settings/", start_within=2)  # empty if no node answers, so the defaults apply
     latest: dict[str, Settings] = {}
     cache.on_change(lambda events: latest.update(settings=parse(cache.snapshot())))  # the client logs its errors
     with cache:

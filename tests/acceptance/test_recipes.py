@@ -12,10 +12,12 @@ import select
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
 from raftkv.client.sync import KVClient
+from tests.acceptance.example_programs import Site
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import run_here
 from tests.functional.processes import ROOT, environment
@@ -33,6 +35,13 @@ with contextlib.ExitStack() as blocks:
     exec(sys.argv[1])
     while True:
         print(repr(eval(input())))
+"""
+MANAGE = """
+import django_flags
+from django.conf import settings
+from django.core.management import execute_from_command_line
+settings.DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+execute_from_command_line()
 """
 
 
@@ -160,6 +169,52 @@ class RecipeTests(ClosedNodeTestCase):
         )
         last = self.last_in_turn(callers)
         self.assertEqual(last.ask("client.election('shop/scheduler').info().candidates"), 0)
+
+    def test_gunicorn_hooks(self) -> None:
+        """With ``--max-requests``, a job keeps its rhythm although no worker lives as long as its interval."""
+        site = Site(self.folder / "django", self.variables)
+        self.addCleanup(site.kill)
+        with self.client.watch("elections/shop/scheduler", timeout=120) as changes:
+            site.serve_django("--preload", "--max-requests=12")
+            terms, gaps, resigned_at = 0, [], None
+            while int(self.client.get("shop/ticks") or 0) < 5:
+                if next(changes).type == "delete":
+                    resigned_at = time.monotonic()
+                    continue
+                gaps.append(time.monotonic() - resigned_at if resigned_at else 0)
+                terms, resigned_at = terms + 1, None
+                self.assertLess(terms, 200, "the job does not run")
+        print(f"\n      {terms} leaders, at most {max(gaps):.2f} s between two ", end="")
+        runs = site.events("scheduled at .*")
+        self.assertEqual({int(re.findall(r":(\d\d)\+", planned)[0]) % 5 for _, planned in runs}, {0})
+        self.assertEqual(len({planned for _, planned in runs}), len(runs))
+        self.assertGreater(len({pid for pid, _ in runs}), 2)
+        site.server.terminate()
+        site.server.wait(60)
+        self.assertIsNone(self.client.election("shop/scheduler").info().leader)
+
+    def test_celery_schedule(self) -> None:
+        """Beats that start at different times plan each task for the same time."""
+        callers = self.start(
+            "from datetime import UTC, datetime",
+            "def plan(minute):",
+            " app.now = lambda: datetime(2030, 1, 1, 1, minute, tzinfo=UTC)",
+            " schedules = [task['schedule'] for task in app.conf.beat_schedule.values()]",
+            " return [minute + round(each.is_due(app.now()).next / 60) for each in schedules]",
+        )
+        self.assertEqual([each.ask(f"plan({minute})") for minute, each in enumerate(callers, 1)], [[120, 5]] * 3)
+
+    def test_django_flags(self) -> None:
+        """Each process follows the flag. Django's commands need no cluster."""
+        callers = self.start()
+        self.client.set("shop/flags/dark", "on")
+        self.survivor(callers, "theme(None).content", b"dark")
+        self.nodes[0].kill()
+        (self.folder / "manage.py").write_text(MANAGE)
+        for command in self.processes(sys.executable, "-B", str(self.folder / "manage.py"), "migrate"):
+            output, errors = command.communicate(timeout=120)
+            self.assertIn(b"No migrations to apply", output, errors)
+            self.assertEqual(command.returncode, 0)
 
     def test_typed_settings(self) -> None:
         """Changes arrive with their types, and an invalid one is logged and ignored."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import logging
 import re
 import runpy
@@ -9,6 +10,8 @@ import shlex
 import subprocess
 import sys
 import threading
+import time
+from datetime import UTC, datetime
 from typing import Any
 
 from raftkv.client.sync import KVClient
@@ -28,9 +31,26 @@ def record(**_):
         file.write(os.environ["MACHINE"])
 """
 
+# Exits after a line of input. Its job writes with the leadership once the file "done" exists.
+_EXITING = """
+import os, time
+from one_scheduler import start_scheduler
+from raftkv.client.sync import KVClient
+
+def job(leadership):
+    print("running")
+    while not os.path.exists("done"):
+        time.sleep(0.01)
+    print(client.increment("runs", lock=leadership).value)
+
+client = KVClient.from_env()
+start_scheduler(client, lambda scheduler, lock: scheduler.add_job(job, args=[lock], misfire_grace_time=None))
+input()
+"""
+
 
 class SchedulerTests(FunctionalTestCase):
-    """Two schedulers, of which the first loses its leadership."""
+    """Schedulers that take over from each other."""
 
     def start_node(self) -> KVClient:
         self.node = self.make_node()
@@ -40,11 +60,22 @@ class SchedulerTests(FunctionalTestCase):
         self.addCleanup(client.close)
         return client
 
+    def start_scheduler(self, add_jobs: Any) -> Any:
+        """Run the recipe for APScheduler with a client of its own; return the function that stops it."""
+        require_package("apscheduler")
+        recipe = runpy.run_path(str(ROOT / "docs/examples/one_scheduler.py"))
+        stop = recipe["start_scheduler"](KVClient(self.node.url), add_jobs)
+        atexit.unregister(stop)
+        self.addCleanup(stop)
+        return stop
+
     def test_celery_beat(self) -> None:
         """Only the leader's beat sends tasks. After a loss, its command exits with 3, and the other beat sends them."""
         require_package("celery")
         client = self.start_node()
-        (line,) = re.findall(r"^raftkv (elect .*) -- (celery .*)$", (ROOT / "docs/examples.md").read_text(), re.M)
+        (line,) = re.findall(
+            r"^ExecStart=raftkv (elect .*) -- (celery .*)$", (ROOT / "docs/examples.md").read_text(), re.M
+        )
         command = [*RAFTKV, *shlex.split(line[0]), "--", sys.executable, "-m", *shlex.split(line[1])]
         (self.folder / "shop.py").write_text(_SHOP)
         (sent := self.folder / "sent").touch()
@@ -71,12 +102,10 @@ class SchedulerTests(FunctionalTestCase):
 
     def test_apscheduler(self) -> None:
         """No result or error of a job ends a scheduler. One that has lost its leadership stops, and can lead again."""
-        require_package("apscheduler")
         client = self.start_node()
-        start_scheduler = runpy.run_path(str(ROOT / "docs/examples/one_scheduler.py"))["start_scheduler"]
         schedulers: list[Any] = []
-        ended: list[object] = []  # the threads end with an error when the client is closed
-        self.patch(threading, "excepthook", ended.append)
+        errors: list[object] = []
+        self.patch(threading, "excepthook", errors.append)
         self.patch(logging.getLogger("apscheduler"), "handlers", [logging.NullHandler()])
 
         def add_jobs(scheduler: Any, leadership: Any) -> None:
@@ -86,15 +115,54 @@ class SchedulerTests(FunctionalTestCase):
                 scheduler.add_job(job, misfire_grace_time=None)
             scheduler.add_job(lambda: client.increment(turn, lock=leadership), "interval", seconds=0.1)
 
-        for _ in range(2):
-            start_scheduler(client, add_jobs)
+        stops = [self.start_scheduler(add_jobs) for _ in range(2)]
         for turn in range(3):
             if turn:
                 client.unlock("elections/shop/scheduler")
             self.wait_until(lambda turn=turn: int(client.get(f"runs/{turn}") or 0) > 2, "jobs of the leader")
             self.wait_until(lambda: client.election("shop/scheduler").info().candidates, "the other scheduler")
             self.assertEqual([each.running for each in schedulers], [False] * turn + [True])
-        self.assertEqual(ended, [])
-        client.close()
-        self.wait_until(lambda: len(ended) == 2, "both threads to end")
-        self.assertEqual([each for each in schedulers if each.running], [])
+        for stop in stops:
+            stop()
+        self.assertEqual(([each for each in schedulers if each.running], errors), ([], []))
+
+    def test_rhythm(self) -> None:
+        """Each leader plans a job with an interval for the same times. A job's own start date is kept."""
+        self.start_node()
+        own_start = datetime(2100, 1, 1, 7, tzinfo=UTC)
+        jobs: list[Any] = []
+
+        def add_jobs(scheduler: Any, leadership: Any) -> None:
+            jobs.append(scheduler.add_job(list, "interval", days=1))
+            jobs.append(scheduler.add_job(list, trigger="interval", days=1, start_date=own_start))
+
+        for count in (2, 4):
+            stop = self.start_scheduler(add_jobs)
+            self.wait_until(lambda count=count: len(jobs) == count and hasattr(jobs[-1], "next_run_time"), "a plan")
+            stop()
+        self.assertEqual([job.next_run_time.timestamp() % 86_400 for job in jobs], [0, 7 * 3600] * 2)
+
+    def test_exit(self) -> None:
+        """A process that exits leads until its running job has ended, and then resigns. A candidate just leaves."""
+        require_package("apscheduler")
+        election = self.start_node().election("shop/scheduler")
+
+        def start() -> subprocess.Popen[bytes]:
+            variables = environment({"RAFTKV_ADDRESSES": self.node.url}, first_path=str(ROOT / "docs/examples"))
+            pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+            process = subprocess.Popen([sys.executable, "-Bc", _EXITING], cwd=self.folder, env=variables, **pipes)
+            self.addCleanup(process.__exit__, None, None, None)
+            self.addCleanup(process.kill)
+            return process
+
+        leader = start()
+        self.assertEqual(leader.stdout.readline(), b"running\n")
+        candidate = start()
+        self.wait_until(lambda: election.info().candidates, "the candidate")
+        leader.stdin.write(b"\n")
+        leader.stdin.flush()
+        self.assertEqual(candidate.communicate(b"\n", 60), (b"", b""))
+        time.sleep(0.5)  # in which the leader would resign too early
+        (self.folder / "done").touch()
+        self.assertEqual(leader.communicate(timeout=60), (b"1\n", b""))
+        self.assertEqual((election.info().leader, election.info().candidates), (None, 0))
