@@ -129,9 +129,9 @@ class Site(Program):
     """
 
     def serve_fastapi(self) -> None:
-        self._serve(
-            "uvicorn", "observed_fastapi:app", "--port={}", "--no-access-log", "--timeout-worker-healthcheck=60"
-        )
+        # Long enough for a start on a busy machine. uvicorn may take as long to notice the end of a worker.
+        patience = "--timeout-worker-healthcheck=20"
+        self._serve("uvicorn", "observed_fastapi:app", "--port={}", "--no-access-log", patience)
 
     def serve_django(self, *options: str) -> None:
         hooks = f"--config={EXAMPLES / 'gunicorn_hooks.py'}"
