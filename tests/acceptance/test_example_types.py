@@ -12,7 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.functional.processes import ROOT, environment
 
-_BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+# Except the copies of example files, which are checked as files, and whose names may clash.
+_BLOCK = re.compile(r"(?<!-->\n)^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _SKETCHES = ("architecture.md",)  # pages whose code is not meant to run
 _FRAMEWORKS = ("celery-types", "django-stubs", "fastapi")
 
