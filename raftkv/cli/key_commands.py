@@ -21,7 +21,8 @@ from raftkv.cli.printing import counted, fields_of_key, json_line, one_line, pro
 from raftkv.key_text import encode_key
 
 if TYPE_CHECKING:
-    from raftkv.client import DeletedRange, Fence, KVClient, Page, Record
+    from raftkv.client import DeletedRange, Fence, Page, Record
+    from raftkv.client.sync import KVClient
 
 _CONSISTENCIES = ("linearizable", "lease", "stale")
 _PAGE_SIZE = 1000

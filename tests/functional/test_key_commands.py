@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 
-from raftkv.client import KVClient
+from raftkv.client.sync import KVClient
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import RAFTKV
 
