@@ -45,6 +45,7 @@ from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.interfaces import Identity, INode, IPeerTransport
 from raftkv.membership.discovery_services import Surveyed
 from raftkv.persistence.data_directory import (
+    BOUNDS_FILE,
     COMMIT_FOLDER,
     ENGINE_FOLDER,
     FENCED_FILE,
@@ -99,7 +100,7 @@ _ENGINE_FILES: Final = 2048
 #: Files and folders of the node in its data directory.
 _DATA_FILES: Final = (
     *(LOCK_FILE, META_FILE, JOINED_FILE, NEW_FILE, REMOVED_FILE, FENCED_FILE, HARD_STATE_FILE, RESERVE_FILE),
-    *(JOINING_FILE, HISTORY_FILE, LOG_FOLDER, SNAPSHOT_FOLDER, COMMIT_FOLDER, ENGINE_FOLDER),
+    *(JOINING_FILE, BOUNDS_FILE, HISTORY_FILE, LOG_FOLDER, SNAPSHOT_FOLDER, COMMIT_FOLDER, ENGINE_FOLDER),
 )
 
 

@@ -131,6 +131,7 @@ class Joined:
     :ivar configuration_index: index of its entry; earlier entries may refer to another node with the same id. 0 for a
         founding member.
     :ivar is_new: whether the leader that added this node took the cluster for a new one.
+    :ivar bounds_answers: whether that leader could raise the feature level for large answers without an operator.
     """
 
     incarnation: str
@@ -138,6 +139,7 @@ class Joined:
     configuration: Configuration | None = None
     configuration_index: int = 0
     is_new: bool = False
+    bounds_answers: bool = False
 
     @property
     def is_founder(self) -> bool:

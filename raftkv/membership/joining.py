@@ -66,6 +66,7 @@ def joined_from(answer: Any, incarnation: str) -> Joined:
         configuration=configuration,
         configuration_index=index,
         is_new=answer.get("is_new") is True,
+        bounds_answers=answer.get("bounds_answers") is True,
     )
 
 

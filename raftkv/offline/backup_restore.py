@@ -32,6 +32,7 @@ from raftkv.kvstore.commit_chunks import chunk_kind
 from raftkv.kvstore.snapshot_chunks import RECORDS
 from raftkv.offline.archive_replay import Progress, RebuiltState
 from raftkv.persistence.data_directory import (
+    BOUNDS_FILE,
     COMMIT_FOLDER,
     ENGINE_FOLDER,
     FENCED_FILE,
@@ -55,7 +56,7 @@ from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotWriter
 
 _FOLDERS = (SNAPSHOT_FOLDER, LOG_FOLDER, COMMIT_FOLDER)
-_FILES = (META_FILE, HARD_STATE_FILE, JOINED_FILE, NEW_FILE, REMOVED_FILE, FENCED_FILE)
+_FILES = (META_FILE, HARD_STATE_FILE, JOINED_FILE, NEW_FILE, BOUNDS_FILE, REMOVED_FILE, FENCED_FILE)
 
 REVISION_MARGIN = 1_000_000_000  #: more than any cluster writes between a backup and its loss
 

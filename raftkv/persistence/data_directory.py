@@ -6,6 +6,7 @@
 * ``joining``: the node has joined with discovery, and has not been ready yet. It is written before ``meta``, or never.
 * ``history``: the id of the cluster's history, once the node knows it.
 * ``new``: no older program has been a member of the cluster. It is written before ``meta``, or never.
+* ``bounds``: likewise; the cluster raises the feature level for large answers by itself.
 * ``removed``: this node was removed from its cluster.
 * ``fenced``: the state of this node differed from that of the majority.
 
@@ -56,6 +57,7 @@ JOINED_FILE = "joined"
 JOINING_FILE = "joining"
 HISTORY_FILE = "history"
 NEW_FILE = "new"
+BOUNDS_FILE = "bounds"
 REMOVED_FILE = "removed"
 FENCED_FILE = "fenced"
 SNAPSHOT_FOLDER = "snapshots"
@@ -311,7 +313,8 @@ def store_joined(disk: IDisk, joined: Joined) -> None:
         "configuration_index": joined.configuration_index,
         "incarnation": joined.incarnation,
     }
-    write_note(disk, JOINED_FILE, {**value, "is_new": True} if joined.is_new else value)
+    flags = {"is_new": joined.is_new, "bounds_answers": joined.bounds_answers}
+    write_note(disk, JOINED_FILE, value | {name: True for name, is_set in flags.items() if is_set})
 
 
 def load_joined(disk: IDisk) -> Joined | None:
@@ -329,6 +332,7 @@ def load_joined(disk: IDisk) -> Joined | None:
         configuration=Configuration.decode(configuration.encode()) if configuration is not None else None,
         configuration_index=value["configuration_index"],
         is_new=value.get("is_new", False),
+        bounds_answers=value.get("bounds_answers", False),
     )
 
 

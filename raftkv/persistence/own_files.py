@@ -23,7 +23,7 @@ RECEIVED_PARTS: Final = _pattern(rf"{_SNAPSHOT}\.\d+\.[0-9a-f]{{32}}\.partial")
 TABLES: Final = _pattern(rf"{_JOB}|probe-\d|restore")
 
 # Incomplete files, which are renamed after their sync.
-TEMPORARY_NOTES: Final = _pattern(r"(meta|hardstate|joined|joining|history|new|removed|fenced)\.tmp")
+TEMPORARY_NOTES: Final = _pattern(r"(meta|hardstate|joined|joining|history|new|bounds|removed|fenced)\.tmp")
 TEMPORARY_SEGMENTS: Final = _pattern(rf"{_SEGMENT}\.tmp")
 TEMPORARY_SNAPSHOTS: Final = _pattern(rf"({_SNAPSHOT}|{_JOB}|[0-9a-f]{{32}}|recovered)\.tmp")
 TEMPORARY_ARCHIVES: Final = _pattern(rf"({_SNAPSHOT}|\d{{20}})\.tmp")

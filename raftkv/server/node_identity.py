@@ -18,6 +18,7 @@ from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
 from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.persistence.data_directory import (
+    BOUNDS_FILE,
     JOINED_FILE,
     JOINING_FILE,
     NEW_FILE,
@@ -127,6 +128,8 @@ def load_or_create_identity(
             )
         if joined is None or joined.is_founder or joined.is_new:
             write_note(disk, NEW_FILE, {})
+        if joined is None or joined.is_founder or joined.bounds_answers:
+            write_note(disk, BOUNDS_FILE, {})
         if joined is not None and not joined.is_founder and config.discovery_source:
             write_note(disk, JOINING_FILE, {})
         if joined is not None:
