@@ -71,7 +71,8 @@ class ConnectionQuota:
         self.make_room: Callable[[], object] = lambda: None
 
     @property
-    def _client_limit(self) -> int:
+    def client_limit(self) -> int:
+        """How many connections both ports serve together."""
         return self.limit - min(_MAX_SPARE, self.limit // 4)
 
     @classmethod
@@ -85,16 +86,16 @@ class ConnectionQuota:
     @property
     def port_limit(self) -> int:
         """How many connections one port serves: clients of one port cannot take all places from those of the other."""
-        return self._client_limit * 3 // 4
+        return self.client_limit * 3 // 4
 
     @property
     def is_full(self) -> bool:
         """Whether another client has to be refused."""
-        return self.open_count - self.closing_count > self._client_limit
+        return self.open_count - self.closing_count > self.client_limit
 
     def has_room(self) -> bool:
         """Return whether one more connection may be accepted, if only to refuse it with an error."""
-        if self.open_count - self.closing_count >= self._client_limit:
+        if self.open_count - self.closing_count >= self.client_limit:
             self.make_room()
         return self.open_count < self.limit
 

@@ -97,6 +97,10 @@ class RpcService(Service):
         """Return the address of the open port, or ``None``."""
         return self._port.address()
 
+    def client_count(self) -> int:
+        """Return the number of connections that count against ``limits.maxConnections``."""
+        return self._totals.clients
+
     def connection_count(self) -> int:
         """Return the number of open connections."""
         return len(self._port.connections)

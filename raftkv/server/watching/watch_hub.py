@@ -29,6 +29,7 @@ from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.messages import Entry
+from raftkv.server.limit_alarms import Usage
 from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, NamespacePasses, NewEvents, read_values
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
@@ -114,6 +115,14 @@ class Watches:
             "watches_overflowed": self.overflowed,
             "watch_events": self.sent_events,
         }
+
+    def usages(self) -> list[Usage]:
+        """Return how much of the limits on watches is used."""
+        limits = self._limits
+        return [
+            Usage("watchers", "watches", len(self), limits.max_watchers, "limits.maxWatchers"),
+            Usage("watchers", "HTTP watches", self._connections, limits.http_watchers, "limits.maxHTTPWatchers"),
+        ]
 
     def __len__(self) -> int:
         return len(self._open)

@@ -182,6 +182,10 @@ class ApiSite(Factory):
 
     # -- limits -------------------------------------------------------------------------------------------------------
 
+    def count_busy(self) -> int:
+        """Return the number of connections that would not be closed in favour of new ones."""
+        return sum([connection.is_choked or not connection.is_idle for connection in self._connections])
+
     def _close_idle_for_others(self) -> None:
         """Close the connections that have been idle for longest, so that new ones can be served."""
         now_seconds = self._reactor.seconds()
