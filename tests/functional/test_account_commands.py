@@ -129,6 +129,30 @@ class ClosedClusterTests(CommandTestCase):
         renew_file()
         self.wait_until(lambda: self.documents("service list"), "the new registration")
 
+    def test_refused_candidate(self) -> None:
+        """A waiting candidate and an observer outlast the replacement of their token; at the start it is an error."""
+        (node,) = self.make_cluster(1, tls=True)
+        self.close(node, self.certs.authority_path)
+        path = self.folder / "token"
+        (token,) = self.documents("token add alice")
+        path.write_text(token["token"])
+        first = self.spawn("elect", "e", "--value", "first")
+        first.stdout.readline()
+        second = self.spawn("elect", "e", "--token-file", "token", "--value", "second")
+        observer = self.spawn("elect", "e", "--token-file", "token", "--observe")
+        self.assertEqual(observer.stdout.readline(), "first\n")
+        self.wait_until(lambda: self.documents("lock --list")[0]["waiting"], "the second candidate")
+
+        self.call(f"token remove {token['id']}")
+        for each in (second, observer):
+            self.assertRegex(each.stdout.readline(), "^warning: .* is refused, and is tried again: the credentials")
+        for option in ("", "--observe"):
+            self.assertEqual(self.error(f"elect e {option} --token-file {path}"), "unauthenticated")
+        first.terminate()
+        path.write_text(self.documents("token add alice")[0]["token"])
+        self.assertRegex(second.stdout.readline(), r"^elections/e=\d+$")
+        self.assertIn("second\n", observer.stdout)
+
     def test_operation(self) -> None:
         """``status``, ``doctor``, ``snapshot`` and ``bench`` work with a login, and say what is missing without."""
         nodes = self.make_cluster(tls=True, **STEADY)

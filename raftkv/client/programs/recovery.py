@@ -74,7 +74,7 @@ class Start:
         self.ended = Flag()
         self._engine = engine
         self._seconds = seconds
-        self._reason = f"no leader has responded within {seconds:g} s"
+        self._reason = "no leader has responded in time"
         self._error: Exception | None = None  # for the caller
 
     def end(self, error: Exception | None = None) -> bool:
