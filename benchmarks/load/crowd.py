@@ -29,7 +29,7 @@ from raftkv.protocols.rpc_port import rpc_messages
 
 LEASE_SECONDS: Final = 60
 _FIRST_LEASE: Final = 2**40
-_PATIENCE_SECONDS: Final = 300.0
+_PATIENCE_SECONDS: Final = 180.0
 _BEGUN_TOGETHER: Final = 128
 _RETRY_SECONDS: Final = 1.0  # the first pause of gRPC's clients
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -178,11 +178,15 @@ class Crowd:
         """Let all connect and send requests, again after an error. Return the seconds until all are served."""
 
         def begin(client: Client) -> None:
-            self._disconnect(client)
-            self._dial(client, addresses[client.number % len(addresses)])
+            if not (is_repeated := client.socket is not None):
+                self._dial(client, addresses[client.number % len(addresses)])
             self._ask(client, actions)
+            if is_repeated:
+                self._exchange(client, reads=False)
 
         began = time.monotonic()
+        for client in self._clients:
+            self._disconnect(client)
         self._wait(begin)
         return time.monotonic() - began
 
@@ -269,9 +273,12 @@ class Crowd:
                 assert begin is not None
                 waiting.add(client := due.pop())
                 begin(client)
+                if client.socket is None:
+                    waiting.remove(client)
+                    failed.append(client)
             for descriptor, _ in self._poller.poll(0 if due else 0.1, len(self._clients)):
                 self._exchange(client := self._by_descriptor[descriptor])
-                if client in waiting and (client.error or not client.unanswered):
+                if client in waiting and (client.socket is None or not client.unanswered):
                     waiting.remove(client)
                     self.errors.update([client.error] if client.error else [])
                     failed += [client] if begin and client.error not in ("", "lease lost") else []

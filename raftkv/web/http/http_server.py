@@ -6,9 +6,9 @@ and responses, and their deadlines.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from heapq import nsmallest
+from operator import attrgetter
 from typing import Final
 
 from twisted.application.service import Service
@@ -37,7 +37,7 @@ MAX_REFUSED_CONNECTIONS: Final = 64  #: over the limit that get a response; furt
 FAREWELL_SECONDS: Final = 0.2  #: how long a stopping server waits for requests on idle connections
 STOP_TIMEOUT_SECONDS: Final = 10.0  #: how long a stopping server waits for the requests in progress
 
-_CLOSED_TOGETHER: Final = 16  # idle connections, since finding them means looking at all
+_CLOSED_TOGETHER: Final = 16  # idle connections, so that the next new ones find a descriptor
 
 
 class ApiSite(Factory):
@@ -64,7 +64,8 @@ class ApiSite(Factory):
         self.is_stopping = False
         self._connections: dict[SiteConnection, None] = {}  # not a set: simulations need a fixed order
         self._closing_for_others: set[SiteConnection] = set()
-        self._none_idle_until = 0.0  # before this time, no connection can be closed in favour of others
+        self._idle: deque[SiteConnection] = deque()  # as of the last search, which looks at all; the oldest first
+        self._next_idle_search = 0.0
         self._buffered_bytes = 0
         self.unread: BufferLimit[SiteConnection] = BufferLimit(
             lambda: api.limits.max_unread_bytes, self._drop_reader, api.account.responses
@@ -129,6 +130,7 @@ class ApiSite(Factory):
             self._quota.closing_count -= 1
         self.api.metrics.connections = len(self._connections)
         if not self._connections:
+            self._idle.clear()
             if self._sweeping.running:
                 self._sweeping.stop()
             self._log_dropped_readers()
@@ -188,20 +190,18 @@ class ApiSite(Factory):
 
     def _close_idle_for_others(self) -> None:
         """Close the connections that have been idle for longest, so that new ones can be served."""
-        now_seconds = self._reactor.seconds()
-        if now_seconds < self._none_idle_until:
-            return
-        self._none_idle_until = now_seconds + FIRST_REQUEST_SECONDS
-        idle = [
-            (connection.spared_until, number, connection)
-            for number, connection in enumerate(self._connections)
-            if connection.spared_until <= now_seconds and connection.is_idle and not connection.is_choked
-        ]
-        for _, _, connection in nsmallest(_CLOSED_TOGETHER, idle):
-            self._none_idle_until = now_seconds
-            self._closing_for_others.add(connection)
-            self._quota.closing_count += 1
-            connection.close()
+        now_seconds, closed = self._reactor.seconds(), 0
+        if not self._idle and now_seconds >= self._next_idle_search:
+            self._next_idle_search = now_seconds + FIRST_REQUEST_SECONDS
+            idle = [each for each in self._connections if _may_close(each, now_seconds)]
+            self._idle.extend(sorted(idle, key=attrgetter("spared_until")))
+        while self._idle and closed < _CLOSED_TOGETHER:
+            connection = self._idle.popleft()
+            if connection in self._connections and _may_close(connection, now_seconds):
+                closed += 1
+                self._closing_for_others.add(connection)
+                self._quota.closing_count += 1
+                connection.close()
 
     def _drop_reader(self, connection: SiteConnection) -> None:
         self._dropped_readers[connection.host] += 1
@@ -224,6 +224,7 @@ class ApiSite(Factory):
             each for each in self._connections if (deadline := each.deadline) is not None and deadline <= now_seconds
         ]
         self._for_each(self._expire, due)
+        self._idle.clear()
         self._log_dropped_readers()
 
     def _log_dropped_readers(self) -> None:
@@ -275,6 +276,10 @@ class ApiSite(Factory):
         if self._connections:
             self._log.warn("aborted {count} HTTP connections that were still busy", count=len(self._connections))
         self._for_each(lambda connection: connection.abort(), self._connections)
+
+
+def _may_close(connection: SiteConnection, now_seconds: float) -> bool:
+    return connection.spared_until <= now_seconds and connection.is_idle and not connection.is_choked
 
 
 def _announce_stop(connection: SiteConnection) -> None:
