@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.access.caller_access import Access
+from raftkv.config import Limits
 from raftkv.errors import RaftKVError
 from raftkv.etcd.compare_and_swap import after_failed_compare, as_transaction, conditional_write, swapped
 from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response
@@ -22,7 +23,7 @@ from raftkv.etcd.kv_translation import key_value
 from raftkv.etcd.response_memory import FREE_BYTES, EncodedResponse, Reservation, SizedResponse
 from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore import commands
-from raftkv.kvstore.command_checks import CommandChecker
+from raftkv.kvstore.command_checks import checked_key, checked_value
 
 MAX_CALLS: Final = 64  #: in one batch
 
@@ -73,9 +74,9 @@ class CallBatches:
             if len(request.ListFields()) == (2 if request.limit else 1) and request.key:
                 command, size_bytes = (), 0
         elif method == _PUT:
-            if command := _plain_put(request, self._member.checker):
+            if command := _plain_put(request, self._member.limits):
                 size_bytes = len(command[2]) + len(command[3]) + _CALL_BYTES
-        elif method == _TXN and (command := conditional_write(request, self._member.checker)):
+        elif method == _TXN and (command := conditional_write(request, self._member.limits)):
             size_bytes = 2 * len(command[2]) + (len(command[3]) if command[0] == commands.PUT else 0) + _SWAP_BYTES
         if command is None:
             return False
@@ -142,15 +143,14 @@ class CallBatches:
                 done(outcome)
 
 
-def _plain_put(request: Request, checker: CommandChecker) -> Command | None:
+def _plain_put(request: Request, limits: Limits) -> Command | None:
     key, value, lease = request.key, request.value, request.lease
     if request.prev_kv or request.ignore_value or request.ignore_lease or lease < 0:
         return None
     try:
-        checker.check_key(key)
+        return commands.put(checked_key(key, limits), checked_value(value, limits), lease=lease)
     except RaftKVError:
         return None
-    return commands.put(key, value, lease=lease) if len(value) <= checker.limits.max_value_bytes else None
 
 
 def _range_response(header: Response, key: bytes, record: Record) -> Response:
@@ -191,7 +191,7 @@ def _put_encoder(header: Response) -> Callable[[int], Response]:
 
 
 async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) -> list[_Outcome | None]:
-    get, header, check_key = call.store.getter(), call.state_header(), call.member.checker.check_key
+    get, header, limits = call.store.getter(), call.state_header(), call.member.limits
     response = _range_encoder(header) if call.context.is_binary and len(calls) > 1 else partial(_range_response, header)
     memory = call.member.memory
     reservation = Reservation(memory, call)
@@ -200,7 +200,7 @@ async def _read_responses(call: EtcdCall, calls: Sequence[_Call], passed: None) 
         for request, done, _ in calls:
             key = request.key
             try:
-                check_key(key)
+                checked_key(key, limits)
                 record = get(key)
             except RaftKVError as error:
                 outcomes.append(call.translated(error))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.config import Limits
 from raftkv.errors import RaftKVError
 from raftkv.etcd import kv_service
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response
@@ -15,7 +16,7 @@ from raftkv.etcd.etcd_messages import CompareResult, CompareTarget
 from raftkv.etcd.kv_translation import transaction_response
 from raftkv.interfaces import Command
 from raftkv.kvstore import commands
-from raftkv.kvstore.command_checks import CommandChecker
+from raftkv.kvstore.command_checks import checked_key, checked_value
 from raftkv.kvstore.commands import ABSENT, DELETE, EXISTS, OK, PUT
 
 _EQUAL, _MOD = int(CompareResult.EQUAL), int(CompareTarget.MOD)  # members of an enum are slow to look up
@@ -25,7 +26,7 @@ _AGAINST_ZERO: Final = {_EQUAL: ABSENT, CompareResult.GREATER: EXISTS, CompareRe
 _EXPECT: Final = {PUT: 4, DELETE: 3}  # the place of the condition in a command
 
 
-def conditional_write(request: Request, checker: CommandChecker) -> Command | None:
+def conditional_write(request: Request, limits: Limits) -> Command | None:
     """Return the conditional put or delete for a valid ``TxnRequest`` of this shape; ``None`` for any other."""
     compares, success, failure = request.compare, request.success, request.failure
     if len(compares) != 1 or len(success) != 1:
@@ -42,11 +43,12 @@ def conditional_write(request: Request, checker: CommandChecker) -> Command | No
         if len(failure) > 1 or get.key != key or get.range_end or get.revision:
             return None
     put = success[0].request_put
-    value, lease, limits = put.value, put.lease, checker.limits
-    if len(value) > limits.max_value_bytes or 3 * len(key) + len(value) > limits.max_transaction_bytes:
+    value, lease = put.value, put.lease
+    if 3 * len(key) + len(value) > limits.max_transaction_bytes:
         return None
     try:
-        checker.check_key(key)
+        checked_key(key, limits)
+        checked_value(value, limits)
     except RaftKVError:
         return None
     if put.key == key and not (put.prev_kv or put.ignore_value or put.ignore_lease or lease < 0):

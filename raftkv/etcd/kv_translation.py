@@ -20,6 +20,7 @@ from raftkv.kvstore.command_checks import (
     MAX_DEPTH,
     NUMBER_LIMIT,
     CommandChecker,
+    checked_key,
     writes_of,
 )
 from raftkv.kvstore.commands import Operation
@@ -61,7 +62,7 @@ def range_operation(request: Request, checker: CommandChecker) -> Operation:
     """Return the operation of a ``RangeRequest``."""
     key, revision = _key(request), max(request.revision, 0)
     if not request.range_end:
-        checker.check_key(key)
+        checked_key(key, checker.limits)
         return commands.get(key, revision)
     if not 0 <= request.sort_target < len(_SORT_TARGETS) or not 0 <= request.sort_order <= SortOrder.DESCEND:
         raise BadRequest("invalid sort option")
@@ -152,7 +153,7 @@ class TranslatedTransaction:
         if compare.range_end:
             key, end = key_range(key, compare.range_end)
         else:
-            self._checker.check_key(key)
+            checked_key(key, self._checker.limits)
         operand = getattr(compare, field)
         return commands.compare(commands.TARGETS[field], _OPERATORS[compare.result], key, operand, end=end)
 

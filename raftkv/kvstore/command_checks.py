@@ -3,6 +3,9 @@
 This is necessary because a malformed command in the log would stop every node. Conditions on the state, such as the
 existence of a lease, are checked when a command is applied. Limits are checked only here, since nodes can have
 different settings.
+
+The functions ``checked_*`` are the only rules for keys, values, bounds, names and times to live. Every port calls them,
+also on its short paths.
 """
 
 from __future__ import annotations
@@ -44,6 +47,68 @@ class CommandLimits:
     max_lock_wait_seconds: float = 3600.0
 
 
+def checked_key(key: Any, limits: CommandLimits | Limits, field: str = "key") -> bytes:
+    """Return a valid key.
+
+    :param field: its name in the request, for the message.
+    :raises BadRequest: it is empty, not ``bin``, or begins with 0xFF.
+    :raises TooLarge: it is too long.
+    """
+    if type(key) is not bytes or not key:
+        raise BadRequest(f"{field}: must not be empty" if key == b"" else f"{field}: must be bin of at least one byte")
+    if len(key) > limits.max_key_bytes:
+        raise _too_long(key, limits, field)
+    if key >= NAMESPACE_MARK:
+        raise BadRequest(f"{field}: {MARK_IS_RESERVED}")
+    return key
+
+
+def checked_name(name: Any, limits: CommandLimits | Limits, field: str = "name") -> bytes:
+    """Return a valid name of a lock, or key of an election: a key in UTF-8."""
+    key = checked_key(name, limits, field)
+    try:
+        key.decode()
+    except UnicodeDecodeError as error:
+        raise BadRequest(f"{field}: not valid UTF-8 at byte {error.start}: {brief(key)}") from None
+    return key
+
+
+def checked_bound(bound: Any, limits: CommandLimits | Limits, field: str) -> bytes:
+    """Return a valid prefix, or start or end of a range; it may be empty."""
+    if type(bound) is not bytes:
+        raise BadRequest(f"{field}: must be bin")
+    if len(bound) > limits.max_key_bytes:
+        raise _too_long(bound, limits, field)
+    return bound
+
+
+def _too_long(key: bytes, limits: CommandLimits | Limits, field: str) -> TooLarge:
+    return TooLarge(f"{field}: {len(key)} bytes; limits.maxKeyBytes allows {limits.max_key_bytes}")
+
+
+def checked_value(value: Any, limits: CommandLimits | Limits, field: str = "value") -> bytes:
+    """Return a valid value."""
+    if type(value) is not bytes:
+        raise BadRequest(f"{field}: must be bin")
+    if len(value) > limits.max_value_bytes:
+        raise TooLarge(f"{field}: {len(value)} bytes; limits.maxValueBytes allows {limits.max_value_bytes}")
+    return value
+
+
+def checked_ttl_ms(ttl_ms: float, limits: CommandLimits | Limits) -> int:
+    """Return a valid time to live, in whole milliseconds."""
+    if not limits.min_lease_ttl_seconds * 1000 <= ttl_ms <= limits.max_lease_ttl_seconds * 1000:
+        raise ttl_error(f"{ttl_ms / 1000:.10g}", limits)
+    return round(ttl_ms)
+
+
+def ttl_error(found: str, limits: CommandLimits | Limits) -> BadRequest:
+    """Return the error for a time to live that is out of bounds, or no number."""
+    bounds = f"from {limits.min_lease_ttl_seconds:g} to {limits.max_lease_ttl_seconds:.10g}"
+    settings = "limits.minLeaseTTL and limits.maxLeaseTTL"
+    return BadRequest(f"ttl: expected a number of seconds {bounds} ({settings}), found {found}")
+
+
 class CommandChecker:
     """Checks commands, and returns the total size of their keys and values."""
 
@@ -80,34 +145,13 @@ class CommandChecker:
             raise BadRequest(f"namespace: must be 0, found {brief(command[1])}")
         return check(command)
 
-    def check_key(self, key: Any, field: str = "key") -> int:
-        """Check a key, and return its size in bytes.
-
-        :raises BadRequest: it is empty, not ``bin``, or begins with 0xFF.
-        :raises TooLarge: it is too long.
-        """
-        if type(key) is not bytes or not key:
-            raise BadRequest(f"{field}: must be bin of at least one byte")
-        if len(key) > self.limits.max_key_bytes:
-            raise TooLarge(f"{field}: {len(key)} bytes, at most {self.limits.max_key_bytes} are allowed")
-        if key >= NAMESPACE_MARK:
-            raise BadRequest(f"{field}: {MARK_IS_RESERVED}")
-        return len(key)
-
-    def _check_name(self, name: Any, field: str = "name") -> int:
-        """Check the name of a lock or the key of an election, which is a key in UTF-8."""
-        size = self.check_key(name, field)
-        if not is_text(name):
-            raise BadRequest(f"{field}: must be UTF-8")
-        return size
-
     # -- single commands -----------------------------------------------------------------------------------------
 
     def _put(self, command: Command) -> int:
         _, _, key, value, expect, lease, ttl_ms = _filled(command, 4, (ANY, commands.NO_LEASE, 0))
-        size = self.check_key(key)
+        size = len(checked_key(key, self.limits))
         if value is not None:
-            size += self._check_value(value)
+            size += len(checked_value(value, self.limits))
         elif expect != EXISTS or len(command) < 6:
             raise BadRequest("value: a put can keep the value only if its condition is that the key exists")
         check_number(expect, "expect", lowest=EXISTS)
@@ -121,7 +165,7 @@ class CommandChecker:
     def _delete(self, command: Command) -> int:
         _, _, key, expect = _filled(command, 3, (ANY,))
         check_number(expect, "expect", lowest=EXISTS)
-        return self.check_key(key)
+        return len(checked_key(key, self.limits))
 
     def _delete_range(self, command: Command) -> int:
         _, _, start, end, flags = _filled(command, 4, (commands.PREVIOUS,))
@@ -133,7 +177,7 @@ class CommandChecker:
         check_number(by, "by", lowest=-NUMBER_LIMIT)
         if len(command) == 5:
             self._check_ttl(ttl_ms)
-        return self.check_key(key)
+        return len(checked_key(key, self.limits))
 
     def _compact(self, command: Command) -> int:
         _, _, revision = _filled(command, 3, ())
@@ -159,31 +203,32 @@ class CommandChecker:
         if len(command) == 7:
             raise BadRequest("lock: a key needs a value")
         _, _, name, lease, ttl_ms, wait_ms, key, value = _filled(command, 6, (b"", b""))
-        size = self._check_name(name) + self._check_value(value)
+        size = len(checked_name(name, self.limits)) + len(checked_value(value, self.limits))
         check_number(lease, "lease", lowest=commands.NO_LEASE)
         check_number(wait_ms, "wait", lowest=0)
         if wait_ms > self.limits.max_lock_wait_seconds * 1000:
-            raise BadRequest(f"wait: must be at most {self.limits.max_lock_wait_seconds:g} seconds")
+            longest = self.limits.max_lock_wait_seconds
+            raise BadRequest(f"wait: must be at most {longest:g} seconds (limits.maxLockWait)")
         if lease:
             check_number(ttl_ms, "ttl", lowest=0)
             if ttl_ms:
                 raise BadRequest("ttl: cannot be combined with lease; expected only one of them")
         else:
             self._check_ttl(ttl_ms)
-        return size + (self._check_name(key, "key") if len(command) > 6 else 0)
+        return size + (len(checked_name(key, self.limits, "key")) if len(command) > 6 else 0)
 
     def _unlock(self, command: Command) -> int:
         _, _, name, token, ticket = _filled(command, 5, ())
         check_number(token, "token", lowest=0)
         check_number(ticket, "ticket", lowest=0)
-        return self._check_name(name)
+        return len(checked_name(name, self.limits))
 
     def _fenced(self, command: Command) -> int:
         _, _, name, token, inner = _filled(command, 5, ())
         check_number(token, "token", lowest=1)
         if type(inner) is tuple and inner[:1] == (commands.FENCED,):
             raise BadRequest("a write can be fenced by only one lock")
-        return self._check_name(name) + self.check(inner)
+        return len(checked_name(name, self.limits)) + self.check(inner)
 
     # -- transactions --------------------------------------------------------------------------------------------
 
@@ -197,8 +242,8 @@ class CommandChecker:
             command = command[:5]
         size = self._branches(command, count, 1)
         if size > self.limits.max_transaction_bytes:
-            limit = self.limits.max_transaction_bytes
-            raise TooLarge(f"the transaction has {size} bytes of keys and values, at most {limit} are allowed")
+            allowed = f"limits.maxTransactionBytes allows {self.limits.max_transaction_bytes}"
+            raise TooLarge(f"the transaction has {size} bytes of keys and values; {allowed}")
         writes_of(command, deletes_may_overlap=has_etcd_rules)
         return size
 
@@ -226,11 +271,11 @@ class CommandChecker:
             raise BadRequest(f"compare: unknown target {brief(target)}")
         if type(operator) is not int or not commands.EQUAL <= operator <= commands.GREATER:
             raise BadRequest(f"compare: unknown op {brief(operator)}")
-        size = self.check_key(key) if end is None else self._check_range(key, end)
+        size = len(checked_key(key, self.limits)) if end is None else self._check_range(key, end)
         if target != commands.TARGET_VALUE:
             check_number(operand, "value", lowest=lowest_operand)
             return size
-        return size + (0 if operand is None else self._check_value(operand))
+        return size + (0 if operand is None else len(checked_value(operand, self.limits)))
 
     def _operation(self, operation: Any, count: _Count, depth: int) -> int:
         if type(operation) is not tuple or len(operation) < 3 or type(operation[0]) is not int:
@@ -240,7 +285,7 @@ class CommandChecker:
             raise BadRequest(f"namespace: must be 0, found {brief(namespace)}")
         if code == commands.PUT:
             if len(operation) == 4 and operation[3] is not None:  # without options, as in bulk loads
-                return self.check_key(operation[2]) + self._check_value(operation[3])
+                return len(checked_key(operation[2], self.limits)) + len(checked_value(operation[3], self.limits))
             if len(operation) > 6 or operation[4:5] not in ((), (ANY,), (EXISTS,)):
                 raise BadRequest("op: a put in a transaction cannot have a condition or a time to live")
             return self._put(operation)
@@ -252,10 +297,10 @@ class CommandChecker:
             return self._delete_range(operation)
         if code == commands.GET:
             if len(operation) == 3:
-                return self.check_key(operation[2])
+                return len(checked_key(operation[2], self.limits))
             _, _, key, revision = _filled(operation, 3, (0,))
             check_number(revision, "revision", lowest=0)
-            return self.check_key(key)
+            return len(checked_key(key, self.limits))
         if code == commands.RANGE:
             return self._range(operation)
         if code == commands.TXN:
@@ -282,26 +327,12 @@ class CommandChecker:
 
     # -- fields --------------------------------------------------------------------------------------------------
 
-    def _check_value(self, value: Any) -> int:
-        if type(value) is not bytes:
-            raise BadRequest("value: must be bin")
-        if len(value) > self.limits.max_value_bytes:
-            raise TooLarge(f"value: {len(value)} bytes, at most {self.limits.max_value_bytes} are allowed")
-        return len(value)
-
     def _check_range(self, start: Any, end: Any) -> int:
-        for field, edge in (("start", start), ("end", end)):
-            if type(edge) is not bytes:
-                raise BadRequest(f"{field}: must be bin")
-            if len(edge) > self.limits.max_key_bytes:
-                raise TooLarge(f"{field}: {len(edge)} bytes, at most {self.limits.max_key_bytes} are allowed")
-        return len(start) + len(end)
+        return len(checked_bound(start, self.limits, "start")) + len(checked_bound(end, self.limits, "end"))
 
     def _check_ttl(self, ttl_ms: Any) -> None:
         check_number(ttl_ms, "ttl", lowest=1)
-        lowest, highest = self.limits.min_lease_ttl_seconds, self.limits.max_lease_ttl_seconds
-        if not lowest * 1000 <= ttl_ms <= highest * 1000:
-            raise BadRequest(f"ttl: must be from {lowest:g} to {highest:g} seconds, found {ttl_ms / 1000:g}")
+        checked_ttl_ms(ttl_ms, self.limits)
 
 
 class _Count:

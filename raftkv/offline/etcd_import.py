@@ -109,8 +109,7 @@ def _storable(
             if lease < 0:
                 raise BadRequest(f"lease: expected a positive id, got {lease}")
         except TooLarge as error:
-            setting = "limits.maxKeyBytes" if len(key) > limits.max_key_bytes else "limits.maxValueBytes"
-            unsupported(f"key {quoted(key)}: {error} ({setting})")
+            unsupported(f"key {quoted(key)}: {error}")
         except BadRequest as error:
             unsupported(f"key {quoted(key)}: {str(error).removeprefix('key: ')}")
         else:

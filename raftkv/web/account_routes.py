@@ -211,7 +211,7 @@ class AccountRoutes:
         of_path = exchange.access.rights.namespace_name
         return await self._management.audit(
             exchange.access,
-            prefix=text_of(parameters, "prefix", self._limits.max_key_bytes) or b"",
+            prefix=text_of(parameters, "prefix", self._limits) or b"",
             user=_text(parameters, "user"),
             namespace=_text(parameters, "namespace") or ("" if of_path == DEFAULT_NAMESPACE else of_path),
             from_revision=number_of(parameters, "from_revision", lowest=0),

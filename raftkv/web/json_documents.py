@@ -18,7 +18,8 @@ from raftkv.config import Limits
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Record
 from raftkv.key_text import key_fields
-from raftkv.web.request_parameters import LARGEST_INTEGER, TTL_SETTINGS, check_value, checked_key
+from raftkv.kvstore.command_checks import checked_key, checked_ttl_ms, checked_value, ttl_error
+from raftkv.web.request_parameters import LARGEST_INTEGER
 
 MAX_STRUCTURE_BYTES: Final = 256 * 1024  #: of a document, outside of its strings
 
@@ -154,21 +155,20 @@ def from_base64(text: str, field: str) -> bytes:
         raise BadRequest(f"{field}: not Base64 (RFC 4648, section 4): {error}") from None
 
 
-def key_field(document: dict[str, Any], max_key_bytes: int, where: str = "") -> bytes:
+def key_field(document: dict[str, Any], limits: Limits, where: str = "") -> bytes:
     """Return the checked bytes of ``key`` or ``key_base64``."""
     if "key_base64" not in document:
-        return checked_key(text_field(document, "key", where).encode("utf-8"), max_key_bytes, where + "key")
-    return checked_key(bytes_field(document, "key", where), max_key_bytes, where + "key")
+        return checked_key(text_field(document, "key", where).encode("utf-8"), limits, where + "key")
+    return checked_key(bytes_field(document, "key", where), limits, where + "key")
 
 
-def value_field(document: dict[str, Any], max_value_bytes: int, where: str = "") -> bytes:
+def value_field(document: dict[str, Any], limits: Limits, where: str = "") -> bytes:
     """Return the checked bytes of ``value`` or ``value_base64``."""
     if "value_base64" not in document:
         value = text_field(document, "value", where).encode("utf-8")
     else:
         value = bytes_field(document, "value", where)
-    check_value(value, max_value_bytes, where)
-    return value
+    return checked_value(value, limits, where + "value")
 
 
 def number_field(
@@ -221,9 +221,13 @@ def milliseconds_field(
 
 
 def ttl_ms_field(document: dict[str, Any], limits: Limits, default: float | None = None) -> int:
-    """Return the field ``ttl`` of a lease in milliseconds; see :func:`milliseconds_field`."""
-    lowest, highest = limits.min_lease_ttl_seconds, limits.max_lease_ttl_seconds
-    return milliseconds_field(document, "ttl", lowest=lowest, highest=highest, settings=TTL_SETTINGS, default=default)
+    """Return the field ``ttl`` of a lease in milliseconds; ``default`` is in seconds, or ``None`` for none."""
+    if "ttl" not in document and default is None:
+        raise BadRequest("ttl: missing")
+    seconds: Any = document.get("ttl", default)
+    if type(seconds) not in (int, float):
+        raise ttl_error(_found(seconds), limits)
+    return checked_ttl_ms(seconds * 1000, limits)
 
 
 def flag_field(document: dict[str, Any], name: str, where: str = "") -> bool:

@@ -12,6 +12,7 @@ from raftkv.errors import BadRequest, KeyNotFound, PreconditionFailed
 from raftkv.interfaces import Command, Record, Result
 from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
+from raftkv.kvstore.command_checks import checked_key, checked_value
 from raftkv.web.conditional_requests import (
     Condition,
     condition_of,
@@ -35,8 +36,6 @@ from raftkv.web.request_parameters import (
     Parameters,
     check_encoding,
     check_json_type,
-    check_value,
-    checked_key,
     number_of,
     percent_decoded,
     ttl_ms_of,
@@ -90,8 +89,8 @@ class KeyRoutes:
         check_json_type(headers)
         refuse_conditions(headers)
         document = json_object(exchange.body, _SET_FIELDS)
-        key = key_field(document, self._limits.max_key_bytes)
-        value = value_field(document, self._limits.max_value_bytes)
+        key = key_field(document, self._limits)
+        value = value_field(document, self._limits)
         lease, ttl_ms = self._lease_of(document) if len(document) > 2 else (0, 0)
         command = commands.put(key, value, lease=lease, ttl_ms=ttl_ms)
         self._store.put(exchange, command, partial(_set_response, key))
@@ -116,7 +115,7 @@ class KeyRoutes:
         key = parameters.get("key")
         if key is None:
             raise BadRequest("key: missing; expected the query parameter key=K")
-        return checked_key(key, self._limits.max_key_bytes)
+        return checked_key(key, self._limits)
 
     def _lease_of(self, document: dict[str, Any]) -> tuple[int, int]:
         """Return the lease of a key, and its time to live in milliseconds; 0 for each that is missing."""
@@ -149,7 +148,7 @@ class KeyRoutes:
         check_encoding(exchange.headers)
         if b"content-range" in exchange.headers:  # curl -C sends only the rest of a file
             raise BadRequest("Content-Range: a value can only be set as a whole")
-        check_value(exchange.body, self._limits.max_value_bytes)
+        checked_value(exchange.body, self._limits)
         lease, ttl_ms = 0, 0
         if parameters:
             if len(parameters) > 1:
@@ -190,14 +189,14 @@ class KeyRoutes:
     def increment(self, exchange: Exchange, parameters: Parameters) -> None:
         check_json_type(exchange.headers)
         document = json_object(exchange.body, _INCREMENT_FIELDS)
-        key = key_field(document, self._limits.max_key_bytes)
+        key = key_field(document, self._limits)
         by = number_field(document, "by", lowest=_LOWEST_INTEGER, default=1)
         ttl_ms = ttl_ms_field(document, self._store.limits) if "ttl" in document else 0
         self._store.write(exchange, commands.increment(key, by, ttl_ms), partial(_increment_response, key))
 
     def _key_of_path(self, exchange: Exchange) -> bytes:
         # From the raw path: routers merge slashes, and cannot distinguish a%2Fb from a/b.
-        return checked_key(percent_decoded("key", exchange.path[len(KEY_PREFIX) :]), self._limits.max_key_bytes)
+        return checked_key(percent_decoded("key", exchange.path[len(KEY_PREFIX) :]), self._limits)
 
     def _write_if(
         self, condition: Condition, exchange: Exchange, make: Callable[[int], Command], render: Render

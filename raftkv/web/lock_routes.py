@@ -13,8 +13,7 @@ from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
-from raftkv.kvstore.command_checks import check_label
-from raftkv.kvstore.commands import ELECTION_PREFIX
+from raftkv.kvstore.command_checks import check_label, checked_name
 from raftkv.kvstore.read_results import LockView
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.lease_listing import remaining_ms
@@ -34,7 +33,7 @@ from raftkv.web.lease_routes import after_of, limit_of
 from raftkv.web.request_parameters import (
     Parameters,
     check_json_type,
-    checked_name,
+    election_of,
     number_of,
     percent_decoded,
     range_of,
@@ -106,8 +105,8 @@ class LockRoutes:
         _release(self._store, exchange, parameters, *self._name(exchange))
 
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
-        name = percent_decoded("name", exchange.path[len(_LOCKS_PATH) :])
-        return checked_name(name, self._store.limits.max_key_bytes)
+        name = checked_name(percent_decoded("name", exchange.path[len(_LOCKS_PATH) :]), self._store.limits)
+        return name, name.decode()
 
 
 def _lock_document(text: str, lock: LockView | None, state: Store) -> dict[str, object]:
@@ -158,7 +157,7 @@ class ElectionRoutes:
         document = json_object(exchange.body, _VALUE_FIELDS | _LOCK_FIELDS) if exchange.body else {}
         value = b""
         if not _VALUE_FIELDS.isdisjoint(document):
-            value = value_field(document, self._store.limits.max_value_bytes)
+            value = value_field(document, self._store.limits)
         lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
         command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms, key=name, value=value)
         self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
@@ -178,7 +177,7 @@ class ElectionRoutes:
         if not token:
             raise BadRequest("token: missing; expected the query parameter token=T")
         check_json_type(exchange.headers)
-        value = value_field(json_object(exchange.body, _VALUE_FIELDS), self._store.limits.max_value_bytes)
+        value = value_field(json_object(exchange.body, _VALUE_FIELDS), self._store.limits)
         # Only if the key exists: after a delete by another client, it would be created without the lease of the lock.
         put = commands.put(name, value, commands.EXISTS, lease=commands.KEEP_LEASE)
         self._store.write(exchange, commands.fenced(name, token, put), partial(_proclaimed, text))
@@ -190,9 +189,7 @@ class ElectionRoutes:
 
     def _name(self, exchange: Exchange) -> tuple[bytes, str]:
         """Return the name of the lock, and that of the election."""
-        name = percent_decoded("name", exchange.path[len(ELECTIONS_PATH) :])
-        _, text = checked_name(name, self._store.limits.max_key_bytes - len(ELECTION_PREFIX))
-        return ELECTION_PREFIX + name, text
+        return election_of(exchange.path[len(ELECTIONS_PATH) :], self._store.limits)
 
 
 def _proclaimed(text: str, result: Result) -> HttpResponse:

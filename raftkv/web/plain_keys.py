@@ -16,9 +16,10 @@ import orjson
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
 from raftkv.access.overload import overload_error
-from raftkv.errors import BadRequest, KeyNotFound, RaftKVError
+from raftkv.errors import KeyNotFound, RaftKVError
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.kvstore.command_checks import checked_key, checked_value
 from raftkv.kvstore.commands import OK, in_session, plain_put
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.combined_puts import AfterEvents, CombinedPuts
@@ -132,15 +133,15 @@ class PlainKeys:
         if is_read:
             if body or query not in _QUERIES:
                 return False
-        elif method != b"PUT" or query or len(body) > api.limits.max_value_bytes:
+        elif method != b"PUT" or query:
             return False
         try:
-            key = percent_decoded("key", key) if _PERCENT in key else key
+            key = checked_key(percent_decoded("key", key) if _PERCENT in key else key, api.limits)
+            if not is_read:
+                checked_value(body, api.limits)
             text = key.decode()
             session = session_of(headers) if b"x-client-id" in headers or b"x-request-seq" in headers else None
-        except (BadRequest, UnicodeDecodeError):
-            return False
-        if len(key) > api.limits.max_key_bytes:
+        except (RaftKVError, UnicodeDecodeError):
             return False
         access = api.authorizer.readmit(self._peer, self._credentials, DEFAULT_NAMESPACE)
         if access is None:

@@ -95,7 +95,7 @@ class RangeRoutes:
 
     def _request(self, parameters: Parameters) -> RangeRequest:
         start, end = range_of(parameters, self._store.limits) or (b"", b"")
-        delimiter = text_of(parameters, "delimiter", self._store.limits.max_key_bytes)
+        delimiter = text_of(parameters, "delimiter", self._store.limits)
         if delimiter == b"":
             raise BadRequest("delimiter: must not be empty")
         return RangeRequest(

@@ -10,11 +10,12 @@ from binascii import a2b_qp
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
-from raftkv.config import LIMIT_KEYS, Limits
-from raftkv.errors import BadRequest, Forbidden, TooLarge, UnsupportedMediaType
+from raftkv.config import Limits
+from raftkv.errors import BadRequest, Forbidden, UnsupportedMediaType
 from raftkv.interfaces import Consistency
 from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK
-from raftkv.kvstore.command_checks import named_range
+from raftkv.kvstore.command_checks import checked_bound, checked_name, checked_ttl_ms, named_range, ttl_error
+from raftkv.kvstore.commands import ELECTION_PREFIX
 from raftkv.web.http.request_parser import shown
 
 Parameters = Mapping[str, bytes]
@@ -23,7 +24,6 @@ CONSISTENCIES: Final[tuple[Consistency, ...]] = ("linearizable", "lease", "stale
 LARGEST_INTEGER: Final = 2**63 - 1  #: of revisions, leases, tokens and sequence numbers
 MAX_CLIENT_ID_BYTES: Final = 128
 MAX_STALE_SECONDS: Final = 31_536_000  #: one year
-TTL_SETTINGS: Final = f"{LIMIT_KEYS['min_lease_ttl_seconds']} and {LIMIT_KEYS['max_lease_ttl_seconds']}"
 
 _PERCENT: Final = ord("%")  # found five times as fast as b"%"
 _BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
@@ -56,49 +56,21 @@ def percent_decoded(field: str, raw: bytes) -> bytes:
     return a2b_qp(raw.replace(b"=", b"=3D").replace(b"%", b"="))
 
 
-def checked_key(key: bytes, max_key_bytes: int, field: str = "key") -> bytes:
-    """Check a key, and return it.
-
-    :param field: its name, for the message.
-    :raises BadRequest: it is empty, or begins with 0xFF.
-    :raises TooLarge: it is longer than ``max_key_bytes``.
-    """
-    if not key:
-        raise BadRequest(f"{field}: must not be empty")
-    if len(key) > max_key_bytes:
-        raise TooLarge(f"{field}: {len(key)} bytes; {LIMIT_KEYS['max_key_bytes']} allows {max_key_bytes}")
-    if key >= NAMESPACE_MARK:
-        raise BadRequest(f"{field}: {MARK_IS_RESERVED}: {shown(key)}")
-    return key
-
-
-def checked_name(name: bytes, max_key_bytes: int, field: str = "name") -> tuple[bytes, str]:
-    """Return the name of a lock or an election as bytes, for the store, and as text, for JSON.
-
-    :raises BadRequest: it is not UTF-8; see also :func:`checked_key`.
-    """
-    try:
-        return checked_key(name, max_key_bytes, field), name.decode("utf-8")
-    except UnicodeDecodeError as error:
-        raise BadRequest(f"{field}: not valid UTF-8 at byte {error.start}: {shown(name)}") from None
-
-
-def check_value(value: bytes, max_value_bytes: int, where: str = "") -> None:
-    """Check the size of a value.
-
-    :raises TooLarge: it is larger than ``max_value_bytes``.
-    """
-    if len(value) > max_value_bytes:
-        raise TooLarge(f"{where}value: {len(value)} bytes; {LIMIT_KEYS['max_value_bytes']} allows {max_value_bytes}")
-
-
-def checked_edge(field: str, raw: bytes, max_key_bytes: int) -> bytes:
-    """Return a prefix or the bound of a range, which is like a key but may be empty.
+def checked_edge(field: str, raw: bytes, limits: Limits) -> bytes:
+    """Return a prefix or the bound of a range. Only the clients of other ports need 0xFF, for a range without an end.
 
     :raises BadRequest: it begins with 0xFF.
-    :raises TooLarge: it is longer than ``max_key_bytes``.
+    :raises TooLarge: it is too long.
     """
-    return checked_key(raw, max_key_bytes, field) if raw else raw
+    if checked_bound(raw, limits, field) >= NAMESPACE_MARK:
+        raise BadRequest(f"{field}: {MARK_IS_RESERVED}: {shown(raw)}")
+    return raw
+
+
+def election_of(raw: bytes, limits: Limits) -> tuple[bytes, str]:
+    """Return the key of the election that a part of a path names, which is also its lock, and that name."""
+    name = checked_name(percent_decoded("name", raw), limits)
+    return checked_name(ELECTION_PREFIX + name, limits, "name with its prefix"), name.decode()
 
 
 # -- query parameters -------------------------------------------------------------------------------------------------
@@ -164,18 +136,16 @@ def flag_of(parameters: Parameters, name: str) -> bool:
     return _FLAGS[raw]
 
 
-def seconds_of(parameters: Parameters, name: str, *, lowest: float, highest: float, settings: str = "") -> float | None:
+def seconds_of(parameters: Parameters, name: str, *, lowest: float, highest: float) -> float | None:
     """Return a parameter that is a number of seconds, ``None`` if it is missing.
 
-    :param settings: the settings that define the bounds, for the message.
     :raises BadRequest: it is not a number, or out of bounds.
     """
     raw = parameters.get(name)
     if raw is None:
         return None
     if _DECIMAL.fullmatch(raw) is None or not lowest <= float(raw) <= highest:
-        bounds = f"from {lowest:g} to {highest:.10g}" + (f" ({settings})" if settings else "")
-        raise BadRequest(f"{name}: expected a number of seconds {bounds}, found {shown(raw)}")
+        raise BadRequest(f"{name}: expected a number of seconds from {lowest:g} to {highest:.10g}, found {shown(raw)}")
     return float(raw)
 
 
@@ -184,20 +154,23 @@ def ttl_ms_of(parameters: Parameters, limits: Limits) -> int:
 
     :raises BadRequest: it is not a number, or out of bounds.
     """
-    lowest, highest = limits.min_lease_ttl_seconds, limits.max_lease_ttl_seconds
-    seconds = seconds_of(parameters, "ttl", lowest=lowest, highest=highest, settings=TTL_SETTINGS)
-    return round(seconds * 1000) if seconds is not None else 0
+    raw = parameters.get("ttl")
+    if raw is None:
+        return 0
+    if _DECIMAL.fullmatch(raw) is None:
+        raise ttl_error(shown(raw), limits)
+    return checked_ttl_ms(float(raw) * 1000, limits)
 
 
-def text_of(parameters: Parameters, name: str, max_bytes: int) -> bytes | None:
+def text_of(parameters: Parameters, name: str, limits: Limits) -> bytes | None:
     """Return a prefix or the bound of a range, ``None`` if it is missing; see :func:`checked_edge`."""
     raw = parameters.get(name)
-    return None if raw is None else checked_edge(name, raw, max_bytes)
+    return None if raw is None else checked_edge(name, raw, limits)
 
 
 def range_of(parameters: Parameters, limits: Limits) -> tuple[bytes, bytes] | None:
     """Return the bounds for ``prefix``, or ``start`` and ``end``; ``None`` if all are missing."""
-    prefix, start, end = (text_of(parameters, name, limits.max_key_bytes) for name in ("prefix", "start", "end"))
+    prefix, start, end = (text_of(parameters, name, limits) for name in ("prefix", "start", "end"))
     return named_range(prefix, start, end)
 
 
@@ -344,17 +317,17 @@ def session_of(headers: Mapping[bytes, bytes]) -> tuple[bytes, int] | None:
     return client_id, int(sequence)
 
 
-def lock_of(headers: Mapping[bytes, bytes], max_key_bytes: int) -> tuple[bytes, int]:
+def lock_of(headers: Mapping[bytes, bytes], limits: Limits) -> tuple[bytes, int]:
     """Return name and token of the lock in ``X-Lock``, which the client must hold for the write to be applied.
 
     :raises BadRequest: the header is malformed.
-    :raises TooLarge: the name is longer than ``max_key_bytes``.
+    :raises TooLarge: the name is too long.
     """
     lock = headers[b"x-lock"]
     found = _LOCK.fullmatch(lock)
     if found is None or not 0 < int(found[2]) <= LARGEST_INTEGER:
         raise BadRequest(f"X-Lock: expected name=token, the name percent-encoded, found {shown(lock)}")
-    return checked_name(percent_decoded("X-Lock", found[1]), max_key_bytes, "X-Lock")[0], int(found[2])
+    return checked_name(percent_decoded("X-Lock", found[1]), limits, "X-Lock"), int(found[2])
 
 
 def refuse_lock(headers: Mapping[bytes, bytes]) -> None:

@@ -143,7 +143,7 @@ class StoreAccess:
         if b"x-lock" in headers:
             if command[0] == commands.FENCED:
                 raise BadRequest("X-Lock: not allowed, since this request already depends on the lock of its token")
-            command = commands.fenced(*lock_of(headers, self.limits.max_key_bytes), command)
+            command = commands.fenced(*lock_of(headers, self.limits), command)
         if (b"x-client-id" in headers or b"x-request-seq" in headers) and (session := session_of(headers)):
             command = commands.in_session(*session, command)
         exchange.subject = command

@@ -13,11 +13,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
-from raftkv.errors import BadRequest, TooLarge
+from raftkv.errors import BadRequest, RaftKVError, TooLarge
 from raftkv.interfaces import Command, Result
 from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
-from raftkv.kvstore.command_checks import MAX_DEPTH, MAX_RANGE_RECORDS, NUMBER_LIMIT, named_range
+from raftkv.kvstore.command_checks import (
+    MAX_DEPTH,
+    MAX_RANGE_RECORDS,
+    NUMBER_LIMIT,
+    checked_key,
+    checked_value,
+    named_range,
+)
 from raftkv.kvstore.command_table import passes_overload
 from raftkv.reading.continue_tokens import ContinueTokens
 from raftkv.reading.range_reads import RangePosition, RangeRequest
@@ -37,7 +44,7 @@ from raftkv.web.json_documents import (
     value_field,
 )
 from raftkv.web.klein_app import app
-from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge, checked_key
+from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge
 from raftkv.web.routes import CONSISTENCY, RANGE, Operation
 from raftkv.web.store_access import StoreAccess
 
@@ -115,7 +122,7 @@ class TransactionRoutes:
         if type(names) is not list or len(names) > MAX_RANGE_RECORDS or not set(map(type, names)) <= {str}:
             raise BadRequest(f"{field}: expected a list of at most {MAX_RANGE_RECORDS} strings")
         given = map(str.encode, names) if field == "keys" else [from_base64(name, field) for name in names]
-        keys = [checked_key(key, self._limits.max_key_bytes, field) for key in given]
+        keys = [checked_key(key, self._limits, field) for key in given]
 
         def serve(state: Store) -> HttpResponse:
             records, size_bytes = [], 0
@@ -190,16 +197,19 @@ class TransactionRoutes:
         elif fields.get("value", "") is None and "value_base64" not in fields:
             operand = None
         else:
-            operand = value_field(fields, self._limits.max_value_bytes, where)
+            operand = value_field(fields, self._limits, where)
         return commands.compare(target, operator, start, operand, end=end)
 
     def _plain_put(self, fields: _Fields) -> commands.Operation | None:
         """Return a valid put of text without options, in few steps; else ``None``. Bulk loads consist of these."""
         key, value = fields.get("key"), fields.get("value")
         if len(fields) == 3 and fields.get("op") == "put" and type(key) is str and type(value) is str:
-            key, value = key.encode("utf-8"), value.encode("utf-8")
-            if 0 < len(key) <= self._limits.max_key_bytes and len(value) <= self._limits.max_value_bytes:
-                return commands.plain_put(key, value)
+            try:
+                return commands.plain_put(
+                    checked_key(key.encode(), self._limits), checked_value(value.encode(), self._limits)
+                )
+            except RaftKVError:
+                return None  # the ordinary path names the place of the operation
         return None
 
     def _operation(self, fields: _Fields, place: str, depth: int) -> commands.Operation:
@@ -208,7 +218,7 @@ class TransactionRoutes:
         refuse_unknown(fields, _OPERATION_FIELDS[name], place)
         if name == "put":
             lease = number_field(fields, "lease", where, lowest=0, default=0)
-            value = value_field(fields, self._limits.max_value_bytes, where)
+            value = value_field(fields, self._limits, where)
             return commands.put(self._key(fields, where), value, lease=lease)
         if name == "get":
             revision = number_field(fields, "revision", where, lowest=1, default=0)
@@ -244,7 +254,7 @@ class TransactionRoutes:
         return commands.range_of(start, end, limit, flags, revision)
 
     def _key(self, fields: _Fields, where: str) -> bytes:
-        return key_field(fields, self._limits.max_key_bytes, where)
+        return key_field(fields, self._limits, where)
 
     def _key_or_range(self, fields: _Fields, where: str) -> tuple[bytes, bytes | None]:
         """Return a key and ``None``, or the start and end of a range."""
@@ -259,7 +269,7 @@ class TransactionRoutes:
         if _RANGE.isdisjoint(fields):
             return None
         prefix, start, end = (
-            checked_edge(f"{where}{name}", bytes_field(fields, name, where), self._limits.max_key_bytes)
+            checked_edge(f"{where}{name}", bytes_field(fields, name, where), self._limits)
             if name in fields or f"{name}_base64" in fields
             else None
             for name in ("prefix", "start", "end")

@@ -14,7 +14,8 @@ from twisted.internet.interfaces import IReactorTime
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
 from raftkv.interfaces import INode
-from raftkv.kvstore.commands import ELECTION_PREFIX, prefix_range
+from raftkv.kvstore.command_checks import checked_key
+from raftkv.kvstore.commands import prefix_range
 from raftkv.watches import PROGRESS_SECONDS, WatchRequest
 from raftkv.web.event_stream import COMPACTED_ID, EVENT_STREAM, EventStream, gives_up_on_errors
 from raftkv.web.http.error_responses import fail
@@ -28,11 +29,9 @@ from raftkv.web.long_poll import LongPoll
 from raftkv.web.request_parameters import (
     LARGEST_INTEGER,
     Parameters,
-    checked_key,
-    checked_name,
+    election_of,
     number,
     number_of,
-    percent_decoded,
     seconds_of,
     text_of,
 )
@@ -91,9 +90,7 @@ class WatchRoutes:
     )
     def observe(self, exchange: Exchange, parameters: Parameters) -> None:
         """Watch the key that holds the value of the leader."""
-        raw = exchange.path[len(ELECTIONS_PATH) : -len(_OBSERVE)]
-        name, _ = checked_name(percent_decoded("name", raw), self._limits.max_key_bytes)
-        key = checked_key(ELECTION_PREFIX + name, self._limits.max_key_bytes)
+        key, _ = election_of(exchange.path[len(ELECTIONS_PATH) : -len(_OBSERVE)], self._limits)
         self._serve(exchange, parameters, key, key + b"\0")
 
     def _serve(self, exchange: Exchange, parameters: Parameters, start: bytes, end: bytes) -> None:
@@ -151,13 +148,11 @@ class WatchRoutes:
     def _range(self, parameters: Parameters) -> tuple[bytes, bytes]:
         """Return the first watched key, and the end of the range; ``b""`` if it has no end."""
         key = parameters.get("key")
-        prefix, start, end = (
-            text_of(parameters, name, self._limits.max_key_bytes) for name in ("prefix", "start", "end")
-        )
+        prefix, start, end = (text_of(parameters, name, self._limits) for name in ("prefix", "start", "end"))
         if (key is not None) + (prefix is not None) + (start is not None or end is not None) > 1:
             raise BadRequest("key, prefix, start: give one of key, prefix, or start and end")
         if key is not None:
-            found = checked_key(key, self._limits.max_key_bytes)
+            found = checked_key(key, self._limits)
             return found, found + b"\0"
         if prefix is not None:
             return prefix_range(prefix)

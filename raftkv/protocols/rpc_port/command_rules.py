@@ -10,10 +10,17 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raftkv.config import Limits
-from raftkv.errors import BadRequest
+from raftkv.errors import BadRequest, RaftKVError
 from raftkv.kvstore.account_commands import check_account_command
 from raftkv.kvstore.callers import Caller, CallerRuns
-from raftkv.kvstore.command_checks import NUMBER_LIMIT, CommandChecker, CommandLimits, check_number
+from raftkv.kvstore.command_checks import (
+    NUMBER_LIMIT,
+    CommandChecker,
+    CommandLimits,
+    check_number,
+    checked_key,
+    checked_value,
+)
 from raftkv.kvstore.command_table import ACCOUNT_CODES, NODE_CODES
 from raftkv.kvstore.commands import (
     EXPIRE,
@@ -94,27 +101,12 @@ class CommandRules:
         if type(command) is not tuple or len(command) != 4:
             return 0
         code, namespace, key, value = command
-        if (
-            type(code) is int
-            and code == PUT
-            and type(namespace) is int
-            and namespace == 0
-            and type(key) is bytes
-            and 0 < len(key) <= self.limits.max_key_bytes
-            and key.isascii()
-            and type(value) is bytes
-            and len(value) <= self.limits.max_value_bytes
-        ):
-            return client_bytes + len(key) + len(value)
+        if type(code) is int and code == PUT and type(namespace) is int and namespace == 0:
+            try:
+                return client_bytes + len(checked_key(key, self.limits)) + len(checked_value(value, self.limits))
+            except RaftKVError:
+                return 0  # the ordinary path reports it
         return 0
-
-    def check_key(self, key: Any) -> None:
-        """Check a key.
-
-        :raises BadRequest: it is empty, not ``bin``, or begins with 0xFF.
-        :raises TooLarge: it is too long.
-        """
-        self._checker.check_key(key)
 
     def _check_any(self, command: tuple[Any, ...], *, from_node: bool) -> int:
         types = tuple(map(type, command))

@@ -15,9 +15,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.caller_access import Access
+from raftkv.config import Limits
 from raftkv.errors import BadRequest, RaftKVError, TooLarge, brief
 from raftkv.interfaces import Consistency, INode
-from raftkv.kvstore.command_checks import NUMBER_LIMIT, named_range
+from raftkv.kvstore.command_checks import NUMBER_LIMIT, CommandLimits, checked_bound, checked_key, named_range
 from raftkv.kvstore.page_cache import Encoding, PageCache
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_messages import (
@@ -143,19 +144,14 @@ class CallArguments:
             raise BadRequest(f"{name}: expected true or false, got {brief(value)}")
         return bool(value)
 
-    def data(self, name: str, max_bytes: int) -> bytes | None:
-        """Return bytes, or ``None`` if they are missing.
+    def key(self, limits: CommandLimits | Limits) -> bytes:
+        """Return the argument ``key``."""
+        return checked_key(self._found.get("key"), limits)
 
-        :raises TooLarge: there are more than ``max_bytes``.
-        """
+    def bound(self, name: str, limits: CommandLimits | Limits) -> bytes | None:
+        """Return a prefix or the bound of a range, or ``None`` if it is missing."""
         value = self._found.get(name)
-        if value is None:
-            return None
-        if type(value) is not bytes:
-            raise BadRequest(f"{name}: expected bin, got {type(value).__name__}")
-        if len(value) > max_bytes:
-            raise TooLarge(f"{name}: {len(value)} bytes, at most {max_bytes} are allowed")
-        return value
+        return None if value is None else checked_bound(value, limits, name)
 
     def text(self, name: str) -> str:
         """Return a string; empty if it is missing."""
@@ -185,7 +181,6 @@ class StoreCalls:
     """
 
     def __init__(self, *, cluster_id: str, rules: CommandRules, clock: IReactorTime, pages: PageCache) -> None:
-        self._rules = rules
         self._pages = pages
         self._limits = rules.limits
         self._tokens = ContinueTokens(lambda: cluster_id)
@@ -199,13 +194,12 @@ class StoreCalls:
 
     def _record(self, access: Access, found: Mapping[str, Any], _: bool) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _RECORD_ARGUMENTS)
-        key = arguments.data("key", self._limits.max_key_bytes)
-        self._rules.check_key(key)
+        key = arguments.key(self._limits)
         revision = arguments.number("revision", default=0)
         is_stale = arguments.consistency()[0] == "stale"
 
         def serve(state: Store) -> dict[str, Any]:
-            answer: dict[str, Any] = {"record": state.get(key or b"", revision)}
+            answer: dict[str, Any] = {"record": state.get(key, revision)}
             if is_stale:
                 answer["staleness_ms"] = age_ms(access)
             return answer
@@ -235,8 +229,8 @@ class StoreCalls:
         return result
 
     def _query(self, arguments: CallArguments) -> RangeQuery:
-        limit = self._limits.max_key_bytes
-        prefix, start, end, delimiter = (arguments.data(n, limit) for n in ("prefix", "start", "end", "delimiter"))
+        names = ("prefix", "start", "end", "delimiter")
+        prefix, start, end, delimiter = (arguments.bound(name, self._limits) for name in names)
         if delimiter == b"":
             raise BadRequest("delimiter: must not be empty")
         low, high = named_range(prefix, start, end) or (b"", b"")
@@ -291,7 +285,7 @@ class StoreCalls:
         arguments = CallArguments(found, _LEASE_ARGUMENTS)
         number = arguments.number("lease")
         limit = arguments.number("limit", highest=MAX_LISTED, default=LISTED)
-        after = arguments.data("after", self._limits.max_key_bytes) or b""
+        after = arguments.bound("after", self._limits) or b""
 
         def serve(state: Store) -> dict[str, Any]:
             lease = living_lease(state, number)

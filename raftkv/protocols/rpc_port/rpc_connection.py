@@ -38,7 +38,7 @@ from raftkv.errors import (
     TooLarge,
 )
 from raftkv.interfaces import Command, Identity, Result
-from raftkv.kvstore.command_checks import size_of
+from raftkv.kvstore.command_checks import checked_key, size_of
 from raftkv.kvstore.command_table import only_renews, passes_overload
 from raftkv.kvstore.commands import error_of_result
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
@@ -137,7 +137,6 @@ class RpcServerProtocol(HandshakeProtocol):
         self._settings = settings
         self._totals = totals or RpcPortTotals(settings.limits)
         self._check_commands = settings.rules.check
-        self._check_key = settings.rules.check_key
         self._max_group_bytes = settings.max_group_bytes
         self._from_node = False
         self._expects_text_keys = False
@@ -193,6 +192,7 @@ class RpcServerProtocol(HandshakeProtocol):
             super().messages_received(messages)
             return
         plain_bytes = self._settings.rules.plain_bytes
+        limits = self._settings.rules.limits
         for message in messages:
             if type(message) is tuple and len(message) == 4:
                 kind, request_id, items, option = message
@@ -210,7 +210,7 @@ class RpcServerProtocol(HandshakeProtocol):
                                 self._take_write(request_id, items, 0)
                             continue
                         if kind == GET and (gets := self._gets.get((option,))):
-                            self._check_key(items[0])
+                            checked_key(items[0], limits)
                             self._outstanding += 1
                             gets.append((request_id, items, False))
                             continue
@@ -396,7 +396,7 @@ class RpcServerProtocol(HandshakeProtocol):
         if not 0 < len(keys) <= MAX_ITEMS:
             raise BadRequest(f"keys: expected 1 to {MAX_ITEMS}, got {len(keys)}")
         for key in keys:
-            self._check_key(key)
+            checked_key(key, self._settings.rules.limits)
         self._outstanding += len(keys)
         if gets is None:
             gets = self._gets[mode] = []

@@ -94,7 +94,7 @@ MUTANTS = (
     _mutant(
         "etcd-batch-without-size-check",
         "A put in a batch of etcd's calls has the same limit as a single one.",
-        Edit(CALL_BATCHES, " if len(value) <= checker.limits.max_value_bytes else None", ""),
+        Edit(CALL_BATCHES, "checked_value(value, limits)", "value"),
         RULES,
     ),
     _mutant(

@@ -144,10 +144,10 @@ CASES = {
     "right_to_read": Case(get("other"), MISSING_RIGHT, get("app/a")),
     "missing_lease": Case(put("app/b", lease=7), errors.LeaseNotFound(7)),
     # sizes
-    "key_size": Case(put("app/" + "k" * 100), TOO_LARGE, limits={"max_key_bytes": 100}, names="100"),
-    "value_size": Case(put("app/b", bytes(101)), TOO_LARGE, limits={"max_value_bytes": 100}, names="100"),
+    "key_size": Case(put("app/" + "k" * 100), TOO_LARGE, limits={"max_key_bytes": 100}, names="maxKeyBytes"),
+    "value_size": Case(put("app/b", bytes(101)), TOO_LARGE, limits={"max_value_bytes": 100}, names="maxValueBytes"),
     "transaction_size": Case(
-        transaction(["app/b"], "v" * 200), TOO_LARGE, limits={"max_transaction_bytes": 100}, names="100"
+        transaction(["app/b"], "v" * 200), TOO_LARGE, limits={"max_transaction_bytes": 100}, names="maxTransactionBytes"
     ),
     "operations": Case(
         transaction(["app/b", "app/c", "app/d"]),
