@@ -54,7 +54,10 @@ class FirstReadiness:
 
     def reason_not_ready(self) -> str:
         """Return why the node is not ready, although it may serve; empty after the wait."""
-        awaited = self._find_awaited() if self._ticks_left else ""
+        if not self._ticks_left:
+            return ""
+        # An ordinary start need not wait for a tick. A first one must, or the stop that it permits would undo it.
+        awaited = self._awaited if self._has_file else self._find_awaited()
         return awaited and f"the node has joined, and waits for {awaited}"
 
     def alarms(self) -> list[str]:

@@ -275,6 +275,17 @@ class FirstReadinessTests(ReplacementTestCase):
         self.wait(lambda: machines.are_ready("n4"))
         self.assertIn("n4", self.voters())
 
+    def test_stays_ready(self) -> None:
+        """A node that has been ready does not wait again, although an old machine is killed at once."""
+        machines = self.begin()
+        machines.listed = lambda: machines.disks
+        machines.make_leader("n2")
+        machines.start(config_of("n4", "discovery"))
+        while not machines.are_ready("n4"):
+            machines.clock.advance(0.002)
+        machines.stop("n1")
+        self.assertFalse(machines.run(2, lambda: not machines.are_ready("n4")))
+
     def test_without_discovery(self) -> None:
         """Machines with ``raft.peers`` or ``raft.join`` can be rebuilt one after the other by their readiness."""
         for settings in ("peers", "join"):
