@@ -9,8 +9,10 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
+from raftkv.errors import RaftKVError
 from raftkv.raft.quorum import has_quorum
 from raftkv.server.replica import Replica
 from raftkv.simulation.checkers import Violation
@@ -24,6 +26,7 @@ from raftkv.simulation.workload import Workload, WorkloadSettings
 from raftkv.testing.cluster import ClusterSettings
 
 _ENDINGS: Final = ("stop", "kill", "power loss")
+_REMOVAL_SECONDS: Final = 1.0  # between two attempts
 _SOURCE_LAG_SECONDS: Final = (0.0, 0.0, 1.0, 1.0, 5.0, 5.0, 30.0)
 
 
@@ -74,7 +77,7 @@ class RolloutCluster(DiscoveringCluster):
     def __init__(self, seed: int, *, keep_trace: bool) -> None:
         rng = self._rng = random.Random(f"raftkv rollouts {seed}")
         size = self._size = rng.choice((3, 3, 3, 3, 3, 3, 4, 5))
-        self._is_size_stated = rng.random() < 0.8
+        self._is_size_stated = rng.random() < 0.8 or size == 4  # otherwise any fifth voter looks like growth
         self._lag_seconds = rng.choice(_SOURCE_LAG_SECONDS)
         super().__init__(
             seed,
@@ -105,12 +108,12 @@ class RolloutCluster(DiscoveringCluster):
             self.trace.note(str(tool))
             self._roll_out(tool)
             self._wait(lambda: not any(self.nodes[name].is_running for name in self.nodes.keys() - self.names), "stops")
-            if len(self.names) < self._size or (tool.surge > 1 and not self._is_size_stated):
-                break  # an operator has to add machines, or to remove names
+            if len(self.names) < self._size:
+                break  # it has given up after ending old machines
             self._wait(self._is_complete, "only the running nodes vote")
         self._workload.stop()
         for name in self.names:
-            self._wait(lambda name=name: self._is_read_from(name), f"{name} serves")  # type: ignore[misc]  # the default
+            self._wait(partial(self._is_read_from, name), f"{name} serves")
         self._wait(lambda: self._workload.is_idle, "the clients finish")
         check_results(self._history, self)
 
@@ -171,7 +174,19 @@ class RolloutCluster(DiscoveringCluster):
         self.names = [each for each in self.names if each != name]
         self._ready.discard(name)
         self._publish()
+        if tool.surge > 1 and not self._is_size_stated:
+            self.clock.callLater(_REMOVAL_SECONDS, self._remove, name)
         self._pass(self._rng.uniform(0, tool.stop_seconds))
+
+    def _remove(self, name: str) -> None:
+        """Remove the name of an ended machine, since the leader may have taken its successor for growth."""
+        if name not in self.committed_configuration().members:
+            return
+        life = self.nodes[self.leader() or name].life
+        if life is not None and (replica := life.replica) is not None and not self.nodes[name].is_running:
+            asked = partial(replica.change_members, {"remove": [name]})
+            life.clock.run(lambda: asked().addErrback(lambda failure: failure.trap(RaftKVError)))
+        self.clock.callLater(_REMOVAL_SECONDS, self._remove, name)
 
     def _restart_cleanly(self, name: str) -> None:
         """Until the node is ready again, the tool may end no other one."""
