@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _CONSISTENCIES = ("linearizable", "lease", "stale")
 _PAGE_SIZE = 1000
+_SMALL_PART_SIZE = 50  # a delete of so few keys does not wait for a slow voter
 _LONG = "{:>10}  {:>7}  {:>6}  "
 
 
@@ -236,7 +237,6 @@ def _delete_prefix(calls: ClusterCalls, prefix: str, lock: Fence | None, *, yes:
 def _delete_in_parts(client: KVClient, prefix: str, lock: Fence | None) -> DeletedRange:
     """Delete the first page of a prefix until none is left. The cluster compacts the deleted keys when it has to."""
     from raftkv.client import Compacted, DeletedRange, Overloaded
-    from raftkv.kvstore.leases import FEW_KEYS
 
     deleted, limit = 0, _PAGE_SIZE
     with progress_bar("deleting") as show:
@@ -250,9 +250,9 @@ def _delete_in_parts(client: KVClient, prefix: str, lock: Fence | None) -> Delet
             except Compacted:
                 continue  # while the page was read
             except Overloaded:
-                if limit == FEW_KEYS:
+                if limit == _SMALL_PART_SIZE:
                     raise
-                limit = FEW_KEYS  # such a delete does not wait for a slow voter
+                limit = _SMALL_PART_SIZE
                 continue
             deleted += part.deleted
             if page.next is None:
