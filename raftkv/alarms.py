@@ -251,5 +251,12 @@ ALARMS: Final = (
     ),
     _nearly_full("sessions_nearly_full", "sessions", "limits.maxSessions"),
     _nearly_full("leases_nearly_full", "leases", "limits.maxLeases"),
+    Alarm(
+        name="lease_keys_nearly_full",
+        meaning="with a storage engine, a lease has 80 % of the keys that a node has memory to delete at once; at the "
+        "limit, its further keys are refused with 429 overloaded",
+        advice="spread the keys over several leases, or add memory",
+        page="sizing.md#deletes-with-an-engine",
+    ),
     _nearly_full("lock_waiters_nearly_full", "lock requests", "limits.maxLockWaiters"),
 )

@@ -433,7 +433,13 @@ def _memory(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None
 
 def _memory_holders(name: str, machine: Mapping[str, Any]) -> str:
     """Return the end of a message that says what holds the memory of a node; nothing for an older node."""
-    labels = {"record": "records", "history": "history", "session": "sessions", "buffer": "buffers"}
+    labels = {
+        "record": "records",
+        "history": "history",
+        "deleted": "deleted keys",
+        "session": "sessions",
+        "buffer": "buffers",
+    }
     sizes = {label: machine[field] for part, label in labels.items() if (field := f"memory_{part}_bytes") in machine}
     if not sizes:
         return ""

@@ -174,7 +174,7 @@ class NodeConfig:
     archive_interval_seconds: float = 60.0
     archive_max_lag_bytes: int = GIB
     history_max_revisions: int = 100_000
-    history_max_bytes: int = 64 * MIB
+    history_max_bytes: int = -1  # not set: 64 MiB, or less with a small memory limit
     history_max_age_seconds: float = 0.0
     history_ceiling_bytes: int = GIB
     peers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))

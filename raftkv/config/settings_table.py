@@ -452,9 +452,10 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="history_max_bytes",
         kind=Size(0, 2**40),
         unit="bytes",
+        derived="`64MiB`, or an eighth of a memory limit below 512 MiB",
         doc="Approximate memory of the history that can be read and watched; older revisions are compacted. Deleted "
-        "and overwritten values count after five minutes. Up to four times as much is kept while a range is read "
-        "page by page. 0: unlimited.",
+        "and overwritten values count after five minutes; [with an engine](sizing.md#deletes-with-an-engine), deleted "
+        "ones may go earlier. Up to four times as much is kept while a range is read page by page. 0: unlimited.",
     ),
     Setting(
         key="history.maxAge",

@@ -17,8 +17,8 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, islice
-from operator import add
+from itertools import chain, compress, count, islice
+from operator import add, not_
 from typing import Any, Final
 
 from raftkv.kvstore.ordered_keys import OrderedKeys
@@ -31,6 +31,7 @@ from raftkv.kvstore.revision_slots import (
     Previous,
     Slot,
     blocks_of,
+    deleted_bytes,
     object_bytes,
     put_count,
     replaced_bytes,
@@ -131,6 +132,17 @@ class History:
                     revision: int = first + place // _STRIDE
                     return revision
         return 0
+
+    def deletes_from(self, revision: int) -> Iterator[tuple[int, int]]:
+        """Yield each revision from this one on that has deleted keys, with their memory on a node with an engine."""
+        while revision < self.next_revision:
+            segment, start = self._place(revision)
+            records = segment[start + 1 :: _STRIDE]
+            for later in compress(count(), map(not_, records)):
+                place = start + later * _STRIDE
+                if size_bytes := deleted_bytes(segment[place : place + _STRIDE]):
+                    yield revision + later, size_bytes
+            revision += len(records)
 
     def first_within(self, size_bytes: int) -> int:
         """Return the oldest revision from which on the history has a size of about ``size_bytes`` or less."""

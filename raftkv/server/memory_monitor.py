@@ -1,25 +1,32 @@
 """Compares the memory of a node with its limit, and reports the result to the core.
 
 It refuses no writes: the core treats a full memory like a full disk. It sizes the account of requests, and decides
-which of the entries and snapshots that the node has missed still fit. See ``docs/decisions/full-memory.md``.
+which of the entries and snapshots that the node has missed still fit. With an engine, it measures the room for deleted
+records. See ``docs/decisions/full-memory.md``.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
+from raftkv.config.file_warnings import LEAST_MEMORY_BYTES
 from raftkv.errors import Conflict
-from raftkv.interfaces import IStorage
+from raftkv.interfaces import IStorage, Result
 from raftkv.kvstore.commands import unpack_payload
+from raftkv.kvstore.deleted_records import DeletedRecords
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.snapshot_memory import memory_bytes, most_memory_bytes
 from raftkv.raft.disk_condition import Memory
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.raft.node import RaftNode
+from raftkv.server.delete_room import DeleteRoom
+from raftkv.server.requests.delete_costs import delete_cost
 from raftkv.server.requests.write_batches import needs_room
 from raftkv.server.snapshots.state_store import StateStore
 from raftkv.server.state.state_machine import StateMachine
@@ -33,14 +40,13 @@ _MOST_FULL_SHARE: Final = 0.85
 _SPARE_SHARE: Final = 0.1  # for the kernel, the program's code, and the error of the estimates
 _END_SHARE: Final = 0.02  # a level ends so far below its threshold
 _OVERLAY_SHARE: Final = 1 / 16  # if commits are slow, a node and its child process each take three times the overlay
-_MOST_JOB_SHARE: Final = 1 / 8  # kept free for an engine's child process
-_LEAST_CACHE_SHARE: Final = 1 / 8
+_PART_SHARE: Final = 1 / 8  # of a small limit, for each of the history, an engine's cache and its child process
 _LEAST_ACCOUNT_SHARE: Final = 1 / 16
+_DELETE_SLACK_SHARE: Final = 1 / 32  # also the least room, so that a full node can delete
 
 _LEAST_ACCOUNT_BYTES: Final = 32 * 1024 * 1024  # for a few of the largest requests and results of the default limits
 _REQUEST_GROWTH: Final = 3  # near the limit, leaves room for the copies that requests make between two measurements
 _BESIDE_CACHE_BYTES: Final = 1024**3  # below the alarm, for everything but an engine's cache
-_LEAST_OVERLAY_BYTES: Final = 8 * 1024 * 1024
 _FULL_CACHE_DIVISOR: Final = 8
 _JOB_BYTES: Final = 32 * 1024 * 1024  # of an engine's child process, without the changes that it writes
 _PENDING_BYTES: Final = 64 * 1024 * 1024  # of the writes that were accepted before the memory was full
@@ -94,6 +100,7 @@ class MemoryMonitor:
     :param limit_cache: sets the size of the engine's cache.
     :param seconds: a monotonic clock.
     :ivar account: for the memory of requests.
+    :ivar deleted: the deleted records in the history.
     """
 
     _log = Logger()
@@ -111,6 +118,7 @@ class MemoryMonitor:
         seconds: Callable[[], float],
     ) -> None:
         self.account = MemoryAccount()
+        self.deleted = DeletedRecords(lambda: state_machine.store)
         self._gauge = gauge
         self._limits = config.limits
         self._has_engine = config.engine != "memory"
@@ -128,6 +136,10 @@ class MemoryMonitor:
         self._lowest_limit_bytes = 0  # for the first alarm
         self._excess: dict[str, int] = {}  # the setting and the system's limit, if that is lower
         self._children_bytes = self._reusable_bytes = self._unmeasured_bytes = 0
+        self._used_bytes = 0  # without freed memory, responses, and an engine's job
+        self._other_bytes = 0  # the same without deleted records and the overlay, at the last survey
+        self._freed_bytes = 0  # of the deleted records that were compacted
+        self._long_index = 0  # of the last entry that took several turns
         self._idle_children_bytes = 0  # while the engine had no job
         self._job_bytes = 0  # kept free for an engine's commit, which no refusal can stop
         self._program_bytes = self._resident_bytes = gauge.own_bytes() if gauge else 0
@@ -160,6 +172,7 @@ class MemoryMonitor:
             # Counting the records adds work to each later write, so an open cluster begins it only if memory is short.
             "memory_record_bytes": store.records.memory_bytes(may_count=self._is_nearly_full),
             "memory_history_bytes": store.history_bytes if self._has_engine else store.retained_bytes,
+            "memory_deleted_bytes": self.deleted.size_bytes + self._unfreed_bytes() if self._has_engine else None,
             "memory_session_bytes": store.sessions.size_bytes,
         }
         return {**counters, **{name: size for name, size in holders.items() if size is not None}, **self._excess}
@@ -168,11 +181,74 @@ class MemoryMonitor:
         """Return the limit from which refusals are derived; 0 if there are none."""
         return self._limit_bytes
 
+    def history_bytes(self) -> int:
+        """Return the default of ``history.maxBytes``."""
+        return int(_PART_SHARE * min(self._lowest_limit_bytes or LEAST_MEMORY_BYTES, LEAST_MEMORY_BYTES))
+
     def overlay_bytes(self) -> int:
         """Return ``raft.engineOverlayBytes``, or less if the limit is small: no refusal stops a running commit."""
         if not self._lowest_limit_bytes:
             return self._overlay_bytes
-        return min(self._overlay_bytes, max(int(_OVERLAY_SHARE * self._lowest_limit_bytes), _LEAST_OVERLAY_BYTES))
+        return min(self._overlay_bytes, int(_OVERLAY_SHARE * self._lowest_limit_bytes))
+
+    # -- deleted records -----------------------------------------------------------------------------------------
+
+    def delete_room(self) -> DeleteRoom | None:
+        """Return what this node can hold of deleted records; ``None`` without an engine or a limit."""
+        if not (self._has_engine and self._limit_bytes):
+            return None
+        limit = min(self._limit_bytes, self._lowest_limit_bytes)
+        slack_bytes = int(_DELETE_SLACK_SHARE * limit)
+        below_alarm_bytes = int(_ALARM_SHARE * limit) - self.overlay_bytes() - self._other_bytes
+        kept_bytes = max(below_alarm_bytes, slack_bytes)
+        most_bytes = self._exhausted_bytes - int(_END_SHARE * limit) - self._job_bytes - self._other_bytes
+        return DeleteRoom(
+            node_id=self._node.node_id,
+            kept_bytes=kept_bytes,
+            slack_bytes=slack_bytes,
+            most_bytes=max(most_bytes, kept_bytes + slack_bytes),
+            lease_bytes=self._limit_bytes - self._full_bytes,
+            unfreed_bytes=self._unfreed_bytes(),
+        )
+
+    def _unfreed_bytes(self) -> int:
+        return self.deleted.compacted_bytes - self._freed_bytes
+
+    def must_free_first(self) -> bool:
+        """Return whether further entries must wait until the deleted records of a compaction are freed.
+
+        The log has no more of them than fit, but a node that catches up is faster than its commits.
+        """
+        unfreed_bytes = self._unfreed_bytes()  # in any case: a delete must be counted before it is compacted
+        return self._node.memory is not Memory.AMPLE and unfreed_bytes > _DELETE_SLACK_SHARE * self._limit_bytes
+
+    def _note_other_memory(self) -> None:
+        """Measure what no compaction frees. Compacted records may or may not be gone, so they only give a bound."""
+        store, unfreed_bytes = self._state_machine.store, self._unfreed_bytes()
+        if not (store.is_applying or self._state_machine.is_restoring):
+            held_bytes = self.deleted.size_bytes + unfreed_bytes + (store.records.memory_bytes(may_count=False) or 0)
+            self._other_bytes = max(self._used_bytes - held_bytes, self._other_bytes if unfreed_bytes else 0)
+
+    def paused(self, entry: Entry, results: Sequence[Result]) -> None:
+        """Log the need of a long entry that may not fit, while there is time. It cannot be refused any more."""
+        if entry.index == self._long_index or not (self._has_engine and self._limit_bytes):
+            return
+        self._long_index = entry.index
+        _, _, commands, _ = unpack_payload(entry.payload)
+        with suppress(BaseUnreadable):  # the entry meets it too
+            keys, size_bytes = delete_cost(self._state_machine.store, commands)
+            needed_bytes = self._used_bytes + self._job_bytes + size_bytes
+            if keys and needed_bytes > self._limit_bytes:
+                self._log.error(
+                    "{node_id} needs about {size_bytes} bytes of memory for entry {index}, which deletes {count} keys, "
+                    "but has {limit} ({setting}); if it is killed, start it once with more memory",
+                    node_id=self._node.node_id,
+                    size_bytes=needed_bytes,
+                    index=entry.index,
+                    count=keys,
+                    limit=self._limit_bytes,
+                    setting="limits.maxMemoryBytes",
+                )
 
     # -- measuring -----------------------------------------------------------------------------------------------
 
@@ -187,20 +263,25 @@ class MemoryMonitor:
         """Measure, and free compacted revisions faster if memory is short."""
         if self._gauge is None:
             return
-        if self._is_nearly_full:
-            self._state_machine.store.tidy(_TIDIED_AT_ONCE)
-        if self._seconds() >= self._next_survey:
-            self._survey(self._gauge)
+        store = self._state_machine.store
+        has_unfreed = self._has_engine and self._unfreed_bytes()
+        if self._is_nearly_full or has_unfreed:
+            store.tidy(_TIDIED_AT_ONCE)
+        if has_unfreed and not (store.records.history.removed or self._states.is_busy):
+            self._freed_bytes = self.deleted.compacted_bytes
+        is_current = self._seconds() >= self._next_survey and self._survey(self._gauge)
         self._measure(self._gauge)
+        if is_current and self._has_engine:
+            self._note_other_memory()
         self.account.responses.make_room()
-        is_endangered = self._node.memory is Memory.EXHAUSTED and self._state_machine.store.is_applying
+        is_endangered = self._node.memory is Memory.EXHAUSTED and store.is_applying
         if is_endangered and self._states.is_busy and not self._has_engine:
             # The snapshot keeps each record that a large delete or its compaction replaces.
             self._log.warn("{node_id} cancels its snapshot for lack of memory", node_id=self._node.node_id)
             self._states.cancel()
 
-    def _survey(self, gauge: MemoryGauge) -> None:
-        """Update the thresholds, and the figures that are too expensive for each tick."""
+    def _survey(self, gauge: MemoryGauge) -> bool:
+        """Update the thresholds, and the figures that are too expensive for each tick; return whether all are new."""
         now = self._seconds()
         self._next_survey = now + _SURVEY_SECONDS
         if now >= self._next_limit:
@@ -213,11 +294,16 @@ class MemoryMonitor:
         self._children_bytes = gauge.children_bytes()
         if not (self._has_engine and self._states.is_writing):
             self._idle_children_bytes = self._children_bytes
-        if not 0 < (_ALARM_SHARE - _END_SHARE) * self._lowest_limit_bytes <= self._resident_bytes:
+        limit = self._lowest_limit_bytes
+        has_many_deleted = self._has_engine and 0 < _DELETE_SLACK_SHARE * limit / 2 < self.deleted.size_bytes
+        if not (has_many_deleted or 0 < (_ALARM_SHARE - _END_SHARE) * limit <= self._resident_bytes):
             self._reusable_bytes = 0
         elif now >= self._next_trim:
             self._reusable_bytes = gauge.trim()
             self._next_trim = now + min(_SURVEY_PAUSE_FACTOR * (self._seconds() - now), _LIMIT_SECONDS)
+        else:
+            return False
+        return True
 
     def _set_limit(self, setting_bytes: int, gauge: MemoryGauge) -> None:
         is_default = setting_bytes < 0
@@ -231,7 +317,7 @@ class MemoryMonitor:
         self._full_bytes = int(min(max(usable_bytes, _LEAST_FULL_SHARE * limit), _MOST_FULL_SHARE * limit))
         self._exhausted_bytes = (self._full_bytes + limit) // 2
         if self._has_engine:
-            self._job_bytes = int(min(_JOB_BYTES + self.overlay_bytes(), _MOST_JOB_SHARE * limit))
+            self._job_bytes = int(min(_JOB_BYTES + self.overlay_bytes(), _PART_SHARE * limit))
             usable_bytes = max(usable_bytes - self._job_bytes, _LEAST_FULL_SHARE * limit)
             self._full_bytes = min(self._full_bytes, int(usable_bytes))
         if is_default:
@@ -242,9 +328,7 @@ class MemoryMonitor:
         """Keep an engine's cache well below the limit, since no delete frees it."""
         limit, size_bytes = self._lowest_limit_bytes, self._most_cache_bytes
         if limit:
-            size_bytes = min(
-                size_bytes, int(max(_LEAST_CACHE_SHARE * limit, _ALARM_SHARE * limit - _BESIDE_CACHE_BYTES))
-            )
+            size_bytes = min(size_bytes, int(max(_PART_SHARE * limit, _ALARM_SHARE * limit - _BESIDE_CACHE_BYTES)))
         # A full node gets a small cache: otherwise reads would fill the cache after the data has filled the node.
         growth_bytes = size_bytes - self._cache_bytes
         would_fill = growth_bytes > 0 and 0 < self._full_bytes <= self._resident_bytes + growth_bytes
@@ -288,7 +372,7 @@ class MemoryMonitor:
         self._size_account(resident_bytes + self._job_bytes - held_bytes, least_bytes)
         # Responses give way to data, so that slow readers make no cluster read-only. Pending writes become data.
         passing_bytes = held_bytes - self.account.writes.held_bytes()
-        used_bytes = resident_bytes - self._reusable_bytes - passing_bytes
+        used_bytes = self._used_bytes = resident_bytes - self._reusable_bytes - passing_bytes
         # The least account may end above the exhausted level. A node that lags for it would refuse all reads.
         lasting_bytes = resident_bytes - min(passing_bytes, least_bytes)
         # Freed memory is no help near the limit, since objects of another size may not fit into it.

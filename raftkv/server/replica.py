@@ -55,6 +55,7 @@ from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
+from raftkv.server.delete_room import DeleteRooms
 from raftkv.server.driver import Driver, Participant
 from raftkv.server.log_repair_service import LogEntriesSource
 from raftkv.server.process_pauses import ProcessPauses
@@ -137,6 +138,7 @@ class NodeParts:
     resync: Resync
     tokens: TokenCleanup
     readers: ReaderReports
+    delete_rooms: DeleteRooms
     encryption_check: EncryptionCheck
     participants: tuple[Participant, ...]
     entries: LogEntriesSource
@@ -638,7 +640,7 @@ class Replica(Service):
         """Return the calls that other nodes make: about members, states and the log."""
         calls = {**self._parts.membership.calls(), **self.quarantine.calls(), **self._parts.resync.calls()}
         calls |= self._parts.tokens.calls() | self._parts.encryption_check.calls() | self._parts.successors.calls()
-        calls |= self._parts.readers.calls()
+        calls |= self._parts.readers.calls() | self._parts.delete_rooms.calls()
         calls |= self._parts.promoter.calls()
         calls = {name: self._unless_removed(call) for name, call in calls.items()}
         # A removed node still answers these two: others may learn from it that they were removed, and its log entries

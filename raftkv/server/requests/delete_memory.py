@@ -1,78 +1,252 @@
-"""Refuses deletes of more keys than the memory of a node with a storage engine can take.
+"""Keeps the deleted records of the log within the memory of the voters that have a storage engine.
 
-A delete moves each key from the disk into the history and the overlay. Once it is in the log, it would exhaust every
-node, and again at each start. So the leader decides before the log, by its own memory.
+A delete moves each key from the disk into the history. Once it is in the log, every node must apply it, and again at
+each start. So the leader bounds the sum before the log, for the clients' deletes and its own alike. See
+``docs/decisions/full-memory.md``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Final
 
-from raftkv.errors import LimitReached
+from raftkv.errors import LimitReached, Overloaded, RaftKVError
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import DELETE_RANGE, TXN, innermost
+from raftkv.kvstore.commands import DELETE, DELETE_RANGE, NO_LEASE, PUT, REVOKE, TXN, expire_sessions, innermost
+from raftkv.kvstore.deleted_records import DeletedRecords
+from raftkv.kvstore.leases import FEW_KEYS
 from raftkv.kvstore.overlay import BaseUnreadable
-from raftkv.server.requests.shared_limits import stored_commands
+from raftkv.raft.node import RaftNode
+from raftkv.raft.ready import Role, SoftState
+from raftkv.server.delete_room import DeleteRoom, DeleteRooms
+from raftkv.server.requests.delete_costs import DeleteCost, delete_cost, key_bytes
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.server.requests.write_costs import is_repeat
+from raftkv.transport.limit_log import LimitLog
 from raftkv.transport.memory_account import SHORTAGE
 
-_FEW_KEYS: Final = 1000  # are never refused
-_KEY_BYTES: Final = 900  # of the objects for a deleted key, in the node and in the process of its commit
-_KEY_COPIES: Final = 3
-_SAMPLE_KEYS: Final = 64
-_SAMPLE_BYTES: Final = 64 * 1024
+#: Only writes the time to the log. A write that ends with this very object ends leases, and waits for no memory.
+TIME_MARK: Final = expire_sessions(0)
+
+_DELETING_CODES: Final = frozenset((DELETE, DELETE_RANGE, REVOKE, TXN))
 
 
-class _Range(NamedTuple):
-    keys: int
-    start: bytes
-    end: bytes
+@dataclass(slots=True)
+class _Admitted:
+    """Writes that may not be applied yet.
+
+    :ivar last_index: of the log after they were proposed.
+    :ivar attached: number of further keys, by lease.
+    """
+
+    last_index: int = 0
+    size_bytes: int = 0
+    attached: Counter[int] = field(default_factory=Counter)
 
 
-def delete_refusal(store: Store, write: PendingWrite, room_bytes: int) -> LimitReached | BaseUnreadable | None:
-    """Return the error for an authorized write whose deletes need more than so much memory."""
-    if all(innermost(command)[0] not in (TXN, DELETE_RANGE) for command in write.proposed):
-        return None
-    try:
-        commands = [innermost(each) for _, each in stored_commands(store, write) if not is_repeat(store, each)]
-        ranges = _deleted(store, commands)
-        if (keys := _total(ranges)) <= _FEW_KEYS:
+class DeleteMemory:
+    """Admits deletes and keys of leases, and says how far the history has to give way; a participant of the driver.
+
+    :param may_compact: false if the history has no limit, so that only clients compact it.
+    :param seconds: the monotonic clock.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: RaftNode,
+        store: Callable[[], Store],
+        deleted: DeletedRecords,
+        rooms: DeleteRooms,
+        may_compact: bool,
+        seconds: Callable[[], float],
+    ) -> None:
+        self.rooms = rooms
+        self.may_compact = may_compact
+        self._limit_log = LimitLog(seconds)
+        self._node = node
+        self._store = store
+        self._deleted = deleted
+        self._admitted = _Admitted()  # since the last call of proposed()
+        self._unapplied: deque[_Admitted] = deque()
+        self._inherited_index = 0  # the end of the log when this node became leader
+        self._wanted_bytes = deque([0, 0], maxlen=2)  # by the largest delete that waits, in the last tick and this one
+
+    def soft_state_changed(self, state: SoftState) -> None:
+        """Note that the log may have deletes of a former leader, which are not counted until they are applied."""
+        self._unapplied.clear()
+        self._inherited_index = self._node.last_index if state.role is Role.LEADER else 0
+
+    def tick(self) -> None:
+        """Update the rooms. A delete that still waits asks again in each tick."""
+        self.rooms.tick()
+        self._wanted_bytes.append(0)
+
+    # -- the history ---------------------------------------------------------------------------------------------
+
+    def needed_compaction(self) -> int:
+        """Return the oldest revision that the voters have room for; it may be the next one. 0 if all fit."""
+        if (room := self.rooms.least) is None:
+            return 0
+        kept_bytes = room.kept_bytes
+        if wanted_bytes := max(self._wanted_bytes):
+            kept_bytes = min(kept_bytes, room.most_bytes - wanted_bytes)
+        if self._deleted.size_bytes <= kept_bytes:
+            return 0
+        return self._deleted.first_within(max(kept_bytes - room.slack_bytes // 2, 0))  # not again for each key
+
+    def note_compaction(self, revision: int) -> None:
+        """Log that the history gives way."""
+        if (room := self.rooms.least) is not None:
+            self._limit_log.noted(
+                f"deleted keys would fill the memory of {room.node_id} (limits.maxMemoryBytes), so the revisions below "
+                f"{revision} are compacted early"
+            )
+
+    # -- deletes -------------------------------------------------------------------------------------------------
+
+    def admits_cleanup(self, size_bytes: int, *, is_urgent: bool = False) -> bool:
+        """Return whether the leader may propose a bulk delete of its own now; if so, it counts as proposed.
+
+        It cannot be refused. If it is larger than the room, it waits only for as much as a compaction can free.
+
+        :param is_urgent: whether it may use all the room, and not only that for bulk deletes.
+        """
+        if (room := self.rooms.least) is None:
+            return True
+        if (is_urgent or self._may_begin_bulk(room)) and self._takes(room, min(size_bytes, _largest(room))):
+            return True
+        if not self.may_compact:
+            self._limit_log.noted(f"large leases and removed namespaces wait: {_uncompacted(room)}")
+        return False
+
+    def _may_begin_bulk(self, room: DeleteRoom) -> bool:
+        is_counted = self._store().applied_index >= self._inherited_index
+        return is_counted and self._held_bytes() + room.unfreed_bytes <= room.kept_bytes + room.slack_bytes
+
+    def _takes(self, room: DeleteRoom, size_bytes: int, *, is_bulk: bool = True) -> bool:
+        """Count a delete if it fits. Otherwise ask for a compaction. A slow commit must not delay small deletes."""
+        if self._held_bytes() + is_bulk * room.unfreed_bytes + size_bytes <= room.most_bytes:
+            self._admitted.size_bytes += size_bytes
+            return True
+        if size_bytes <= _largest(room):
+            self._wanted_bytes[-1] = max(self._wanted_bytes[-1], size_bytes)
+        return False
+
+    def _held_bytes(self) -> int:
+        return self._deleted.size_bytes + sum([each.size_bytes for each in self._pending()])
+
+    def _pending(self) -> Iterable[_Admitted]:
+        unapplied, applied_index = self._unapplied, self._store().applied_index
+        while unapplied and unapplied[0].last_index <= applied_index:
+            unapplied.popleft()
+        return (*unapplied, self._admitted)
+
+    def proposed(self) -> None:
+        """Note that all admitted writes are in the log, or have failed."""
+        if self._admitted.size_bytes or self._admitted.attached:
+            self._admitted.last_index = self._node.last_index
+            self._unapplied.append(self._admitted)
+            self._admitted = _Admitted()
+
+    def refusal(self, write: PendingWrite) -> RaftKVError | None:
+        """Count an authorized write, or return its error. That is a plain :exc:`Overloaded` if it will fit soon."""
+        room = self.rooms.least
+        if room is None or not any(map(_may_need_room, write.proposed)) or write.commands[-1] is TIME_MARK:
             return None
-        key_bytes = _bytes_per_key(store, max(ranges))
-    except BaseUnreadable as error:
-        return error
-    if keys * key_bytes <= room_bytes:
+        store = self._store()
+        commands = [innermost(each) for each in write.proposed if not is_repeat(store, each)]
+        try:
+            costs = [delete_cost(store, [command]) for command in commands]
+        except BaseUnreadable as error:
+            return error
+        further = {each for each in _attached(commands) if each[1] not in store.lease_table.unordered_keys(each[0])}
+        attached = Counter(lease for lease, _ in further)
+        for lease, count in attached.items():
+            longest = max((key for number, key in further if number == lease), key=len)
+            if refusal := self._lease_refusal(room, lease, count, longest):
+                return refusal
+        if any(cost.keys for cost in costs) and (refusal := self._delete_refusal(room, commands, costs)):
+            return refusal
+        self._admitted.attached.update(attached)
         return None
-    return LimitReached(
-        f"with a storage engine, deleting {keys} keys at once exceeds {SHORTAGE}; "
-        f"delete at most {max(room_bytes // key_bytes, _FEW_KEYS)} at a time, and compact after each delete"
+
+    def _delete_refusal(self, room: DeleteRoom, commands: list[Command], costs: list[DeleteCost]) -> Overloaded | None:
+        keys, size_bytes = map(sum, zip(*costs, strict=True))
+        is_bulk = max(costs).keys > FEW_KEYS
+        if [command[0] for command in commands] == [REVOKE] and size_bytes <= room.lease_bytes:
+            size_bytes = min(size_bytes, _largest(room))  # like its expiry
+        is_paced = is_bulk and self.may_compact
+        if (not is_paced or self._may_begin_bulk(room)) and self._takes(room, size_bytes, is_bulk=is_bulk):
+            return None
+        if size_bytes > _largest(room):
+            return LimitReached(
+                f"with a storage engine, deleting {keys} keys at once exceeds {SHORTAGE} on {room.node_id}; delete at "
+                f"most {keys * _largest(room) // size_bytes} at a time, as 'raftkv delete --prefix --in-parts' does"
+            )
+        if not self.may_compact:
+            return LimitReached(_uncompacted(room))
+        # The sender of several commands repeats each one alone, so that the others need not wait.
+        return (LimitReached if len(commands) > 1 else Overloaded)(
+            f"with a storage engine, recent deletes exceed {SHORTAGE} on {room.node_id}; try again"
+        )
+
+    # -- leases --------------------------------------------------------------------------------------------------
+
+    def _lease_refusal(self, room: DeleteRoom, lease: int, count: int, key: bytes) -> LimitReached | None:
+        keys = self._store().lease_table.key_count(lease) + sum([each.attached[lease] for each in self._pending()])
+        if keys + count <= (limit := _lease_limit(room, key)):
+            return None
+        return LimitReached(
+            f"with a storage engine, lease {lease} can have at most {limit} keys, since its end would exceed "
+            f"limits.maxMemoryBytes on {room.node_id}; use several leases"
+        )
+
+    def largest_lease(self) -> tuple[int, int]:
+        """Return the keys of the largest lease, and their limit; both are 0 if there is no limit."""
+        if (room := self.rooms.least) is None:
+            return 0, 0
+        store = self._store()
+        lease = store.lease_table.largest()
+        return store.lease_table.key_count(lease), _lease_limit(room, next(store.lease_keys_from(lease, b""), b""))
+
+    def counters(self) -> dict[str, float]:
+        """Return the figures for the metrics."""
+        keys, limit = self.largest_lease()
+        return {"largest_lease_keys": keys, "lease_keys_limit": limit} if limit else {}
+
+
+def _largest(room: DeleteRoom) -> int:
+    """Return the size of the largest delete for which a compaction is sure to make room."""
+    return room.most_bytes - room.slack_bytes
+
+
+def _uncompacted(room: DeleteRoom) -> str:
+    return (
+        f"with a storage engine, the deleted keys in the history exceed {SHORTAGE} on {room.node_id}, and the history "
+        "has no limit; run 'raftkv compact'"
     )
 
 
-def _deleted(store: Store, operations: Iterable[Command]) -> list[_Range]:
-    """Return the ranges that operations delete; of a transaction, those of the branch with more keys."""
-    ranges: list[_Range] = []
+def _lease_limit(room: DeleteRoom, key: bytes) -> int:
+    return max(room.lease_bytes // key_bytes(key), FEW_KEYS)
+
+
+def _may_need_room(command: Command) -> bool:
+    command = innermost(command)
+    return command[0] in _DELETING_CODES or (command[0] == PUT and len(command) > 5)
+
+
+def _attached(operations: Iterable[Command]) -> Iterator[tuple[int, bytes]]:
+    """Yield each lease and key that operations attach to each other, in both branches of a transaction."""
     for operation in operations:
         if operation[0] == TXN:
             _, _, _, success, failure, *_ = operation
-            ranges += max(_deleted(store, success), _deleted(store, failure), key=_total)
-        elif operation[0] == DELETE_RANGE:
-            _, _, start, end, *_ = operation
-            if end != start + b"\0":
-                ranges.append(_Range(store.count_latest(start, end), start, end))
-    return ranges
-
-
-def _total(ranges: Iterable[_Range]) -> int:
-    return sum([each.keys for each in set(ranges)])
-
-
-def _bytes_per_key(store: Store, deleted: _Range) -> int:
-    """Estimate the memory of a deleted key from the first ones of a range. Large values stay on disk."""
-    items, _, _ = store.page(deleted.start, deleted.end, _SAMPLE_KEYS, max_bytes=_SAMPLE_BYTES)
-    key_bytes = sum([len(key) for key, _ in items])
-    value_bytes = sum([len(record[0]) for _, record in items if len(record[0]) < store.records.large_bytes])
-    return _KEY_BYTES + (_KEY_COPIES * key_bytes + value_bytes) // max(len(items), 1)
+            yield from _attached((*success, *failure))
+        elif operation[0] == PUT and len(operation) > 5:
+            _, _, key, _, _, lease, *_ = operation
+            if lease > NO_LEASE:
+                yield lease, key

@@ -29,6 +29,7 @@ class EngineUpkeep:
     """A participant of the driver, on a node with an engine.
 
     :param overlay_bytes: returns the limit of the overlay.
+    :param must_free_first: returns whether entries must wait until compacted records are freed.
     :param quarantine: stops serving the state, and fetches that of another member.
     """
 
@@ -42,6 +43,7 @@ class EngineUpkeep:
         snapshotter: Snapshotter,
         engine: EngineStateStore,
         overlay_bytes: Callable[[], int],
+        must_free_first: Callable[[], bool],
         quarantine: Callable[[], None],
     ) -> None:
         self._node = node
@@ -50,6 +52,7 @@ class EngineUpkeep:
         self._engine = engine
         self._overlay_limit = overlay_bytes
         self._overlay_bytes = overlay_bytes()
+        self._must_free_first = must_free_first
         self._quarantine = quarantine
         self._size_bytes = 0  # of the overlay, after the last slice of entries
         self._unavoidable_bytes = 0  # its size before the running commit, or after a long entry
@@ -102,6 +105,8 @@ class EngineUpkeep:
     def _throttle(self) -> float:
         """Slow down writes that outrun a commit. If the commit hangs, apply nothing until it ends."""
         state_machine, snapshotter = self._state_machine, self._snapshotter
+        if self._must_free_first() and not snapshotter.has_given_up:
+            return _MAX_PAUSE_SECONDS
         size_bytes = overlay_of(state_machine.store).size_bytes
         growth_bytes, self._size_bytes = max(size_bytes - self._size_bytes, 0), size_bytes
         # No commit can free the changes of a long entry before its end.

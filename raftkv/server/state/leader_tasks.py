@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import ceil
 from typing import Any, ClassVar
 
@@ -22,10 +23,15 @@ from raftkv.kvstore.account_commands import free_namespace
 from raftkv.kvstore.commands import OK, compact, expire, expire_sessions, forget_answers
 from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
 from raftkv.kvstore.history import WrongHistory
+from raftkv.kvstore.leases import FEW_KEYS
+from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
+from raftkv.server.requests.delete_costs import key_bytes
+from raftkv.server.requests.delete_memory import TIME_MARK, DeleteMemory
 from raftkv.server.requests.write_batches import EMPTY_REVISION
+from raftkv.server.state.due_leases import ends_out_of_turn, next_portion
 
 _ENDED_AT_ONCE = 1_000  # leases and waits for locks: a few milliseconds of work
 _TIME_MARK_MS = 1_000  # while there are leases, the time is written to the log at least this often
@@ -35,7 +41,6 @@ _UNDO_SECONDS = 300.0  # for how long the values that a revision has replaced ar
 _READING_FACTOR = 4  # the revision of a page is kept, unless the history exceeds this multiple of its limits
 _REVISION_BYTES = 640  # of the ceiling, for each revision that it allows; about as in the default limits
 _TIDIED_AT_ONCE = 2_000  # compacted revisions that are freed in a tick: a millisecond or two
-_SMALL_REVISION_BYTES = 256 * 1024
 _SESSIONS_DROPPED_AT_ONCE = 5_000  # about 20 ms on each node
 _LOOKS_PER_TTL = 60  # so a session lasts at most 1/60 longer than its TTL
 _MOST_ANSWER_BYTES = 64 * 1024 * 1024  # of large answers in all sessions, and at most these shares of the memory limit:
@@ -49,13 +54,22 @@ class LeaderTask:
     """Proposes a command if necessary while this node leads, one at a time; called in the driver's turns.
 
     :param submit: accepts commands, like :meth:`raftkv.server.requests.proposals.Proposals.submit`.
+    :param deletes: bounds the deleted records, for the tasks that delete keys or compact.
     :cvar POSTPONED: the log message for a failed proposal; the next check repeats it.
     """
 
     _log = Logger()
     POSTPONED: ClassVar[str]
 
-    def __init__(self, *, node: RaftNode, store: Callable[[], Store], submit: Callable[..., None]) -> None:
+    def __init__(
+        self,
+        *,
+        node: RaftNode,
+        store: Callable[[], Store],
+        submit: Callable[..., None],
+        deletes: DeleteMemory | None = None,
+    ) -> None:
+        self._deletes = deletes
         self._node = node
         self._store = store
         self._submit = submit
@@ -69,8 +83,8 @@ class LeaderTask:
         """Propose a command; ``done`` is called with its result."""
         self._propose_all([command], done)
 
-    def _propose_all(self, commands: Sequence[Command], done: Callable[[Result], None]) -> None:
-        """Propose commands as one write; ``done`` is called with the first result."""
+    def _propose_all(self, commands: Sequence[Command], done: Callable[[Result], None], **options: Any) -> None:
+        """Propose commands as one write, with options for ``submit``; ``done`` is called with the first result."""
 
         def answered(outcome: Sequence[Result] | RaftKVError | Any) -> None:
             self._under_way = False
@@ -80,7 +94,7 @@ class LeaderTask:
                 done(outcome[0])
 
         self._under_way = True
-        self._submit(commands, answered)
+        self._submit(commands, answered, **options)
 
 
 class SessionExpiry(LeaderTask):
@@ -190,6 +204,9 @@ class LeaseExpiry(LeaderTask):
     While there are leases, the command also writes the time to the log. A new leader continues from the time of the
     last entry, so in an idle cluster with frequent elections no lease would ever expire otherwise (B36).
 
+    If a voter has an engine, the leases end in portions, and large ones wait for its memory. Locks and small leases
+    pass them meanwhile.
+
     :param now_ms: returns the current cluster time of this leader.
     """
 
@@ -202,13 +219,23 @@ class LeaseExpiry(LeaderTask):
         store: Callable[[], Store],
         now_ms: Callable[[], int],
         submit: Callable[..., None],
+        deletes: DeleteMemory | None = None,
     ) -> None:
-        super().__init__(node=node, store=store, submit=submit)
+        super().__init__(node=node, store=store, submit=submit, deletes=deletes)
         self._now_ms = now_ms
         self._proposed_ms = 0
+        self._expiring_index = 0  # up to here, the log may have a command that ends leases
+        self._may_pass = True  # finding the small leases visits all, so it is done once in a tick
+
+    def soft_state_changed(self, state: SoftState) -> None:
+        """Note that a former leader may have proposed the end of leases."""
+        self._expiring_index = self._node.last_index
 
     def tick(self) -> None:
         """Check for expired leases."""
+        self._may_pass = True
+        if self._under_way:
+            self._expiring_index = self._node.last_index
         if self._under_way and self._node.role is Role.LEADER and self._store().is_applying:
             # The last command waits for a long entry. Without another one, leases would outlast the next long entry.
             self._under_way = self._now_ms() < self._proposed_ms + _TIME_MARK_MS
@@ -218,30 +245,57 @@ class LeaseExpiry(LeaderTask):
         now_ms = self._now_ms()
         if store.needs_expiry(now_ms) or (store.lease_count and now_ms >= store.cluster_time_ms + _TIME_MARK_MS):
             self._proposed_ms = now_ms
+            self._expire()
+
+    def _expire(self) -> None:
+        if not self._may_propose:
+            return
+        if self._deletes is None or self._deletes.rooms.least is None:
             self._propose(expire(_ENDED_AT_ONCE), self._expired)
+            return
+        with suppress(BaseUnreadable):  # the engine reports it
+            self._expire_within_memory(self._deletes, self._store(), self._now_ms())
+
+    def _expire_within_memory(self, deletes: DeleteMemory, store: Store, now_ms: int) -> None:
+        limit, large_bytes = next_portion(store, now_ms, _ENDED_AT_ONCE)
+        # If an earlier command ends the same portion, this one would end as many of the leases after it.
+        is_unsure = store.applied_index < self._expiring_index and store.lease_table.has_large_due(now_ms)
+        if (large_bytes or is_unsure) and self._may_pass:
+            self._may_pass = False
+            fits = partial(deletes.admits_cleanup, is_urgent=True)
+            if ends := ends_out_of_turn(store, now_ms, _ENDED_AT_ONCE, fits):
+                callers = [(caller, 1) for caller, _ in ends]
+                self._propose_all([command for _, command in ends], lambda result: self._expire(), callers=callers)
+                return
+        if not is_unsure and (not large_bytes or deletes.admits_cleanup(large_bytes)):
+            self._propose(expire(limit), self._expired)
+        elif now_ms >= store.cluster_time_ms + _TIME_MARK_MS:
+            self._propose(TIME_MARK, lambda result: None)
 
     def _expired(self, result: Result) -> None:
         _, ended, more = result
         if ended:
             self._log.debug("ended {count} leases and waits", count=ended)
-        if more and self._may_propose:
-            self._propose(expire(_ENDED_AT_ONCE), self._expired)
+        if more:
+            self._expire()
 
 
 class NamespaceCleanup(LeaderTask):
-    """Frees the data of removed namespaces in slices."""
+    """Frees the data of removed namespaces in slices, as fast as the memory of the voters allows."""
 
     POSTPONED = "removed namespaces are freed later: {reason}"
 
     def tick(self) -> None:
         """Check for work."""
-        if self._may_propose and self._store().accounts.removed_namespaces.rows:
+        if not (self._may_propose and self._store().accounts.removed_namespaces.rows):
+            return
+        if self._deletes is None or self._deletes.admits_cleanup(_ENDED_AT_ONCE * key_bytes(b"")):
             with_sessions = self._store().feature_level >= BOUNDS_LEVEL
             self._propose(free_namespace(_ENDED_AT_ONCE, with_sessions=with_sessions), lambda result: self.tick())
 
 
 class LastRevisionCleanup(LeaderTask):
-    """Frees the keys of a large delete that is all that a compaction has left, if a member's memory is full.
+    """Frees the keys of a large delete that is all that a compaction has left, if a member needs the memory.
 
     The history always keeps its last revision, and a full cluster accepts no put that would make another one.
     """
@@ -252,8 +306,9 @@ class LastRevisionCleanup(LeaderTask):
         """Check for such a revision."""
         store = self._store()
         revision = store.revision
-        if not (self._may_propose and store.compact_revision == revision and self._node.short_of_memory):
+        if not (self._may_propose and store.compact_revision == revision):
             return
+        is_excess = self._deletes is not None and self._deletes.needed_compaction() > revision
 
         def added(result: Result) -> None:
             is_next = store.compact_revision == revision < store.revision
@@ -261,7 +316,7 @@ class LastRevisionCleanup(LeaderTask):
             if is_next and not store.changes_of(revision + 1, 0, 1, with_values=False):
                 self._propose(compact(revision + 1), lambda result: None)
 
-        if store.retained_bytes > _SMALL_REVISION_BYTES:
+        if is_excess or (self._node.short_of_memory and store.retained_bytes > FEW_KEYS * key_bytes(b"")):
             self._propose(EMPTY_REVISION, added)
 
 
@@ -275,11 +330,14 @@ class Compaction(LeaderTask):
     A client that compacts regularly through etcd's API relies on the revisions since its last call. Meanwhile, only the
     ceiling applies, unless a full memory stops writes: Kubernetes needs a put before each compaction.
 
+    Before all of these comes the memory of the voters with an engine: deleted records that exceed it go at once.
+
     :param max_revisions: number of past revisions that are kept; 0 for no limit, also in the others.
     :param max_bytes: approximate memory of the records that they have written, and likewise of those that they have
         replaced. These were in the state before, so they need no further space, and are kept for some minutes.
     :param max_age_seconds: how long they are kept, in cluster time.
     :param ceiling_bytes: replaces these three while a client compacts; 0 if they apply regardless.
+    :param default_bytes: returns the value for a negative ``max_bytes``; it follows the memory limit.
     :param now_ms: returns the current cluster time of this leader.
     """
 
@@ -296,9 +354,12 @@ class Compaction(LeaderTask):
         max_bytes: int,
         max_age_seconds: float,
         ceiling_bytes: int = 0,
+        default_bytes: Callable[[], int] = int,
+        deletes: DeleteMemory | None = None,
         tick_interval_seconds: float,
     ) -> None:
-        super().__init__(node=node, store=store, submit=submit)
+        super().__init__(node=node, store=store, submit=submit, deletes=deletes)
+        self._default_bytes = default_bytes
         self._now_ms = now_ms
         self._usual_limits = (max_revisions, max_bytes, int(max_age_seconds * 1000))
         self._max_revisions, self._max_bytes, self._max_age_ms = self._usual_limits
@@ -336,6 +397,11 @@ class Compaction(LeaderTask):
         if is_time:
             self._seen.append(store.revision)
         is_left_to_client = self._choose_limits(store)
+        if (deletes := self._deletes) is not None and deletes.rooms.least and deletes.may_compact and self._may_propose:
+            needed = min(deletes.needed_compaction(), store.revision)
+            if needed > store.compact_revision:
+                deletes.note_compaction(needed)
+                self._propose(compact(needed), self._compacted)
         # Large values can exceed the limit between two checks.
         is_large = self._max_bytes and store.history_bytes > self._max_bytes + self._max_bytes // 4
         if not (is_time or is_large) or not self._may_propose:
@@ -367,6 +433,8 @@ class Compaction(LeaderTask):
         )
         limits = (max(1, ceiling // _REVISION_BYTES), ceiling, 0) if is_left_to_client else self._usual_limits
         self._max_revisions, self._max_bytes, self._max_age_ms = limits
+        if self._max_bytes < 0:
+            self._max_bytes = self._default_bytes()
         if not is_left_to_client or (
             reached_ms is not None and self._now_ms() - reached_ms > client_compaction.REGULAR_MS
         ):

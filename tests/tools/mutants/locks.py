@@ -183,16 +183,7 @@ MUTANTS = (
         name="remaining-due-leases-wait",
         rule="If many leases end at once, the remaining ones are ended immediately afterwards.",
         reference="our design",
-        edits=(
-            Edit(
-                HOUSEKEEPING,
-                (
-                    "        if more and self._may_propose:\n"
-                    "            self._propose(expire(_ENDED_AT_ONCE), self._expired)\n"
-                ),
-                "",
-            ),
-        ),
+        edits=(Edit(HOUSEKEEPING, "        if more:\n            self._expire()\n", ""),),
         hints=HOUSEKEEPING_TESTS,
     ),
     Mutant(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
+DELETE_MEMORY = "raftkv/server/requests/delete_memory.py"
 DRIVER = "raftkv/server/driver.py"
 LEADERSHIP = "raftkv/raft/leadership.py"
 LOADING = "raftkv/persistence/log_index.py"
@@ -20,6 +21,7 @@ STATE_MACHINE = "raftkv/server/state/state_machine.py"
 READBACK = ("tests.unit.raft.test_readback",)
 READERS = ("tests.unit.persistence.test_log_index",)
 
+DELETES = ("tests.unit.server.test_delete_memory",)
 FULL_NODE = ("tests.unit.ports.test_full_node",)
 
 MUTANTS = (
@@ -55,8 +57,66 @@ MUTANTS = (
         name="delete-beyond-the-account",
         rule="With an engine, a delete whose keys do not fit into memory is refused.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/requests/delete_memory.py", "if keys * key_bytes <= room_bytes:", "if True:"),),
-        hints=("tests.unit.server.test_memory_monitor",),
+        edits=(Edit(DELETE_MEMORY, "size_bytes <= room.most_bytes:", "size_bytes >= 0:"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="pending-deletes-uncounted",
+        rule="Deletes that are not applied yet count against the room.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(DELETE_MEMORY, "            self._admitted.size_bytes += size_bytes\n", ""),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="history-does-not-give-way",
+        rule="Deleted records that would fill a voter are compacted early.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/state/leader_tasks.py", "if needed > store.compact_revision:", "if False:"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="room-of-followers-ignored",
+        rule="The voter with the least room counts.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/delete_room.py", "                rooms.append(room)\n", "                pass\n"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="lease-beyond-the-reserve",
+        rule="A lease gets no more keys than a node can delete at once.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(DELETE_MEMORY, "if keys + count <= (limit", "if 0 <= (limit"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="large-lease-does-not-wait",
+        rule="A large lease ends only when the voters have room.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/state/leader_tasks.py", "deletes.admits_cleanup(large_bytes)", "True"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="small-leases-wait",
+        rule="Locks and small leases end while a large lease waits.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/state/leader_tasks.py", "is_unsure) and self._may_pass:", "is_unsure) and False:"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="applies-before-freeing",
+        rule="A full node applies nothing until its compacted records are freed.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/snapshots/engine_upkeep.py", "if self._must_free_first() and", "if False and"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="renewed-lease-loses-keys",
+        rule="Only a lease that has expired in the applied state is ended out of turn.",
+        reference="docs/decisions/full-memory.md",
+        edits=(
+            Edit("raftkv/server/state/due_leases.py", "if leases.is_alive(lease, store.cluster_time_ms):", "if False:"),
+        ),
+        hints=DELETES,
     ),
     Mutant(
         name="small-records-beyond-the-account",

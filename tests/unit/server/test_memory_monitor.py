@@ -11,11 +11,11 @@ from types import SimpleNamespace
 from twisted.logger import capturedLogs, formatEvent
 
 from raftkv.cli.cluster_checks import check_cluster
-from raftkv.errors import DiskFull, LimitReached, NoLeader, StateBehind
-from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, in_session, keepalive, put, transaction
+from raftkv.errors import DiskFull, NoLeader, StateBehind
+from raftkv.kvstore.commands import OK, compact, delete, delete_range, grant, keepalive, put, transaction
 from raftkv.kvstore.store_restorer import StartRestorer
 from raftkv.raft.disk_condition import Memory
-from raftkv.server.requests.delete_memory import delete_refusal
+from raftkv.server.requests.delete_memory import DeleteMemory
 from raftkv.server.state import leader_tasks
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings
@@ -36,7 +36,7 @@ class MemoryTestCase(TrioTestCase):
         self.memories = {name: SimulatedMemory(size_bytes=LIMIT_BYTES) for name in NAMES}
         self.numbers = count()
         self.patch(leader_tasks, "_UNDO_SECONDS", 10)
-        self.patch(leader_tasks, "_NEXT_PAGE_SECONDS", 1)
+        self.patch(leader_tasks, "NEXT_PAGE_SECONDS", 1)
         super().setUp()
         self.leader = self.stabilize()
         self.follower, self.other = (name for name in NAMES if name != self.leader)
@@ -419,34 +419,6 @@ class EngineTests(MemoryTestCase):
             self.use(share, [self.follower])
             self.assertIs(self.cluster.nodes[self.follower].raft.memory, level)
 
-    def test_large_delete(self):
-        """A delete whose keys would not fit into memory is refused, also in a transaction; its parts pass."""
-        for memory in self.memories.values():
-            memory.size_bytes = 4 * LIMIT_BYTES
-        self.run_for(11)
-        self.add_keys(24)
-        self.run_for(5)
-        for command in (delete_range(b"", b""), transaction([], [transaction([], [], [delete_range(b"0", b"a")])])):
-            refusal = self.call(command, self.follower)
-            self.assertIsInstance(refusal, LimitReached)
-            self.assertRegex(str(refusal), "deleting 1200 keys at once exceeds .* at most 1000 at a time")
-        either = transaction([], [delete_range(b"", b"2")], [delete_range(b"2", b"")])
-        self.assertEqual(self.call(either)[0], OK)
-        self.assertEqual(self.call(delete_range(b"", b""))[2], 888)
-
-    def test_large_delete_with_room(self):
-        """With enough memory, it passes. Its repeat gets the kept answer, even if it would not fit."""
-        for memory in self.memories.values():
-            memory.size_bytes = 8 * LIMIT_BYTES
-        self.run_for(11)
-        self.add_keys(24)
-        command = in_session(b"client", 1, delete_range(b"", b""))
-        self.assertEqual(self.call(command)[2], 1200)
-        self.add_keys(24)
-        self.use(0.6)
-        self.assertIsInstance(self.call(delete_range(b"", b"")), LimitReached)
-        self.assertEqual(self.call(command)[2], 1200)
-
     def test_one_state_at_a_time(self):
         """A node frees its state before its engine loads a snapshot, if both do not fit."""
         self.add_keys(16)
@@ -459,8 +431,9 @@ class EngineTests(MemoryTestCase):
         self.cluster.clock.run_while(lambda: store.key_count, limit_seconds=10)
         self.assertIs(self.replica(self.follower).state(), store)
         self.assertRaises(NoLeader, store.get, b"0")
-        write = SimpleNamespace(proposed=[delete_range(b"1", b"2")], authors=(), callers=())
-        self.assertIsInstance(delete_refusal(store, write, 0), NoLeader)
+        write = SimpleNamespace(commands=[delete_range(b"1", b"2")], proposed=[delete_range(b"1", b"2")])
+        [deletes] = (part for part in self.replica(self.follower)._parts.participants if type(part) is DeleteMemory)
+        self.assertIsInstance(deletes.refusal(write), NoLeader)
         self.assert_all_serve()
         self.assertEqual(self.read(self.follower, b"0")[0], b"")
 
