@@ -307,7 +307,7 @@ class Quarantine:
         self._calling.add(peer)
         asked: Deferred[Any] = self._forwarder.call(address, "compare_state", document)
         asked.addCallbacks(self._answered, self._not_answered, callbackArgs=(peer, index), errbackArgs=(peer,))
-        asked.addErrback(self._stop_node)  # the verdict may be half carried out
+        asked.addErrback(lambda failure: self._log.failure("comparing with {peer} failed", failure, peer=peer))
 
     def _answered(self, answer: Any, peer: str, index: int) -> None:
         self._calling.discard(peer)
@@ -332,6 +332,12 @@ class Quarantine:
     # -- the verdict ---------------------------------------------------------------------------------------------
 
     def _judge(self) -> None:
+        try:
+            self._act_on_digests()
+        except Exception as error:  # the verdict may be half carried out, and a peer's call would only log that
+            self._fatal(error)
+
+    def _act_on_digests(self) -> None:
         configuration = self._node.committed_configuration()[0]
         verdict = self._verdict = self._notes.judge(configuration.voters, configuration.outgoing_voters)
         if not verdict.index:

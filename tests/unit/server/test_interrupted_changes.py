@@ -160,9 +160,28 @@ class StopTests(CatchUpTestCase):
     def test_verdict(self):
         """A node stops if it fails to act on a peer's digest."""
         quarantine = self.replica(self.follower).quarantine
-        self.patch(quarantine, "_answered", broken)
+        self.replica(self.leader).quarantine.note(1, "digest")
+        self.run_for(0.1)
+        self.patch(quarantine._notes, "judge", broken)
         self.run_in(self.follower, lambda: quarantine._send_digest(self.leader, 1))
-        self.assert_follower_stopped()
+        self.run_for(0.1)
+        self.assertEqual(self.stops, [(self.follower, Planted)])
+
+    def test_verdict_in_a_call(self):
+        """Also if the peer has sent the digest by itself, although the RPC port only logs the exception of a call."""
+        quarantine = self.replica(self.follower).quarantine
+        self.patch(quarantine._notes, "judge", broken)
+        self.run_in(self.leader, lambda: self.replica(self.leader).quarantine.note(1, "digest"))
+        self.run_for(0.1)
+        self.assertEqual(self.stops, [(self.follower, Planted)])
+
+    def test_unreadable_answer(self):
+        """A failure to read a peer's answer changes nothing, and is only logged."""
+        quarantine = self.replica(self.follower).quarantine
+        self.patch(quarantine, "_admit", broken)
+        self.run_in(self.follower, lambda: quarantine._send_digest(self.leader, 1))
+        self.run_for(0.1)
+        self.assertEqual((self.stops, len(self.flushLoggedErrors(Planted))), ([], 1))
 
     def test_reports(self):
         """Reports that fail at each tick are logged once by each node, and the cluster keeps serving."""
