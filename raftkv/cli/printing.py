@@ -143,18 +143,16 @@ def progress_bar(what: str, *, in_bytes: bool = False) -> Iterator[Callable[[int
 
 @contextmanager
 def cleanup_at_sigterm() -> Iterator[None]:
-    """Let SIGTERM end the program by an exception, so that its incomplete files are removed."""
+    """Let SIGTERM and SIGHUP end the program by an exception, so that its incomplete files are removed."""
     import signal
     import threading
 
-    if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+    with ExitStack() as stack:
+        for number in signal.Signals if threading.current_thread() is threading.main_thread() else ():
+            if number.name in ("SIGTERM", "SIGHUP") and signal.getsignal(number) == signal.SIG_DFL:
+                signal.signal(number, lambda received, frame: sys.exit(128 + received))
+                stack.callback(signal.signal, number, signal.SIG_DFL)
         yield
-        return
-    signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 @contextmanager

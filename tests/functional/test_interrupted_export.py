@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import select
 import signal
+import socket
 import subprocess
 
 from raftkv.client.sync import KVClient
@@ -33,3 +34,16 @@ class InterruptedExportTests(CommandTestCase):
             done = run_here(self.folder, "import", "keys.jsonl", variables=self.variables)
             self.assertEqual(done.returncode, 1, done.stdout)
             self.assertRegex(done.stderr, "the input is incomplete.*No key was changed")
+
+    def test_before_first_key(self) -> None:
+        """An export whose terminal is closed while it waits for the first page is not taken for one of no keys."""
+        server = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        server.settimeout(60)
+        self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_DFL))  # as without nohup
+        command = [*RAFTKV, "export", "--timeout=60", f"--address=127.0.0.1:{server.getsockname()[1]}"]
+        with subprocess.Popen(command, env=environment({}), stdout=subprocess.PIPE) as export, server.accept()[0]:
+            export.send_signal(signal.SIGHUP)
+            (self.folder / "keys.jsonl").write_bytes(export.stdout.read())
+        done = run_here(self.folder, "import", "keys.jsonl", command[-1])
+        self.assertEqual(done.returncode, 1, done.stdout)
+        self.assertIn("the input is incomplete", done.stderr)
