@@ -10,6 +10,7 @@ BACKUPS = "raftkv/server/snapshots/snapshot_backups.py"
 BACKUP_FILE = "raftkv/offline/backup_file.py"
 ETCD_IMPORT = "raftkv/offline/etcd_import.py"
 ETCD_SNAPSHOT = "raftkv/offline/etcd_snapshot.py"
+EXPORT = "raftkv/cli/export_output.py"
 FILES = "raftkv/snapshot/snapshot_directory.py"
 REPLAY = "raftkv/offline/archive_replay.py"
 RESTORATION = "raftkv/offline/backup_restore.py"
@@ -22,6 +23,7 @@ ARCHIVING_TESTS = ("tests.unit.server.test_archiver",)
 ANEW_TESTS = ("tests.unit.kvstore.test_new_cluster",)
 BACKUP_TESTS = ("tests.unit.server.test_backups",)
 COMMAND_TESTS = ("tests.unit.cli.test_snapshot",)
+IMPORT_TESTS = ("tests.unit.cli.test_import",)
 PACE_TESTS = ("tests.unit.server.test_snapshot_pace",)
 RESTORING_TESTS = ("tests.unit.offline.test_backup_restore",)
 ROTA_TESTS = ("tests.unit.server.test_snapshot_schedule",)
@@ -396,5 +398,19 @@ MUTANTS = (
             ),
         ),
         hints=PACE_TESTS,
+    ),
+    Mutant(
+        name="unfinished-export-ends-a-record",
+        rule="The output of an export ends with a whole record only when it is complete.",
+        reference="our design",
+        edits=(Edit(EXPORT, "_ATOMIC_BYTES if record_end < 0 else record_end", "_ATOMIC_BYTES"),),
+        hints=IMPORT_TESTS,
+    ),
+    Mutant(
+        name="failed-export-is-empty",
+        rule="An export that fails before its first key differs from an export of no keys.",
+        reference="our design",
+        edits=(Edit(EXPORT, "self._held += INCOMPLETE_MARK", "pass"),),
+        hints=IMPORT_TESTS,
     ),
 )

@@ -65,6 +65,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "daemon": ("tests.unit.daemon",),
     "log_lines": ("tests.unit.log_lines", "tests.unit.daemon"),
     "client": ("tests.unit.client",),
+    "cli": ("tests.unit.cli",),
 }
 
 CHAPTERS: dict[str, tuple[Mutant, ...]] = {
