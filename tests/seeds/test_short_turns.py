@@ -1,0 +1,35 @@
+"""The guarantees hold under faults if nearly all work for clients waits in the scheduler, as in a crowd."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
+from raftkv.simulation.shrinking import Reduction
+from raftkv.simulation.simulation import run_seed
+from raftkv.transport import scheduler
+from raftkv.transport.scheduler import Scheduler
+
+
+class ShortTurnTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.patch(scheduler, "UNTIMED_STEPS", 1)
+        self.patch(scheduler, "TURN_STEPS", 0)  # each lane still gets one
+        self.lanes, add = [], Scheduler.add
+
+        def counting(own, step, lane=scheduler.Lane.OUTPUT):
+            self.lanes.append(lane)
+            add(own, step, lane)
+
+        self.patch(Scheduler, "add", counting)
+
+    def test_ports(self) -> None:
+        """Requests and responses of all ports wait, beside changes of the accounts."""
+        outcome = run_seed(1, features=["accounts", "ports"], reduction=Reduction(seconds=15.0))
+        self.assertEqual(outcome.details, "")
+        self.assertGreater(min(map(self.lanes.count, (scheduler.Lane.OUTPUT, scheduler.Lane.REQUESTS))), 20)
+
+    def test_kubernetes(self) -> None:
+        """So do the swaps, ranges and watches of Kubernetes."""
+        self.assertEqual(run_kubernetes_seed(0).details, "")
+        self.assertGreater(len(self.lanes), 20)
