@@ -259,4 +259,14 @@ ALARMS: Final = (
         page="sizing.md#deletes-with-an-engine",
     ),
     _nearly_full("lock_waiters_nearly_full", "lock requests", "limits.maxLockWaiters"),
+    _nearly_full("watchers_nearly_full", "watches", "limits.maxWatchers or limits.maxHTTPWatchers"),
+    _nearly_full("connections_nearly_full", "connections", "limits.maxConnections or the limit of open files"),
+    Alarm(
+        name="session_memory_nearly_full",
+        meaning="memory is getting short, and the answers that sessions keep for repeats take much of it; further "
+        "writes in sessions will be refused with 429 overloaded",
+        advice="run raftkv feature-level 7 if the level is lower. Otherwise let programs reuse their clients, lower "
+        "limits.sessionTTL, or add memory",
+        page="rolling-upgrades.md#feature-levels",
+    ),
 )

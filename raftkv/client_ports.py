@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from random import Random, SystemRandom
 
 from prometheus_client.registry import Collector
@@ -26,6 +27,7 @@ from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.protocols.rpc_port.rpc_calls import node_calls
 from raftkv.protocols.rpc_port.rpc_limits import RpcSettings, frame_limits
 from raftkv.protocols.rpc_port.rpc_service import RpcService
+from raftkv.server.limit_alarms import Usage
 from raftkv.server.replica import Replica
 from raftkv.server.startup_log import logged_reload
 from raftkv.server.unavailable_node import UnavailableNode
@@ -134,9 +136,21 @@ def client_ports(
         account=node.account,
         quota=environment.quota,
     )
+    if isinstance(node, Replica):
+        node.follow_limits(partial(_connection_usages, site, rpc, environment.quota))
     live.subscribe(authorizer.configure)
     live.subscribe(lambda _: rpc.limits_changed())
     return ClientPorts(authorizer=authorizer, api=api, site=site, rpc=rpc)
+
+
+def _connection_usages(site: ApiSite, rpc: RpcService, quota: ConnectionQuota) -> list[Usage]:
+    http_count, rpc_count, files = site.count_busy(), rpc.client_count(), "the limit of open files"
+    count, what = max((http_count, "busy HTTP connections"), (rpc_count, "RPC connections"))
+    return [
+        Usage("connections", what, count, site.api.limits.max_connections, "limits.maxConnections"),
+        Usage("connections", what, count, quota.port_limit, files),
+        Usage("connections", "connections", http_count + rpc_count, quota.client_limit, files),
+    ]
 
 
 def rpc_settings(live: LiveConfig) -> RpcSettings:

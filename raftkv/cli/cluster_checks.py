@@ -29,7 +29,6 @@ _SPACE_ADVICE = "free disk space, or use a larger disk"
 _GIB: Final = 1024**3
 _MAX_CLOCK_DIFFERENCE_SECONDS: Final = 2.0  # the statuses may arrive up to a second apart
 _SLOW_LOG_WRITE_SECONDS: Final = 0.1
-_MANY_SESSIONS_SHARE: Final = 0.15  # of the memory in use
 _MOST_OPEN_FILES: Final = 0.8  # share of the limit
 _LEAST_FREE_SPACE: Final = 0.1  # share of the disk, but not more than the next one
 _ENOUGH_FREE_BYTES: Final = 10 * _GIB
@@ -420,14 +419,18 @@ def _memory(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None
         return warning(
             check, message, "lower or remove the setting, or add memory; the node may be killed or throttled"
         )
+    if "memory_forgettable_bytes" in machine:
+        advice = (
+            "run 'raftkv feature-level 7', so that sessions keep fewer large answers; otherwise such writes are "
+            "refused once memory is short. Releases before 0.5.0 cannot be members at that level"
+        )
+        return warning(check, message + _memory_holders(name, machine), advice)
     if "memory_nearly_full" not in machine["alarms"]:
         return ok(check, message)
     if not full:
         advice = "add memory, or let the application use less; the node refuses no writes without limits.maxMemoryBytes"
         return warning(check, f"{message}, together with the application that embeds it", advice)
     advice = "delete keys and compact, or add memory"
-    if machine.get("memory_session_bytes", 0) > _MANY_SESSIONS_SHARE * machine["memory_used_bytes"]:
-        advice += "; sessions end after limits.sessionTTL, and keep fewer answers after 'raftkv feature-level 7'"
     return warning(check, f"{message}; full at {full:.0f} MiB{_memory_holders(name, machine)}", advice)
 
 

@@ -61,6 +61,7 @@ class Membership:
     :param former_level: returns the highest level that an entry after an index has lowered.
     :param is_level_known: returns whether this leader knows that no unapplied entry raises that level.
     :param is_new_cluster: returns whether the cluster is new; a node that joins is notified of it.
+    :param bounds_answers: likewise, whether it raises the feature level for large answers by itself.
     :param seconds: the monotonic clock for time-outs.
     :param wake: requests a turn of the driver.
     :param in_next_turn: has a function called once in the driver's next turn.
@@ -84,6 +85,7 @@ class Membership:
         former_level: Callable[[int], int],
         is_level_known: Callable[[], bool],
         is_new_cluster: Callable[[], bool],
+        bounds_answers: Callable[[], bool],
         seconds: Callable[[], float],
         wake: Callable[[], None],
         in_next_turn: Callable[[Callable[[], None]], None],
@@ -102,6 +104,7 @@ class Membership:
         self._former_level = former_level
         self._is_level_known = is_level_known
         self._is_new_cluster = is_new_cluster
+        self._bounds_answers = bounds_answers
         self._seconds = seconds
         self._wake = wake
         self._in_next_turn = in_next_turn
@@ -174,6 +177,7 @@ class Membership:
                 "configuration": configuration.encode().decode(),
                 "configuration_index": index,
                 "is_new": self._is_new_cluster(),
+                "bounds_answers": self._bounds_answers(),
             }
 
         try:

@@ -185,6 +185,12 @@ class MemoryMonitor:
         """Return the default of ``history.maxBytes``."""
         return int(_PART_SHARE * min(self._lowest_limit_bytes or LEAST_MEMORY_BYTES, LEAST_MEMORY_BYTES))
 
+    def bytes_until_alarm(self) -> int:
+        """Return how much more the node can use before its first alarm; 0 while it is raised, or if unknown."""
+        if self._is_nearly_full or not self._resident_bytes:
+            return 0
+        return max(0, int(_ALARM_SHARE * self._lowest_limit_bytes) - self._used_bytes)
+
     def overlay_bytes(self) -> int:
         """Return ``raft.engineOverlayBytes``, or less if the limit is small: no refusal stops a running commit."""
         if not self._lowest_limit_bytes:

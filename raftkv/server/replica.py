@@ -57,6 +57,7 @@ from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
 from raftkv.server.delete_room import DeleteRooms
 from raftkv.server.driver import Driver, Participant
+from raftkv.server.limit_alarms import LimitAlarms, Usage
 from raftkv.server.log_repair_service import LogEntriesSource
 from raftkv.server.process_pauses import ProcessPauses
 from raftkv.server.readiness import CatchUpCheck, Reachability
@@ -138,6 +139,7 @@ class NodeParts:
     resync: Resync
     tokens: TokenCleanup
     readers: ReaderReports
+    limit_alarms: LimitAlarms
     delete_rooms: DeleteRooms
     encryption_check: EncryptionCheck
     participants: tuple[Participant, ...]
@@ -681,6 +683,10 @@ class Replica(Service):
         if awaited := self._parts.initial_accounts.refusal():
             return False, str(awaited)
         return True, "ready"
+
+    def follow_limits(self, usages: Callable[[], Iterable[Usage]]) -> None:
+        """Raise alarms and export metrics for limits of the ports."""
+        self._parts.limit_alarms.follow(usages)
 
     def counters(self) -> Mapping[str, float]:
         return {name: value for part in self._parts.with_counters for name, value in part.counters().items()}

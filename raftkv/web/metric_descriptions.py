@@ -62,8 +62,21 @@ _TABLE: Final = (
         "Memory of the node and its child processes, without the page cache and mapped files.",
     ),
     Metric("raftkv_memory_buffer_bytes", "gauge", "Memory that requests, responses, events and cached pages hold."),
+    Metric("raftkv_memory_session_bytes", "gauge", "Memory of the answers that sessions keep for repeated writes."),
     Metric("raftkv_memory_full_bytes", "gauge", "Use at which the memory of the node counts as full."),
     Metric("raftkv_memory_limit_bytes", "gauge", "Memory limit of the node; absent without one."),
+    *(
+        Metric(f"raftkv_{name}_fill_ratio", "gauge", f"Used share of {limit}; requests are refused at 1.")
+        for name, limit in (
+            ("sessions", "limits.maxSessions"),
+            ("session_memory", "the memory that sessions may take"),
+            ("leases", "limits.maxLeases"),
+            ("lease_keys", "the keys that one lease may have with a storage engine"),
+            ("lock_waiters", "limits.maxLockWaiters"),
+            ("watchers", "limits.maxWatchers or limits.maxHTTPWatchers"),
+            ("connections", "limits.maxConnections or the open files, without idle HTTP connections"),
+        )
+    ),
     # -- the log
     Metric("raftkv_disk_size_bytes", "gauge", "Size of the file system of the data directory."),
     Metric("raftkv_disk_free_bytes", "gauge", "Free space of that file system."),

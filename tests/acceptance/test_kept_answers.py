@@ -6,9 +6,10 @@ import subprocess
 from typing import Any
 
 from tests.functional.processes import RAFTKV, Node, environment
-from tests.support.released.programs import MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 LIMITS = {"maxMemoryBytes": "160MiB"}
+UPGRADED_LIMITS = {"maxMemoryBytes": 224 * 2**20}
 READING = {"success": [{"op": "get", "key": "config"}, {"op": "delete", "key": "job"}]}
 
 
@@ -31,21 +32,38 @@ class KeptAnswerTests(MixedClusterTestCase):
         done = subprocess.run(command, cwd=self.folder, env=environment(), capture_output=True, text=True, check=False)
         return done.stdout + done.stderr
 
-    def test_tenant_within_its_quota(self) -> None:
-        """A tenant with 15 kB of data does not fill a node. At level 7 it continues, and its removal frees all."""
+    def test_new_cluster(self) -> None:
+        """A node that was founded with this program refuses no such write, and needs no operator."""
         node = self.make_node(limits=LIMITS)
         node.start()
         self.wait_ready(node)
         self.prepare(node)
-        refused = next((number for number in range(6000) if self.send(node, number).status != 200), None)
+        self.assertEqual({self.send(node, number).status for number in range(3000)}, {200})
+        self.assertEqual((node.status()["feature_level"], node.status()["alarms"]), (7, []))
+
+    def test_tenant_within_its_quota(self) -> None:
+        """After an upgrade, a tenant with 15 kB of data does not fill a node, and is refused only after an alarm.
+
+        At level 7 it continues, and its removal frees all.
+        """
+        node = self.make_node(limits=UPGRADED_LIMITS)
+        node.start(first_path=released_program("5b46097"))
+        self.wait_ready(node)
+        self.prepare(node)
+        self.restart_with(node, None)
+        self.assertEqual({self.send(node, number).status for number in range(1500)}, {200})
+        self.assertRegex(self.raftkv(node, "doctor"), r"run\s+'raftkv\s+feature-level\s+7'")
+        refused = next((number for number in range(1500, 12_000) if self.send(node, number).status != 200), None)
+        self.assertIn("session_memory_nearly_full", node.status()["alarms"])
+        self.assertGreater(node.status()["machine"]["memory_used_bytes"], 0.58 * UPGRADED_LIMITS["maxMemoryBytes"])
         self.assertEqual(node.request("PUT", "/ns/db/v1/kv/k", b"v").status, 200)
         self.assertEqual(self.send(node, 0, "db").status, 200)
         assert refused is not None
         self.assertIn("raftkv feature-level 7", self.send(node, refused).json["error"]["message"])
-        self.assertRegex(self.raftkv(node, "doctor"), r"records\s+0,\s+history\s+0,\s+sessions\s+30,\s+buffers\s+0,")
+        self.assertRegex(self.raftkv(node, "doctor"), r"records\s+0,\s+history\s+0,.*\s+sessions\s+\d\d,")
 
         self.assertIn("uses feature level 7", self.raftkv(node, "feature-level 7"))
-        self.wait_until(lambda: node.status()["machine"]["memory_session_bytes"] < 12 * 2**20, "the cleanup")
+        self.wait_until(lambda: node.status()["machine"]["memory_session_bytes"] < 16 * 2**20, "the cleanup")
         self.assertEqual(self.send(node, refused).status, 200)
         self.assertEqual(node.control("DELETE", "/v1/namespaces/blue?force=true").status, 200)
         self.wait_until(lambda: node.status()["machine"]["memory_session_bytes"] < 20_000, "the end of the sessions")

@@ -8,7 +8,7 @@ from raftkv.errors import Conflict, LevelNotSupported
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import FORGET_ANSWERS, FREE_NAMESPACE, SET_FEATURE_LEVEL, set_feature_level, without_label
-from raftkv.kvstore.feature_levels import TENANCY_LEVEL, level_of
+from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, TENANCY_LEVEL, level_of
 from raftkv.server.requests.write_batches import PendingWrite
 
 
@@ -18,6 +18,7 @@ class LevelChanges:
     :param store: returns the current state.
     :param members_without: returns the members of the latest configuration that do not support a level.
     :param is_new_cluster: returns whether the default label of a lock may raise the level.
+    :param bounds_answers: returns the same for the cleanup of large answers.
     """
 
     def __init__(
@@ -26,7 +27,9 @@ class LevelChanges:
         store: Callable[[], Store],
         members_without: Callable[[int], tuple[str, ...]],
         is_new_cluster: Callable[[], bool] = bool,
+        bounds_answers: Callable[[], bool] = bool,
     ) -> None:
+        self._bounds_answers = bounds_answers
         self._is_new_cluster = is_new_cluster
         self._store = store
         self._members_without = members_without
@@ -53,6 +56,12 @@ class LevelChanges:
         """Return the level that all other nodes must support."""
         return max(self._store().feature_level, self.level())
 
+    def may_forget_answers(self) -> bool:
+        """Return whether the cluster has the level for that, or can raise it now without an operator."""
+        if self._store().feature_level >= BOUNDS_LEVEL:
+            return True
+        return self._bounds_answers() and not self._members_without(BOUNDS_LEVEL)
+
     def fit_labels(self, write: PendingWrite) -> None:
         """Remove the labels of locks for which the level cannot be raised, or must not be. The level must be known."""
         if self.level() < TENANCY_LEVEL <= write.feature_level:
@@ -70,7 +79,8 @@ class LevelChanges:
         """Return the error if a write needs a higher level that some members do not support, or must not raise it."""
         if write.feature_level <= self.level():
             return None
-        if write.commands[0][0] in (FORGET_ANSWERS, FREE_NAMESPACE):
+        code = write.commands[0][0]
+        if code == FREE_NAMESPACE or (code == FORGET_ANSWERS and not self._bounds_answers()):
             return Conflict("the feature level was lowered before this cleanup")
         members = self._members_without(write.feature_level)
         return LevelNotSupported(write.feature_level, members) if members else None

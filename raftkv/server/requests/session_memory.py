@@ -1,4 +1,4 @@
-"""Keeps the answers of sessions within a part of the memory limit, by refusing writes before the log.
+"""Refuses writes in sessions before the log, if memory is short and their answers take too much of it.
 
 That needs no feature level. From level 7 on, :class:`~raftkv.server.state.leader_tasks.AnswerCleanup` keeps large
 answers far below the bound. ``docs/decisions/full-memory.md`` has the reasons.
@@ -35,12 +35,13 @@ from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.work_steps import complete
+from raftkv.raft.node import RaftNode
+from raftkv.server.limit_alarms import Usage
 from raftkv.server.requests.shared_limits import stored_commands
 from raftkv.server.requests.write_batches import Done, PendingWrite
 
-_SHARE: Final = 1 / 4  # of the memory limit, for all sessions; with the parts of the namespaces, twice as much
-_FULL_SHARE: Final = 1 / 64  # by which they may grow while the cluster is full
-_LARGE_SHARE: Final = 3 / 4  # of either, after which only writes with small answers are accepted
+_SHARE: Final = 1 / 5  # of the memory limit: the bound for all sessions, while memory is short
+_GROWTH_SHARE: Final = 1 / 64  # by which they may grow in a full cluster, and by deletes beyond the bound
 _STEADY_ANSWERS: Final = SESSION_WINDOW * 15 // 16  # such a session hardly grows; refusals leave gaps in its window
 
 _Target = tuple[int, bytes | int]  # a key, lease or ticket, after the code of the command that removes it
@@ -51,33 +52,58 @@ class SessionMemory:
 
     :param store: returns the current state.
     :param limit_bytes: returns the memory limit of this node; 0 if it refuses no writes for lack of memory.
-    :param is_full: returns whether the cluster refuses writes for lack of memory.
+    :param bytes_until_alarm: returns how much more this node can use before its first alarm; 0 while that is raised.
     """
 
     def __init__(
-        self, *, store: Callable[[], Store], limit_bytes: Callable[[], int] = int, is_full: Callable[[], bool] = bool
+        self,
+        *,
+        node: RaftNode,
+        store: Callable[[], Store],
+        limit_bytes: Callable[[], int] = int,
+        bytes_until_alarm: Callable[[], int] = int,
     ) -> None:
+        self._node = node
         self._store = store
         self._limit_bytes = limit_bytes
-        self._is_full = is_full
-        self._bound_bytes = self._growth_bytes = self._near_bytes = inf
-        self._full_at_bytes = inf  # the lowest size of the sessions since the cluster became full
+        self._bytes_until_alarm = bytes_until_alarm
+        self._bound_bytes = self._growth_bytes = inf
+        # The lowest size of the sessions since the bound has applied, and since the cluster became full.
+        self._bounded_at_bytes = self._full_at_bytes = inf
         self._reserved: Counter[str] = Counter()  # for the large answers of pending writes, by namespace
         self._reserved_bytes = 0
         self._removers: dict[_Target, Command] = {}  # the writes that have passed the bound since the last tick
 
     def tick(self) -> None:
         """Follow the memory limit and the state of the cluster."""
-        limit_bytes = self._limit_bytes() or inf
-        self._bound_bytes, self._growth_bytes = _SHARE * limit_bytes, _FULL_SHARE * limit_bytes
-        self._full_at_bytes = min(self._full_at_bytes, self._store().sessions.size_bytes) if self._is_full() else inf
-        self._near_bytes = _LARGE_SHARE * self._bound_bytes
+        limit_bytes, size_bytes = self._limit_bytes() or inf, self._store().sessions.size_bytes
+        self._bound_bytes, self._growth_bytes = _SHARE * limit_bytes, _GROWTH_SHARE * limit_bytes
+        self._bounded_at_bytes = min(self._bounded_at_bytes, size_bytes) if self.is_bounded else inf
+        self._full_at_bytes = min(self._full_at_bytes, size_bytes) if self._is_full else inf
         self._removers.clear()
 
+    def usages(self) -> list[Usage]:
+        """Return the size of the sessions, and that at which the bound would apply."""
+        size_bytes = self._store().sessions.size_bytes
+        limit_bytes = max(self._bound_bytes, size_bytes + self._left_bytes())
+        return [Usage("session_memory", "bytes for sessions", size_bytes, limit_bytes, "limits.maxMemoryBytes")]
+
     @property
-    def is_near(self) -> bool:
-        """Whether :meth:`refusal` is needed in a cluster with room. Checked once a turn, since it is rarely true."""
-        return self._store().sessions.size_bytes + self._reserved_bytes >= self._near_bytes
+    def is_bounded(self) -> bool:
+        """Whether the sessions exceed the bound and memory is short, counting the answers of pending writes.
+
+        Only then is :meth:`refusal` needed in a cluster with room. Checked once a turn, since it is rarely true.
+        """
+        size_bytes = self._store().sessions.size_bytes + self._reserved_bytes
+        return size_bytes >= self._bound_bytes and self._reserved_bytes >= self._left_bytes()
+
+    def _left_bytes(self) -> int:
+        """Return how much more can be used before memory is short. Followers report only a full memory."""
+        return 0 if self._node.short_of_memory else self._bytes_until_alarm()
+
+    @property
+    def _is_full(self) -> bool:
+        return self._node.cluster_lacks_room and bool(self._node.short_of_memory)
 
     def reserve(self, commands: Sequence[Command], namespace: str, done: Done) -> Done:
         """Count the large answers of a write in advance, since a burst is accepted before any of it is applied.
@@ -112,7 +138,7 @@ class SessionMemory:
                 if command[0] != SESSION or self._admits(store, namespace, command, removers):
                     continue
                 if innermost(command)[0] != KEEPALIVE:
-                    return _error(store)
+                    return self._error(store)
                 keepalives.append(command)
         except BaseUnreadable as error:
             return error
@@ -125,9 +151,8 @@ class SessionMemory:
         self, store: Store, namespace: Namespace, command: Command, removers: ChainMap[_Target, Command]
     ) -> bool:
         _, client_id, sequence, _, inner = command
-        answer_bytes = _most_answer_bytes(innermost(inner))
-        is_large = answer_bytes > SMALL_ANSWER_BYTES
-        if self._has_room(store, namespace, own_bytes=answer_bytes if is_large else 0):
+        is_large = _most_answer_bytes(innermost(inner)) > SMALL_ANSWER_BYTES
+        if self._has_room(store, namespace, is_large=is_large):
             return True
         session = store.sessions.get(client_id)
         if session is not None and session.is_repeat(sequence):
@@ -136,47 +161,48 @@ class SessionMemory:
             return True
         if ROWS[inner[0]].cluster_right is not None:
             return True
-        if not self._is_full() and self._has_outgrown_deletes(store, namespace):
+        if not self._is_full and self._has_outgrown_deletes(store, namespace):
             return False
         # The applied state does not show that a pending write removes the same thing.
         target = _removed_by(store, inner)
         return target is not None and removers.setdefault(target, command) == command
 
     def _has_outgrown_deletes(self, store: Store, namespace: Namespace) -> bool:
-        """Return whether deletes have taken a namespace far beyond the bound: its keys may be written again."""
-        if store.accounts.namespace_count == 1:
-            return store.sessions.size_bytes >= 2 * self._bound_bytes + self._growth_bytes
-        return store.sessions.bytes_in(namespace.number) >= self._bound_bytes + self._growth_bytes
+        """Return whether deletes have taken a namespace beyond the bound: its keys may be written again."""
+        has_grown = store.sessions.size_bytes >= self._bounded_at_bytes + self._growth_bytes
+        return has_grown and _held_bytes(store, namespace) >= self._bound_bytes
 
-    def _has_room(self, store: Store, namespace: Namespace, *, own_bytes: int) -> bool:
-        """Return whether the sessions of a namespace may grow. Each namespace can use an equal part of the bound, even
-        if another one has used all of it.
+    def _has_room(self, store: Store, namespace: Namespace, *, is_large: bool) -> bool:
+        """Return whether the sessions of a namespace may keep another answer.
 
-        :param own_bytes: reserved for the command in question; 0 if its answer is small.
+        Each namespace can use an equal part of the bound, even if another one has used all of it. Large answers do not
+        count against small ones, so that transactions stop no locks and no plain puts.
         """
-        sessions, share = store.sessions, _LARGE_SHARE if own_bytes else 1
-        total_bytes, held_bytes = sessions.size_bytes, sessions.bytes_in(namespace.number)
-        if own_bytes:
-            total_bytes += self._reserved_bytes - own_bytes
-            held_bytes += self._reserved[namespace.name] - own_bytes
-        if total_bytes >= self._full_at_bytes + share * self._growth_bytes:
+        sessions = store.sessions
+        total_bytes, held_bytes = sessions.size_bytes, _held_bytes(store, namespace)
+        if is_large:
+            total_bytes += self._reserved_bytes
+            held_bytes += self._reserved[namespace.name]
+        if total_bytes >= self._full_at_bytes + self._growth_bytes:
             return False
-        if total_bytes < share * self._bound_bytes:
+        if not self.is_bounded or (not is_large and total_bytes - sessions.large_bytes < self._bound_bytes):
             return True
-        if (namespaces := store.accounts.namespace_count) > 1:
-            return held_bytes < share * self._bound_bytes / namespaces
-        # No parts are kept for others, so small answers can use that room. They then do not count against large ones.
-        large_bytes = sessions.large_bytes + self._reserved_bytes - own_bytes if own_bytes else 0
-        return total_bytes < 2 * self._bound_bytes and large_bytes < share * self._bound_bytes
+        return held_bytes < self._bound_bytes / store.accounts.namespace_count
+
+    def _error(self, store: Store) -> LimitReached:
+        excess_bytes = max(store.sessions.size_bytes - self._bound_bytes, 0)
+        may_forget = store.feature_level < BOUNDS_LEVEL and store.sessions.large_bytes > excess_bytes
+        advice = f"; with 'raftkv feature-level {BOUNDS_LEVEL}', fewer are kept" if may_forget else ""
+        return LimitReached(
+            "memory is short (limits.maxMemoryBytes), and the answers that are kept for repeated writes have used "
+            f"their part of it until their sessions expire (limits.sessionTTL){advice}"
+        )
 
 
-def _error(store: Store) -> LimitReached:
-    may_forget = store.feature_level < BOUNDS_LEVEL and store.sessions.large_bytes > store.sessions.size_bytes / 4
-    advice = f"; with 'raftkv feature-level {BOUNDS_LEVEL}', fewer are kept" if may_forget else ""
-    return LimitReached(
-        "the answers that are kept for repeated writes have used their part of the memory (limits.maxMemoryBytes) "
-        f"until their sessions expire (limits.sessionTTL){advice}"
-    )
+def _held_bytes(store: Store, namespace: Namespace) -> int:
+    # Without accounts, a client can choose an id that looks like one of another namespace.
+    is_alone = store.accounts.namespace_count == 1
+    return store.sessions.size_bytes if is_alone else store.sessions.bytes_in(namespace.number)
 
 
 def _most_answer_bytes(operation: Command) -> int:

@@ -17,6 +17,7 @@ from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, stored_command
 from raftkv.kvstore.overlay import BaseUnreadable
+from raftkv.server.limit_alarms import Usage
 from raftkv.server.requests.write_batches import PendingWrite
 
 
@@ -29,6 +30,15 @@ class SharedLimits:
     def __init__(self, *, store: Callable[[], Store], limits: Limits) -> None:
         self._store = store
         self._limits = limits
+
+    def usages(self) -> list[Usage]:
+        """Return how much of each limit is used."""
+        store, limits = self._store(), self._limits
+        return [
+            Usage("sessions", "sessions", store.session_count, limits.max_sessions, "limits.maxSessions"),
+            Usage("leases", "leases", store.lease_count, limits.max_leases, "limits.maxLeases"),
+            Usage("lock_waiters", "lock waiters", store.ticket_count, limits.max_lock_waiters, "limits.maxLockWaiters"),
+        ]
 
     @property
     def is_any_reached(self) -> bool:

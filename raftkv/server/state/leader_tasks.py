@@ -151,6 +151,7 @@ class AnswerCleanup(LeaderTask):
     answers of sessions that are large or idle.
 
     :param memory_limit_bytes: returns the limit of this node; 0 for none.
+    :param may_forget: returns whether the cluster has that level, or may raise it for this.
     """
 
     POSTPONED = "large answers are forgotten later: {reason}"
@@ -162,20 +163,35 @@ class AnswerCleanup(LeaderTask):
         store: Callable[[], Store],
         submit: Callable[..., None],
         memory_limit_bytes: Callable[[], int],
+        may_forget: Callable[[], bool],
     ) -> None:
         super().__init__(node=node, store=store, submit=submit)
         self._memory_limit_bytes = memory_limit_bytes
+        self._may_forget = may_forget
+
+    def status(self) -> dict[str, int]:
+        """Return the size of the large answers if they exceed their bound, and only an operator can raise the level."""
+        large_bytes = self._store().sessions.large_bytes
+        is_waiting = large_bytes > self._bound_bytes() and not self._may_forget()
+        return {"memory_forgettable_bytes": large_bytes} if is_waiting else {}
 
     def tick(self) -> None:
         """Check the size of the answers."""
         store = self._store()
-        if store.feature_level < BOUNDS_LEVEL or not self._may_propose:
+        if not (large_bytes := store.sessions.large_bytes) or not self._may_propose:
             return
-        share = _FULL_ANSWER_SHARE if self._node.short_of_memory else _ANSWER_SHARE
-        bound_bytes = min(share * self._memory_limit_bytes() or _MOST_ANSWER_BYTES, _MOST_ANSWER_BYTES)
-        if (large_bytes := store.sessions.large_bytes) > bound_bytes:
+        if large_bytes > (bound_bytes := self._bound_bytes()) and self._may_forget():
+            if store.feature_level < BOUNDS_LEVEL:
+                self._log.info(
+                    "sessions keep {size_bytes} bytes of large answers; feature level 7 is raised to forget older ones",
+                    size_bytes=large_bytes,
+                )
             # Choosing visits all sessions, so it frees more than the excess.
             self._propose_all(self._choose(store, large_bytes - bound_bytes * 7 / 8), lambda result: self.tick())
+
+    def _bound_bytes(self) -> float:
+        share = _FULL_ANSWER_SHARE if self._node.short_of_memory else _ANSWER_SHARE
+        return min(share * self._memory_limit_bytes() or _MOST_ANSWER_BYTES, _MOST_ANSWER_BYTES)
 
     def _choose(self, store: Store, excess_bytes: float) -> list[Command]:
         holders, now_ms = store.sessions.with_large_answers(), store.cluster_time_ms

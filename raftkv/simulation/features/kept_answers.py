@@ -20,9 +20,17 @@ from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.simulation.program_changes import lower_feature_level, run_in
 
 _LIMIT_BYTES: Final = 1024 * 1024
+_OTHER_BYTES: Final = _LIMIT_BYTES * 3 // 8
 _VALUE: Final = bytes(1000)
 _READS: Final = 8
 _CLIENTS: Final = 6
+
+
+class _MemoryWithAnswers(SimulatedMemory):
+    """Large answers make it short, soon after they have reached their bound."""
+
+    def own_bytes(self) -> int:
+        return super().own_bytes() + (0 if self.replica is None else self.replica.state().sessions.large_bytes)
 
 
 class KeptAnswers(Feature):
@@ -41,7 +49,9 @@ class KeptAnswers(Feature):
         if "memory" in self.simulation.features:
             return  # its limit is larger, but it makes the cluster full
         compose = self.simulation.compose
-        self._memories = {name: SimulatedMemory(size_bytes=_LIMIT_BYTES) for name in self.cluster.names}
+        self._memories = {
+            name: _MemoryWithAnswers(size_bytes=_LIMIT_BYTES, buffer_bytes=_OTHER_BYTES) for name in self.cluster.names
+        }
         self.simulation.compose = lambda config, environment: self._memories[config.node_id].compose(
             compose, config, environment
         )

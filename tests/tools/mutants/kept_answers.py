@@ -25,17 +25,41 @@ MUTANTS = (
     _mutant(
         "pending-answers-are-free",
         "The large answers of pending writes count before they are applied.",
-        Edit(ROOM, "total_bytes += self._reserved_bytes - own_bytes", "pass"),
+        Edit(
+            ROOM,
+            "size_bytes = self._store().sessions.size_bytes + self._reserved_bytes",
+            "size_bytes = self._store().sessions.size_bytes",
+        ),
+    ),
+    _mutant(
+        "answers-refused-with-plenty",
+        "Sessions are refused only while memory is short.",
+        Edit(ROOM, " and self._reserved_bytes >= self._left_bytes()", ""),
+    ),
+    _mutant(
+        "large-answers-stop-small-ones",
+        "Large answers do not count against small ones.",
+        Edit(ROOM, "total_bytes - sessions.large_bytes <", "total_bytes <"),
+    ),
+    _mutant(
+        "upgrade-raises-level-7",
+        "Only a cluster that was founded with this rule raises level 7 by itself.",
+        Edit("raftkv/server/node.py", "BOUNDS_LEVEL, BOUNDS_FILE", "BOUNDS_LEVEL, NEW_FILE"),
+    ),
+    _mutant(
+        "answers-raise-a-lowered-level",
+        "After an operator has lowered any level, large answers raise none.",
+        Edit("raftkv/server/state/new_cluster.py", " or store.former_level(0)", ""),
     ),
     _mutant(
         "answers-of-one-stop-all",
         "A namespace can use its part of the bound, whatever the others keep.",
-        Edit(ROOM, "return held_bytes < share * self._bound_bytes / namespaces", "return False"),
+        Edit(ROOM, "return held_bytes < self._bound_bytes / store.accounts.namespace_count", "return False"),
     ),
     _mutant(
         "answers-grow-in-a-full-cluster",
         "Sessions hardly grow while the cluster is full.",
-        Edit(ROOM, "if total_bytes >= self._full_at_bytes + share * self._growth_bytes:", "if False:"),
+        Edit(ROOM, "if total_bytes >= self._full_at_bytes + self._growth_bytes:", "if False:"),
     ),
     _mutant(
         "repeat-refused-at-the-bound",
@@ -55,7 +79,7 @@ MUTANTS = (
     _mutant(
         "rewritten-keys-pass-the-bound",
         "While keys can be written again, deletes pass the bound only a little.",
-        Edit(ROOM, "if not self._is_full() and self._has_outgrown_deletes(store, namespace):", "if False:"),
+        Edit(ROOM, "if not self._is_full and self._has_outgrown_deletes(store, namespace):", "if False:"),
     ),
     _mutant(
         "keepalive-refused-at-the-bound",
@@ -87,7 +111,7 @@ MUTANTS = (
     _mutant(
         "cleanup-raises-the-level",
         "A cleanup does not raise a feature level that was lowered meanwhile.",
-        Edit("raftkv/server/requests/level_changes.py", "in (FORGET_ANSWERS, FREE_NAMESPACE):", "in ():"),
+        Edit("raftkv/server/requests/level_changes.py", " and not self._bounds_answers()):", " and False):"),
     ),
     _mutant(
         "sessions-freed-at-any-level",

@@ -27,7 +27,7 @@ MUTANTS = (
         name="default-label-raises-a-lowered-level",
         rule="After an operator has lowered the feature level, no default label raises it again.",
         reference="our design",
-        edits=(Edit(NEW_CLUSTER, "self._store().feature_level >= TENANCY_LEVEL or ", ""),),
+        edits=(Edit(NEW_CLUSTER, "store.feature_level >= self._level or store.former_level(0) or ", ""),),
         hints=TESTS,
     ),
 )

@@ -8,6 +8,8 @@ from raftkv.kvstore import commands as c
 from raftkv.kvstore.account_commands import set_namespace
 from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import in_session
+from raftkv.persistence.file_access import write_note
+from raftkv.server import node_identity
 from raftkv.server.node import assemble
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
@@ -18,12 +20,24 @@ LIMIT_BYTES = 4 * 1024 * 1024
 READING = c.transaction([], [c.get(b"config"), c.delete(b"job")])
 
 
+def write_note_of_release(disk, name, value):
+    """Found a data directory as version 0.5.0 does."""
+    if name != "bounds":
+        write_note(disk, name, value)
+
+
 class LimitedTestCase(TrioTestCase):
-    """The namespaces ``blue`` and ``db``, each with a value of 15 kB, on nodes with a memory limit."""
+    """The namespaces ``blue`` and ``db``, each with a value of 15 kB, on nodes with a memory limit.
+
+    :cvar is_upgraded: whether version 0.5.0 has founded the cluster, so that only an operator raises level 7.
+    """
 
     settings = ClusterSettings()
+    is_upgraded = True
 
     def setUp(self):
+        if self.is_upgraded:
+            self.patch(node_identity, "write_note", write_note_of_release)
         self.memories = {name: SimulatedMemory(size_bytes=LIMIT_BYTES) for name in NAMES}
         self.numbers = count()
         self.cluster = SimulatedCluster(

@@ -331,6 +331,7 @@ class LeaseLimitTests(DeleteTestCase):
         )
         counters = self.replica("n1").counters()
         self.assertEqual(counters["largest_lease_keys"], counters["lease_keys_limit"])
+        self.run_for(1.1)
         self.assertEqual(self.replica("n1").status()["alarms"], ["lease_keys_nearly_full"])
         self.assertIsInstance(self.call(transaction([], [], [put(key(9999), b"", lease=lease)])), LimitReached)
         for command in (put(key(0), b"", lease=lease), keepalive(lease), put(key(9999), b"", ttl_ms=100)):

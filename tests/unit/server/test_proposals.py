@@ -21,9 +21,7 @@ from raftkv.errors import (
 )
 from raftkv.kvstore.commands import (
     RATE_EXCEEDED,
-    Command,
     delete,
-    expire_sessions,
     fenced,
     get,
     grant,
@@ -242,34 +240,6 @@ class BoundsTests(ProposalsTestCase):
         self.assertIsInstance(self.answers["new"], Overloaded)
         self.commit(self.node.log[1])
         self.assertEqual(self.answers["old"], [(0, 2)])
-
-
-class CountAlarmTests(ProposalsTestCase):
-    """Alarms before a limit on a count refuses clients."""
-
-    limits = dataclasses.replace(ProposalsTestCase.limits, max_sessions=10, max_leases=100)
-
-    def alarms_after(self, *commands: Command) -> list[str]:
-        """Apply commands, one a millisecond, and return the alarms after a tick."""
-        for command in commands:
-            index = self.store.applied_index + 1
-            self.store.apply(index, pack_batch(index, 0, [command]))
-        self.proposals.tick()
-        return self.proposals.alarms()
-
-    def test_sessions(self) -> None:
-        """An alarm is raised at 80 % of the sessions, and ends when well below."""
-        clients = [in_session(b"%d" % n, 1, put(b"k", b"v")) for n in range(9)]
-        self.assertEqual(self.alarms_after(*clients[:7]), [])
-        self.assertEqual(self.alarms_after(clients[7]), ["sessions_nearly_full"])
-        self.assertEqual(self.alarms_after(clients[8], expire_sessions(2)), ["sessions_nearly_full"])
-        self.assertEqual(self.alarms_after(expire_sessions(9)), [])
-
-    def test_leases_and_locks(self) -> None:
-        """Leases and lock waiters have such an alarm, too."""
-        self.assertEqual(self.alarms_after(*[grant(60_000)] * 80), ["leases_nearly_full"])
-        waiters = [lock(b"job", ttl_ms=60_000, wait_ms=60_000) for _ in range(2)]
-        self.assertEqual(self.alarms_after(*waiters), ["leases_nearly_full", "lock_waiters_nearly_full"])
 
 
 class SizeTests(ProposalsTestCase):

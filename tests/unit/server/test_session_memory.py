@@ -15,7 +15,11 @@ IDLE_DELETE = c.delete(b"none")
 
 
 class RefusalTests(LimitedTestCase):
-    """Below feature level 7."""
+    """Below feature level 7, while memory is short."""
+
+    def prepare(self):
+        super().prepare()
+        self.use(0.62)
 
     def test_tenant(self):
         """A tenant within its quota is refused before its answers fill the nodes, and the others continue."""
@@ -74,16 +78,107 @@ class RefusalTests(LimitedTestCase):
         self.run_for(2)
         self.assertIsNone(self.flood(READING, 100))
 
+    def test_deletes_after_growth(self):
+        """Sessions may be far beyond the bound when memory gets short. A new client can then still delete."""
+        self.send([c.put(b"k", b"")])
+        self.use(0)
+        self.assertIsNone(self.flood(IDLE_DELETE, 40, size=50))
+        self.use(0.62)
+        self.assertIsInstance(self.send([self.new(IDLE_DELETE)]), LimitReached)
+        self.assertEqual(self.send([self.new(c.delete(b"k"))])[::2], (OK, True))
+
+
+class PlentyTests(LimitedTestCase):
+    """Below feature level 7, before the first alarm."""
+
+    def memory_finding(self):
+        status = self.replica(self.leader).status()
+        status["machine"] |= {"log_write_seconds": None, "open_files": None, "free_bytes": 1, "disk_bytes": 1}
+        [found] = (each for each in check_cluster({}, {self.leader: status}) if each.check == "memory")
+        return found
+
+    def test_not_refused(self):
+        """Answers may take a third of the limit while memory is not short. Later, they stop no plain put."""
+        self.use(0.1)
+        self.assertIsNone(self.flood(READING, 100))
+        self.assertEqual((self.replica(self.leader).status()["alarms"], self.store.feature_level), ([], 2))
+        self.use(0.62)
+        self.assertIsInstance(self.send([self.new(READING)]), LimitReached)
+        self.assertEqual(self.send([self.new(c.put(b"k", b""))])[0], OK)
+        self.assertEqual(self.send([self.new(READING)], "db")[0], OK)
+
+    def test_burst(self):
+        """Pending writes whose answers would make memory short are refused, although it is not short yet."""
+        self.use(0.4)
+        answers = []
+        for _ in range(200):
+            self.begin([self.new(READING)], "blue", answers)
+        self.assertIsInstance(self.wait(answers, 200), LimitReached)
+        self.assertLess(self.snapshot_bytes(), LIMIT_BYTES / 4)
+
+    def test_full_follower(self):
+        """The bound also applies if only another member lacks memory."""
+        self.memories[self.follower].buffer_bytes = int(0.75 * LIMIT_BYTES)
+        self.run_for(2)
+        self.assertIsInstance(self.flood(READING, 100), LimitReached)
+
     def test_doctor(self):
-        """``doctor`` says what holds the memory, and what to do about sessions."""
-        self.flood(READING, 100)
-        for share, advice in ((0.3, ""), (0.62, "feature-level 7")):
+        """``doctor`` says what holds the memory, and advises level 7 long before a refusal, until it is raised."""
+        self.use(0.1)
+        self.assertEqual(self.memory_finding().result, "ok")
+        self.flood(READING, 50)
+        for share in (0.1, 0.62):
             self.use(share)
-            status = self.replica(self.leader).status()
-            status["machine"] |= {"log_write_seconds": None, "open_files": None, "free_bytes": 1, "disk_bytes": 1}
-            [found] = (each for each in check_cluster({}, {self.leader: status}) if each.check == "memory")
-            self.assertRegex(found.message, r"on n\d: records 0, history 0, sessions 1, (buffers 0, )?other \d MiB")
-            self.assertIn(advice, found.advice or "")
+            found = self.memory_finding()
+            self.assertRegex(found.message, r"on n\d: records 0, .*sessions 1, (buffers 0, )?other \d MiB")
+            self.assertIn("feature-level 7", found.advice)
+        self.set_level(7)
+        self.use(0.1)
+        self.assertEqual(self.memory_finding().result, "ok")
+
+
+class NewClusterTests(LimitedTestCase):
+    """This program has founded the cluster."""
+
+    is_upgraded = False
+
+    def level_after_large_answers(self):
+        self.assertIsNone(self.flood(READING, 30))
+        self.run_for(1)
+        return self.store.feature_level
+
+    def restart(self, name, level=7):
+        self.cluster.crash(name, power_loss=True)
+        self.cluster.nodes[name].feature_level = level
+        self.cluster.start(name)
+        self.run_for(2)
+
+    def test_raised_at_need(self):
+        """The cluster raises level 7 when answers grow, also after labels and restarts. Nothing is refused."""
+        self.use(0.62)
+        self.send([c.put(b"\xfe", b"")])
+        self.flood(READING, 5)
+        for name in NAMES:
+            self.restart(name)
+        self.assertEqual(self.store.feature_level, 4)
+        self.assertIsNone(self.flood(READING, 150))
+        self.assertEqual(self.store.feature_level, 7)
+        self.assert_same_state()
+
+    def test_lowered(self):
+        """The level stays low after an operator has lowered it, even if it has never been 7."""
+        self.send([c.put(b"\xfe", b""), c.delete(b"\xfe"), c.put(b"k", b"")])
+        self.send([c.compact(self.store.revision)], "default")
+        self.assertEqual(self.set_level(2), {"feature_level": 2})
+        for name in NAMES:
+            self.restart(name)
+        self.assertEqual(self.level_after_large_answers(), 2)
+
+    def test_older_member(self):
+        """The level stays low once an older program has been a member."""
+        self.restart(self.follower, 6)
+        self.restart(self.follower)
+        self.assertEqual(self.level_after_large_answers(), 2)
 
 
 class OpenClusterTests(LimitedTestCase):
@@ -94,17 +189,18 @@ class OpenClusterTests(LimitedTestCase):
 
     def test_disguised_ids(self):
         """Ids that look like those of other namespaces count too, and the level stays."""
+        self.use(0.62)
         for number in range(100):
             outcome = self.send([in_session(b"\xffowner\xff%d," % (number + 1), 0, READING)], "default")
         self.assertIsInstance(outcome, LimitReached)
         self.assertEqual(self.store.feature_level, 0)
 
     def test_many_clients(self):
-        """Without other namespaces, ordinary clients may use half the memory, and can still read in their writes."""
-        self.assertIsNone(self.flood(IDLE_DELETE, 40, size=50, namespace="default"))
+        """Ordinary clients may use the memory until it is short, and can still read in their writes."""
+        self.assertIsNone(self.flood(IDLE_DELETE, 60, size=50, namespace="default"))
         self.assertEqual(self.send([self.new(READING)], "default")[0], OK)
-        self.assertIsInstance(self.flood(IDLE_DELETE, 40, size=50, namespace="default"), LimitReached)
-        self.assertLess(self.store.sessions.size_bytes, LIMIT_BYTES * 0.52)
+        self.use(0.62)
+        self.assertIsInstance(self.send([self.new(IDLE_DELETE)], "default"), LimitReached)
 
     def test_records_are_counted_late(self):
         """The size of the records is reported once memory is short, since counting it slows down writes."""

@@ -62,7 +62,7 @@ GROWING = {
         "Leases.named_by_tickets",
         lambda n: [c.lock(_name(n % 5), ttl_ms=HOUR_MS, wait_ms=HOUR_MS, key=_name(n % 5), value=bytes(100))],
     ),
-    # a part of the memory limit, without any quota
+    # a part of the memory limit once memory is short, without any quota
     "sessions": Table(
         "Sessions._by_client Sessions._client_ids Sessions._counts Sessions._dropped Sessions._sizes",
         lambda n: [c.in_session(b"%d" % (n % 10), n, READING)],
@@ -183,6 +183,7 @@ class TenantChecks:
     def test_tenant(self):
         """Its size stops growing, however long a tenant with quotas writes."""
         self.send([a.set_namespace("blue", **QUOTAS)], "default")
+        self.use(0.62)
         self.assert_bounded(self.sizes(*self.table, 2))
 
     def test_full_cluster(self):
