@@ -58,23 +58,43 @@ def test_theme(raftkv_env):
     flags.wait_for(raftkv_env.client().set("shop/flags/dark", "on").revision)
     assert Client(headers={"host": "localhost"}).get("/theme").text == "dark"
 """
+# With Django's own runner, and a node in a process, as for an application that has only raftkv-client.
+_MANAGE = """
+import unittest
+from raftkv.testing import ProcessCluster
+
+class OrderTests(unittest.TestCase):
+    def test_order(self):
+        from django_flags import client
+        self.assertEqual(client.increment("order").value, 1)
+
+if __name__ == "__main__":
+    with ProcessCluster() as cluster, cluster.environment():
+        import django_flags
+        from django.core.management import execute_from_command_line
+        execute_from_command_line()
+"""
 
 
 class FixtureTests(FunctionalTestCase):
     """Runs of pytest whose variables name a "real" cluster, which must get no write."""
 
-    def pytest(self, *arguments: str, **modules: str) -> str:
-        """Write some modules, run pytest, and return its output."""
+    def python(self, *arguments: str, **modules: str) -> str:
+        """Write some modules, run Python, and return its output."""
         for name, text in modules.items():
             (self.folder / f"{name}.py").write_text(text)
-        (self.folder / "pytest.ini").touch()
-        command = [sys.executable, "-Bm", "pytest", "-praftkv.testing.pytest_plugin", "-pno:cacheprovider", *arguments]
         with LocalCluster() as real:
             variables = {"RAFTKV_ADDRESSES": real.addresses[0], "REAL": real.addresses[0], "RAFTKV_LOCK": "real=1"}
+            variables["PATH"] = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
             variables = environment({**variables, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, str(ROOT / "docs/examples"))
+            command = [sys.executable, "-B", *arguments]
             done = subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, text=True, check=False)
             self.assertEqual(real.client().page().revision, 0, done.stdout)
         return done.stdout + done.stderr
+
+    def pytest(self, *arguments: str, **modules: str) -> str:
+        (self.folder / "pytest.ini").touch()
+        return self.python("-mpytest", "-praftkv.testing.pytest_plugin", "-pno:cacheprovider", *arguments, **modules)
 
     def test_redirection(self) -> None:
         """Clients, commands and earlier fixtures use the test's nodes. Other tests see the variables unchanged."""
@@ -101,6 +121,11 @@ class FixtureTests(FunctionalTestCase):
         """The manual's application for Django can be tested with the option."""
         require_package("django")
         self.assertIn(" 1 passed", self.pytest("-o", "raftkv_session=true", test_it=_DJANGO))
+
+    def test_other_runner(self) -> None:
+        """``environment()`` redirects the tests of ``manage.py test``."""
+        require_package("django")
+        self.assertRegex(self.python("manage.py", "test", "manage", manage=_MANAGE), r"Ran 1 test .*\n\nOK")
 
     def test_stopped_cluster(self) -> None:
         """A cluster that is not running refuses to set the variables, since no address means the default ones."""
