@@ -6,7 +6,6 @@ from tests.tools.mutants.mutant import Edit, Mutant
 
 LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
 PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
-PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
 RECOVERY = "raftkv/client/programs/recovery.py"
 RETRY = "raftkv/client/retry.py"
 
@@ -80,20 +79,6 @@ MUTANTS = (
         reference="our design",
         edits=(Edit("raftkv/client/programs/semaphore_program.py", " or semaphore_of(record.key) != self._name", ""),),
         hints=("tests.unit.client.test_semaphores",),
-    ),
-    Mutant(
-        name="fixture-runs-after-the-application",
-        rule="The fixture raftkv_env sets the variables before another fixture can create a client.",
-        reference="our design",
-        edits=(Edit(PYTEST_PLUGIN, 'name != "raftkv_env"', "0"),),
-        hints=("tests.functional.test_pytest_fixtures",),
-    ),
-    Mutant(
-        name="fixture-ignores-imported-client",
-        rule="A test with raftkv_env does not run beside a client that was created at import.",
-        reference="our design",
-        edits=(Edit(PYTEST_PLUGIN, "= _has_client()", "= False"),),
-        hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
         name="fixture-runs-after-the-application",
