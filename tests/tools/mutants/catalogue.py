@@ -66,6 +66,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "log_lines": ("tests.unit.log_lines", "tests.unit.daemon"),
     "client": ("tests.unit.client",),
     "cli": ("tests.unit.cli",),
+    "testing": ("tests.functional.test_pytest_fixtures",),
 }
 
 CHAPTERS: dict[str, tuple[Mutant, ...]] = {
