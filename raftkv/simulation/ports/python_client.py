@@ -92,7 +92,7 @@ class _Link:
             raise Stopped
         if not self._received:
             raise ExchangeFailed("no response in time", maybe_received=True, timed_out=True)
-        return self._received.popleft()
+        return self._received[0] and self._received.popleft()  # like a socket, it returns its end again and again
 
     def is_quiet(self) -> bool:
         return not self._received
