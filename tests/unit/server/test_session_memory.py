@@ -65,6 +65,7 @@ class RefusalTests(LimitedTestCase):
         self.flood(IDLE_DELETE, 40, size=50)
         keys = [b"%d" % number for number in range(50)]
         for _ in range(10):
+            self.run_for(0.2)  # within one tick, a second delete of a key is refused in any case
             self.send([c.put(key, b"") for key in keys])
             outcome = self.send([self.new(c.delete(key)) for key in keys])
         self.assertIsInstance(outcome, LimitReached)
