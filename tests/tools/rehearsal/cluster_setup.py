@@ -70,7 +70,7 @@ class Setup:
     @property
     def tenant_alarms(self) -> set[str]:
         """The alarms that the greedy tenant causes."""
-        return {f"{what}_nearly_full" for what in ("sessions", "leases", "lock_waiters") if self.accounts}
+        return {f"{what}_nearly_full" for what in ("sessions", "leases", "lock_waiters", "watchers") if self.accounts}
 
     def features(self) -> dict[str, bool]:
         """Return whether the cluster has each property that can be drawn."""
