@@ -32,6 +32,7 @@ from raftkv.etcd.etcd_messages import METHODS
 
 _PROTOCOLS: Final[dict[str, type[Client]]] = {"grpc": GrpcClient, "http": HttpClient, "rpc": RpcClient}
 _IDLE_SECONDS: Final = 5.0
+_OVERLOAD_SECONDS: Final = 4.0  # a node that has refused requests would refuse the next burst for about so long
 _SETTLE_ROUNDS: Final = 20
 _TOKENS: Final = 20  # etcd needs a tenth of a second for a login
 _PASSWORD: Final = "password of the benchmark"
@@ -111,6 +112,8 @@ class _Trial:
         used = max(each.cpu_seconds() - before[each] for each in servers)
         figures = {"pause_ms": 1000 * self.longest_turn(), "seconds": seconds, "cpu_seconds": used}
         self.report(name, figures | dict(crowd.errors))
+        if crowd.errors:
+            time.sleep(_OVERLOAD_SECONDS)
 
 
 @contextmanager

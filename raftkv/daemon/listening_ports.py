@@ -29,7 +29,7 @@ _log = Logger()
 _NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 _PAUSE_SECONDS: Final = 0.5
 _BACKLOG: Final = 65_535  # all clients of a cluster may reconnect at once; the kernel has its own maximum
-ACCEPTS_AT_ONCE: Final = 64  #: Twisted would raise its number for as long as the backlog is full
+ACCEPTS_AT_ONCE: Final = 32  #: fewer than a turn can serve; Twisted raises its number while the backlog is full
 
 
 def bind(setting: str, address: Address) -> socket.socket:

@@ -29,6 +29,7 @@ if sys.platform != "linux":
 
 _EPOLLIN: Final = select.EPOLLIN
 _EPOLLOUT: Final = select.EPOLLOUT
+MAX_EVENTS: Final = 2048  #: of one poll; even passing them to the scheduler takes some milliseconds
 _FURTHER_POLLS: Final = 8  # in one iteration, while each finds new events
 # Private names of Twisted's reactors that are used here.
 _PRIVATE_NAMES: Final = (
@@ -110,7 +111,7 @@ class NodeReactor(EPollReactor):
         If :meth:`call_soon` has a function, such as a turn of the driver, the events that have arrived meanwhile are
         handled first: their requests then share a log entry. Each descriptor has at most one event in an iteration.
         """
-        max_events = len(self._selectables) + 1
+        max_events = min(len(self._selectables) + 1, MAX_EVENTS)
         self._is_waiting = True
         try:
             events = self._poller.poll(0 if self._soon or self._after_events else timeout, max_events)
@@ -120,9 +121,9 @@ class NodeReactor(EPollReactor):
             raise
         finally:
             self._is_waiting = False
-        is_crowded = bool(self._postponed)
+        was_crowded = bool(self._postponed)
         self._handle(events)
-        if events and self._soon and not is_crowded:
+        if events and self._soon and not (was_crowded or self._postponed):
             handled = dict(events)
             for _ in range(_FURTHER_POLLS):
                 if not (events := [each for each in self._poller.poll(0, max_events) if each[0] not in handled]):

@@ -134,6 +134,16 @@ class NodeReactorTests(SynchronousTestCase):
             member.far.send(b"x")
         self.assertEqual(served, [5, 8, 12, 16, 20, 20])
 
+    def test_events_of_a_poll(self) -> None:
+        """One iteration takes a limited number of events, and a member does not wait until those are served."""
+        self.patch(sys.modules[type(self.reactor).__module__], "MAX_EVENTS", 10)
+        clients, member = self.crowd(25), self.reader()
+        self.iterate()
+        self.assertEqual(sum(each.reads or each.place.is_waiting for each in clients), 10)
+        self.iterate()
+        self.iterate()
+        self.assertEqual((member.reads, clients[-1].reads), (1, 0))
+
     def test_changes_while_waiting(self) -> None:
         """A waiting reader is not read once it is paused, gets all its input before its end, and is polled again."""
         *_, paused, closed, other = self.crowd(20)
