@@ -327,12 +327,20 @@ class LossFuzz(Fuzz):
             self.recover()
             self.counts["progress"] += 1
         except NoProgress:
-            if self.has_majorities():
+            if any(map(self.could_win, self.cluster.running)):
                 raise
             self.counts["lost majority"] += 1  # a change has given the deciding vote to a server with a loss
 
-    def has_majorities(self, *, without: str = "") -> bool:
-        """Return whether the servers with whole logs are a majority of each configuration that is in force."""
+    def could_win(self, name: str) -> bool:
+        """Return whether Raft lets a server win an election without the votes of those that may lack entries."""
+        nodes = {each: self.cluster[each] for each in self.cluster.running if not self.cluster[each].may_lack_entries}
+        ends = {each: (node.term_at(node.last_index) or 0, node.last_index) for each, node in nodes.items()}
+        if name not in nodes or not (own := nodes[name].configuration).is_voter(name):
+            return False
+        return has_quorum(own.voters, own.outgoing_voters, [each for each in ends if ends[each] <= ends[name]])
+
+    def has_majorities(self, *, without: str) -> bool:
+        """Return whether the other servers with whole logs are a majority of each configuration that is in force."""
         cluster = self.cluster
         whole = [name for name in cluster.running if name != without and not cluster[name].may_lack_entries]
         return all(
