@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import signal
 import sys
 import tempfile
@@ -22,7 +23,7 @@ import click
 import yaml
 
 from benchmarks import turn_meter
-from benchmarks.load.channel import Channel, exchange
+from benchmarks.load.channel import Channel
 from benchmarks.load.crowd import Client, Crowd, GrpcClient, HttpClient, RpcClient
 from benchmarks.peers.cluster import Cluster, running
 from benchmarks.peers.etcd import EtcdCluster
@@ -45,8 +46,12 @@ def _call(cluster: Cluster, which: int, method: str, **request: object) -> Any:
     described, results = METHODS[f"/etcdserverpb.{method}"], list[tuple[bytes, str]]()
     with closing(Channel(cluster.http_address(which), cluster.authority)) as channel:
         channel.call(described.path.encode(), described.request.encode(request), lambda *got: results.append(got), 60)
+        poller = select.poll()  # beside a crowd, the descriptor is too high for select()
+        poller.register(channel, select.POLLIN)
         while not results:
-            exchange([channel], 1.0)
+            channel.flush()
+            poller.poll(100)
+            channel.receive()
     response, error = results[0]
     if error:
         raise RuntimeError(f"{method}: {error}")
