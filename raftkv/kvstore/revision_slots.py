@@ -100,7 +100,7 @@ def retained_bytes(parts: Sequence[Any]) -> int:
 def deleted_bytes(parts: Sequence[Any]) -> int:
     """Return the memory of the records that they have deleted, on a node with an engine."""
     size_bytes = 0
-    for stored, record, old in () if all(parts[1::3]) else slots_in(parts):
+    for stored, record, old in () if all(parts[1::3]) else zip(parts[::3], parts[1::3], parts[2::3], strict=True):
         if type(stored) is not bytes:
             size_bytes += stored.deleted_bytes if type(stored) is LargeRevision else deleted_bytes(stored)
         elif record is None:

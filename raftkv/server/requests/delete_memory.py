@@ -129,7 +129,11 @@ class DeleteMemory:
 
     def _takes(self, room: DeleteRoom, size_bytes: int, *, is_bulk: bool = True) -> bool:
         """Count a delete if it fits. Otherwise ask for a compaction. A slow commit must not delay small deletes."""
-        if self._held_bytes() + is_bulk * room.unfreed_bytes + size_bytes <= room.most_bytes:
+        taken_bytes = self._held_bytes()
+        if is_bulk:
+            wanted_bytes = max(self._wanted_bytes)  # a series of smaller deletes must not keep this room from it
+            taken_bytes += room.unfreed_bytes + (wanted_bytes if wanted_bytes > size_bytes else 0)
+        if taken_bytes + size_bytes <= room.most_bytes:
             self._admitted.size_bytes += size_bytes
             return True
         if size_bytes <= _largest(room):
@@ -167,8 +171,8 @@ class DeleteMemory:
         attached = Counter(lease for lease, _ in further)
         for lease, count in attached.items():
             longest = max((key for number, key in further if number == lease), key=len)
-            if refusal := self._lease_refusal(room, lease, count, longest):
-                return refusal
+            if too_many := self._lease_refusal(room, lease, count, longest):
+                return too_many
         if any(cost.keys for cost in costs) and (refusal := self._delete_refusal(room, commands, costs)):
             return refusal
         self._admitted.attached.update(attached)
