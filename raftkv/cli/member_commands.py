@@ -235,7 +235,7 @@ def feature_level(calls: ClusterCalls, level: int | None) -> None:
                 print_table(("node", "supports"), supported.items(), right=["supports"])
             return
         client.request("POST", "/v1/cluster/feature-level", {"level": level})
-    if level and {level} == {*supported.values()}:  # no member can have written entries of a higher one
+    if level and {level} == {*supported.values()} - {None}:  # no member can have written entries of a higher one
         calls.show({"feature_level": level, "snapshots": []}, f"the cluster uses feature level {level}")
         return
     names = [each.id for each in cluster.members]
