@@ -37,6 +37,7 @@ MAX_REFUSED_CONNECTIONS: Final = 64  #: over the limit that get a response; furt
 FAREWELL_SECONDS: Final = 0.2  #: how long a stopping server waits for requests on idle connections
 STOP_TIMEOUT_SECONDS: Final = 10.0  #: how long a stopping server waits for the requests in progress
 
+_SAMPLED_CONNECTIONS: Final = 256  # at most, each second; all of 10,000 would cost several percent of a core
 _CLOSED_TOGETHER: Final = 16  # idle connections, so that the next new ones find a descriptor
 
 
@@ -185,8 +186,10 @@ class ApiSite(Factory):
     # -- limits -------------------------------------------------------------------------------------------------------
 
     def count_busy(self) -> int:
-        """Return the number of connections that would not be closed in favour of new ones."""
-        return sum([connection.is_choked or not connection.is_idle for connection in self._connections])
+        """Return the number of connections that would not be closed in favour of new ones; of many, an estimate."""
+        count = len(self._connections)
+        sample = [*self._connections][:: count // _SAMPLED_CONNECTIONS + 1]
+        return sum([each.is_choked or not each.is_idle for each in sample]) * count // max(len(sample), 1)
 
     def _close_idle_for_others(self) -> None:
         """Close the connections that have been idle for longest, so that new ones can be served."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.transport.scheduler import Scheduler
+from raftkv.web.http import http_server
 from tests.unit.costs.bursts import ConnectedCrowd, growing_turns
 
 
@@ -22,8 +23,10 @@ class BurstTests(SynchronousTestCase):
 
     def test_idle_streams(self):
         """Idle watches that require a leader cause no work."""
+        self.patch(http_server, "_SAMPLED_CONNECTIONS", 2)
         totals = []
         for count in (1, 50):
             crowd = ConnectedCrowd("grpc", count)
             totals.append([sum(crowd.turns(action)) for action in ("watch", "idle", "idle")][-1])
+            self.assertEqual(crowd.node.site.count_busy(), count)
         self.assertLess(totals[1] - totals[0], 50)
