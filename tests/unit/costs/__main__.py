@@ -8,6 +8,7 @@ import sys
 
 import click
 
+from tests.unit.costs.bursts import BURSTS, growing_turns
 from tests.unit.costs.crowded_node import CROWDS, CrowdedNode
 from tests.unit.costs.sweep import SNAPSHOTS, growing, reason_for
 
@@ -35,6 +36,10 @@ def main(crowds: tuple[str, ...], count: int, engine: bool, only: str, turns: bo
             reason = reason_for(crowd, name)
             status |= not reason
             click.echo(f"{crowd:15}{name:48}{few:8}{many:9}  {reason or 'UNEXPECTED'}")
+        for burst in BURSTS if crowd == "connections" and not only else ():
+            for action, (few, many) in growing_turns(burst, max(count // 10, 20)).items():
+                status = 1
+                click.echo(f"{crowd:15}{f'{burst}: all {action}: longest turn':48}{few:8}{many:9}  UNEXPECTED")
     sys.exit(status)
 
 

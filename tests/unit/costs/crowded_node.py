@@ -173,6 +173,8 @@ class CrowdedNode(ServedClusterTestCase):
             socket.protocol.makeConnection(socket)
             socket.send(client.greeting() + client.request("watch"))
         self.wait(lambda: self.node.replica.counters()["watchers"] == count)
+        self.advance(2)
+        self.node.clock.callLater(10, setattr, self.node.site._sweeping, "interval", 3600)  # or some request would pay
 
     def with_leases(self, count):
         self.write([commands.grant(_HOUR_MS, lease) for lease in Random(1).sample(range(2**32, 2**62), count)])

@@ -28,6 +28,9 @@ EXPECTED = (
     ("deleted_keys", _PAST_RANGES, "a range of the past passes its deleted keys until they are compacted, in steps"),
     (_REVISIONS, "Range #7", "a count of the past examines the later changes or the range, whichever is less"),
     ("renewed_leases", "idle", "the noted deadline of each one is corrected when it is due, in steps"),
+    ("connections", "Auth/|/auth/|/namespaces/", "a change of the accounts checks the user of each stream"),
+    ("connections", "GET /v1/watches", "it returns them, up to its limit"),
+    ("connections", "idle", "one comparison each second finds the connections whose deadline has passed"),
     ("waiters", "Auth/|/auth/|/namespaces/", "a change of the accounts checks each wait, which may depend on a lease"),
 )
 
