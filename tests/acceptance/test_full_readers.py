@@ -1,5 +1,8 @@
 """Full nodes of 512 MiB survive every request: alone, eight at once, and from clients that do not read.
 
+Each test fills the nodes with another kind of data, and sends each request in one of these three ways. So every request
+meets every kind of data and every way. With ``RAFTKV_FULL_READERS=all``, each test uses all three ways.
+
 Each test prints the growth of the nodes for each request, and fails at its end with all the faults that it has seen.
 """
 
@@ -9,6 +12,7 @@ import base64
 import contextlib
 import http.client
 import itertools
+import os
 import random
 import re
 import time
@@ -32,6 +36,8 @@ from tests.tools.rehearsal.machine import family
 LIMIT_MIB = 512
 CLOSE_MIB = 496
 EXHAUSTED_MIB = 440  # with more data, a node may lag and refuse all reads, as the manual says
+WAYS = ALONE, CROWDED, STALLED = ("alone", "crowded", "stalled")
+HAS_ALL_WAYS = os.environ.get("RAFTKV_FULL_READERS") == "all"
 CROWD = 8
 FLOOD = 32  # connections
 PATIENCE_SECONDS = 40  # for a request that must work beside stalled clients, which a node closes after 75 s
@@ -53,6 +59,11 @@ def write_medium(node: Node, number: int, lease: int) -> Response:
 def write_for_engine(node: Node, number: int, lease: int) -> Response:
     """Write records, which take no memory with an engine, and then fill the memory with their history."""
     return (write_medium if number < MEDIUM_WRITES else overwrite)(node, number, lease)
+
+
+def ways_of(number: int, turn: int) -> Sequence[str]:
+    """Return the ways in which a test sends the case with a number."""
+    return WAYS if HAS_ALL_WAYS else [WAYS[(number + turn) % len(WAYS)]]
 
 
 def is_committing(node: Node) -> bool:
@@ -296,36 +307,42 @@ class FullReaderTests(SupervisedTestCase):
 
     # -- all steps -----------------------------------------------------------------------------------------------
 
-    def run_large(self, case: Case, alone: Node, crowded: Node, stalled: Node) -> None:
-        with self.step(f"{case}: alone at {alone.name}"):
-            self.run_at_once(case, alone, 1)
-        with self.step(f"{case}: {CROWD} at {crowded.name}"):
-            self.run_at_once(case, crowded, CROWD)
-        with self.step(f"{case}: stalled at {stalled.name}"), self.stalled(case, [stalled] * CROWD):
-            self.probe(stalled)
+    def run_large(self, case: Case, way: str, node: Node) -> None:
+        with self.step(f"{case}: {way} at {node.name}"):
+            if way == STALLED:
+                with self.stalled(case, [node] * CROWD):
+                    self.probe(node)
+            else:
+                self.run_at_once(case, node, 1 if way == ALONE else CROWD)
 
-    def run_delete(self, case: Case, alone: Node, crowded: Node, stalled: Node) -> None:
+    def run_delete(self, case: Case, way: str, node: Node) -> None:
         self.survey()
         self.data.keys = [self.data.parts[-1][1].decode()]  # the first key that stays
-        for node, clients in ((alone, 1), (crowded, CROWD)):
-            with self.step(f"{case}: {clients} at {node.name}, watched"), self.watched([node], 3):
-                count, outcomes = self.count(), self.run_at_once(case, node, clients)
+        with self.step(f"{case}: {way} at {node.name}, watched"), self.watched([node], 3):
+            if way == STALLED:
+                with self.stalled(case, [node] * CROWD):
+                    self.probe(node)
+            else:
+                count, clients = self.count(), 1 if way == ALONE else CROWD
+                outcomes = self.run_at_once(case, node, clients)
                 applied = (count - self.count()) / self.data.keys_per_part
                 if not outcomes["served"] <= applied <= clients - outcomes["refused"]:
                     self.fail(f"{applied} deletes were applied, but the responses were {outcomes}")
-        name = f"{case}: stalled at {stalled.name}, watched"
-        with self.step(name), self.watched([stalled], 3), self.stalled(case, [stalled] * CROWD):
-            self.probe(stalled)
         self.survey()
 
-    def run_flood(self, case: Case, node: Node) -> None:
-        with self.step(f"{case}: alone at {node.name}"):
-            self.run_at_once(case, node, 1)
-        with self.step(f"{case}: {FLOOD} at {node.name}"):
-            self.run_at_once(case, node, FLOOD)
-        repeated = replace(case, repeats=4 if case.operation.startswith("/") else 1)
-        with self.step(f"{case}: incomplete at {node.name}"), self.stalled(repeated, [node] * 2 * FLOOD, 1000):
-            self.probe(node)
+    def run_flood(self, case: Case, way: str, node: Node) -> None:
+        with self.step(f"{case}: {way} at {node.name}"):
+            if way == STALLED:  # before the end of its request
+                repeated = replace(case, repeats=4 if case.operation.startswith("/") else 1)
+                with self.stalled(repeated, [node] * 2 * FLOOD, 1000):
+                    self.probe(node)
+            else:
+                self.run_at_once(case, node, 1 if way == ALONE else FLOOD)
+
+    def run_small(self, case: Case, way: str, node: Node) -> None:
+        if way != STALLED:  # the socket takes its whole response
+            with self.step(f"{case}: {way}", is_quiet=True):
+                self.run_at_once(case, node, 1 if way == ALONE else CROWD, probes=False)
 
     def run_together(self, node: Node) -> None:
         """Fill the buffers of all ports at once."""
@@ -348,19 +365,21 @@ class FullReaderTests(SupervisedTestCase):
         self.assertEqual(self.count(), 0)
         self.assert_recovers(self.write)
 
-    def survive(self, *names: str) -> None:
-        """Run all cases, at the nodes that get single clients, crowds, and stalled clients."""
-        alone, crowded, stalled = (node for name in names for node in self.nodes if node.name == name)
-        for case in (*cases.WATCHES, *cases.READS, *cases.BACKUPS, *cases.DELETES, *cases.SMALL):
-            if case.variant:
-                (self.run_delete if case.deletes else self.run_large)(case, alone, crowded, stalled)
-            else:
-                with self.step(str(case), is_quiet=True):
-                    self.run_at_once(case, alone, 1)
-                    self.run_at_once(case, crowded, CROWD, probes=False)
-        for case, node in zip(cases.FLOODS, itertools.cycle((alone, crowded, stalled))):
-            self.run_flood(case, node)
-        for node in self.nodes:
+    def survive(self, turn: int, *names: str) -> None:
+        """Run all cases, at the nodes that get single clients, crowds, and stalled clients.
+
+        :param turn: the number of the test, which selects the way of each case.
+        """
+        nodes = dict(zip(WAYS, (node for name in names for node in self.nodes if node.name == name), strict=True))
+        for number, case in enumerate((*cases.WATCHES, *cases.READS, *cases.BACKUPS, *cases.DELETES, *cases.SMALL)):
+            run = self.run_delete if case.deletes else self.run_large if case.variant else self.run_small
+            for way in ways_of(number, turn):
+                run(case, way, nodes[way])
+        for number, (case, node) in enumerate(zip(cases.FLOODS, itertools.cycle(nodes.values()))):
+            for way in ways_of(number, turn):
+                self.run_flood(case, way, node)
+        # Among the tests, these include a node with a worker, and each engine.
+        for node in self.nodes if HAS_ALL_WAYS else (nodes[CROWDED], nodes[STALLED]):
             self.run_together(node)
         self.take_way_out()
         if self.faults:
@@ -369,15 +388,15 @@ class FullReaderTests(SupervisedTestCase):
     def test_large_values(self) -> None:
         """Nodes that are full of values of 1 MB survive every request, and the manual's way out."""
         self.start_full(write_large, Data(keys_per_write=1, keys_per_part=3, read_bytes=8 * MIB))
-        self.survive("n3", "n1", "n2")
+        self.survive(0, "n3", "n1", "n2")
 
     def test_small_values(self) -> None:
         """The same holds for values of 8 bytes."""
         self.start_full(write_small, Data(keys_per_write=SMALL_KEYS, keys_per_part=1000, read_bytes=MIB // 2))
-        self.survive("n2", "n3", "n1")
+        self.survive(1, "n2", "n3", "n1")
 
     def test_engines(self) -> None:
         """The same holds for nodes with an engine, which have values of 10 kB, and whose history fills the memory."""
         data = Data(keys_per_write=SMALL_KEYS, keys_per_part=300, read_bytes=4 * MIB)
         self.start_full(write_for_engine, data, engine="lmdb")
-        self.survive("n1", "n2", "n3")
+        self.survive(2, "n1", "n2", "n3")
