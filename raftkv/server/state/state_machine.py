@@ -290,7 +290,7 @@ class StateMachine:
         if self._stopped:  # loading cancels the node's own snapshot, and a stop that waited for it continues at once
             self.suspend()
         loading.addCallbacks(self._loaded, self._load_failed, callbackArgs=(loading, snapshot), errbackArgs=(loading,))
-        loading.addErrback(lambda failure: self._fatal(failure.value))
+        loading.addErrback(self._restore_failed)
 
     def rebuild(self, snapshot: SnapshotMeta) -> None:
         """Replace a wrong state by an older snapshot; the entries after it are delivered again."""
@@ -316,6 +316,10 @@ class StateMachine:
 
     def _load_failed(self, failure: Failure, loading: Deferred[Store]) -> Failure | None:
         return failure if self._loading is loading else None  # otherwise it was cancelled
+
+    def _restore_failed(self, failure: Failure) -> None:
+        assert failure.value is not None  # for mypy: a failure always holds an exception
+        self._fatal(failure.value)
 
     def stop(self) -> None:
         """Cancel a running restore, and apply nothing more."""

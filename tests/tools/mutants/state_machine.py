@@ -255,7 +255,7 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/server/state/state_machine.py",
-                "loading.addErrback(lambda failure: self._fatal(failure.value))",
+                "loading.addErrback(self._restore_failed)",
                 "loading.addErrback(lambda failure: None)",
             ),
         ),
