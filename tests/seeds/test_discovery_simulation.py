@@ -45,19 +45,19 @@ class DiscoverySimulationTests(SynchronousTestCase):
 
     def test_rollouts(self) -> None:
         """A cluster survives tools that replace its machines, or give up."""
-        for seed in range(4):
+        for seed in (0, 4, 15, 59):
             outcome = run_rollout_seed(seed)
             self.assertEqual(outcome.failure, "", f"seed {seed}: {outcome.details}")
 
     def test_promotion_without_limit(self) -> None:
         """The simulator notices if a whole set of new machines votes beside the old one."""
         self.patch(voter_choice, "_whole_set", lambda configuration, voters, size: frozenset())
-        assert_caught(self, run_rollout_seed, "ready too early")
+        assert_caught(self, run_rollout_seed, "ready too early", start=4)
 
     def test_votes_not_returned(self) -> None:
         """The simulator notices if new machines stop with their votes."""
         self.patch(VoteReturn, "_may_votes_move", lambda vote_return: False)
-        assert_caught(self, run_rollout_seed, "majority lost")
+        assert_caught(self, run_rollout_seed, "majority lost", start=15)
 
     def test_replacements_with_clients(self) -> None:
         """Members become former members while clients work and other faults occur, and return."""

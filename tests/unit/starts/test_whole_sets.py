@@ -95,7 +95,8 @@ class WholeSetTests(ReplacementTestCase):
         self.join("n4")
         self.wait_until_replaced()
         self.start("n5", "n6")
-        self.machines.shut_down(*NEW)
+        self.machines.listed = lambda: self.machines.disks
+        self.assertLess(self.machines.shut_down(*NEW), 10)
         self.assert_works()
 
     def test_standbys(self) -> None:
