@@ -101,6 +101,7 @@ class MemoryMonitor:
     :param seconds: a monotonic clock.
     :ivar account: for the memory of requests.
     :ivar deleted: the deleted records in the history.
+    :ivar may_compact: false if the history has no limit, so that only clients compact it.
     """
 
     _log = Logger()
@@ -119,6 +120,8 @@ class MemoryMonitor:
     ) -> None:
         self.account = MemoryAccount()
         self.deleted = DeletedRecords(lambda: state_machine.store)
+        sizes = (config.history_max_bytes, config.history_ceiling_bytes)
+        self.may_compact = any((*sizes, config.history_max_revisions, config.history_max_age_seconds))
         self._gauge = gauge
         self._limits = config.limits
         self._has_engine = config.engine != "memory"
@@ -227,6 +230,16 @@ class MemoryMonitor:
         """
         unfreed_bytes = self._unfreed_bytes()  # in any case: a delete must be counted before it is compacted
         return self._node.memory is not Memory.AMPLE and unfreed_bytes > _DELETE_SLACK_SHARE * self._limit_bytes
+
+    def must_compact_first(self) -> bool:
+        """Return whether a commit must wait for the leader's early compaction.
+
+        It would hold the deleted records, and its process may be more than is left, as after the start of a node that
+        they have killed.
+        """
+        if self._node.memory is Memory.AMPLE or not self.may_compact or (room := self.delete_room()) is None:
+            return False
+        return self.deleted.size_bytes > room.kept_bytes + room.slack_bytes
 
     def _note_other_memory(self) -> None:
         """Measure what no compaction frees. Compacted records may or may not be gone, so they only give a bound."""

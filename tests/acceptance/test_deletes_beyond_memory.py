@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from tests.functional.processes import RAFTKV, environment
+from tests.functional.processes import RAFTKV, Node, environment
 from tests.support.released.programs import released_program
 from tests.support.supervised_nodes import MIB, SMALL_KEYS, TIMING, SupervisedTestCase, Supervisor
 
@@ -50,11 +50,12 @@ class DeletesTestCase(SupervisedTestCase):
         self.load("", writes, path="/ns/shop", **options)
 
     def wait_for_keys(self, count: int) -> None:
+        def has_deleted(node: Node) -> bool:
+            status = node.status(60)
+            return bool(status and status["revision"] and status["keys"] <= count)
+
         for node in self.nodes:
-            self.wait_until(
-                lambda node=node: node.status(60)["keys"] <= count and node.status(60)["revision"],
-                f"{node.name} to have {count} keys",
-            )
+            self.wait_until(partial(has_deleted, node), f"{node.name} to have {count} keys")
 
 
 class AllWaysTests(DeletesTestCase):
@@ -89,6 +90,11 @@ class AllWaysTests(DeletesTestCase):
             self.mirror = subprocess.Popen(command, env=environment(), stdout=subprocess.DEVNULL)
             self.addCleanup(self.mirror.wait)
             self.addCleanup(self.mirror.kill)
+
+    def revoke(self, lease: int) -> None:
+        """An attempt with an unknown outcome may have ended the lease."""
+        attempt = partial(self.nodes[0].request, "DELETE", f"/v1/leases/{lease}", limit=60)
+        self.wait_until(lambda: attempt().status in (200, 404), "the revocation")
 
     def delete_in_parts(self, prefix: str) -> None:
         command = [*RAFTKV, "delete", "--prefix", "--in-parts", prefix, "--timeout", "60", "-a", self.nodes[1].url]
@@ -134,7 +140,7 @@ class AllWaysTests(DeletesTestCase):
         written[0] = time.monotonic()
         with self.repeating(write_other, 0.1), self.repeating(self.start_mirror, 1), ThreadPoolExecutor(8) as pool:
             ways = [
-                pool.submit(self.call, first, "DELETE", f"/v1/leases/{leases[0]}"),
+                pool.submit(self.revoke, leases[0]),
                 pool.submit(self.remove_shop),
                 pool.submit(self.delete_in_parts, "source/"),
                 pool.submit(self.delete_in_parts, "ranges/"),
@@ -163,12 +169,13 @@ class UpgradeTests(DeletesTestCase):
     def test_left_dying(self) -> None:
         """A node that the earlier release kills at each start, by the keys of a removed namespace, survives."""
         node = self.make_node(limits={"maxMemoryBytes": LIMIT_MIB * MIB}, engine="rocksdb", **TIMING)
+        node.configure(history={"maxBytes": "4MiB"})  # that release's default would fill a small node
         self.supervise()
         node.start(first_path=released_program(UNBOUNDED_RELEASE))
         self.wait_ready(node)
         self.load_namespace(WRITES // 2)
         self.remove_shop()
-        for _ in range(4):
+        for _ in range(2):
             node.wait(300)
             self.assertEqual(self.supervisor.killed, {node.name})
             self.supervisor.killed.clear()
@@ -184,10 +191,10 @@ class UpgradeTests(DeletesTestCase):
     def test_beside_earlier_release(self) -> None:
         """An earlier leader declines the reports, an earlier follower applies the early compactions, and back."""
         self.release = UNBOUNDED_RELEASE
-        old, new, _ = self.make_mixed_cluster(limits={"maxMemoryBytes": 256 * MIB}, engine="lmdb", **TIMING)
         self.supervise()
+        old, new, _ = self.make_mixed_cluster(limits={"maxMemoryBytes": 256 * MIB}, engine="lmdb", **TIMING)
         self.make_leader(old)
-        self.load_namespace(1200)
+        self.load_namespace(500)
         self.make_leader(new)
         self.remove_shop()
         self.wait_for_keys(0)

@@ -30,6 +30,7 @@ class EngineUpkeep:
 
     :param overlay_bytes: returns the limit of the overlay.
     :param must_free_first: returns whether entries must wait until compacted records are freed.
+    :param must_compact_first: returns whether a commit must wait until deleted records are compacted.
     :param quarantine: stops serving the state, and fetches that of another member.
     """
 
@@ -44,6 +45,7 @@ class EngineUpkeep:
         engine: EngineStateStore,
         overlay_bytes: Callable[[], int],
         must_free_first: Callable[[], bool],
+        must_compact_first: Callable[[], bool],
         quarantine: Callable[[], None],
     ) -> None:
         self._node = node
@@ -53,6 +55,7 @@ class EngineUpkeep:
         self._overlay_limit = overlay_bytes
         self._overlay_bytes = overlay_bytes()
         self._must_free_first = must_free_first
+        self._must_compact_first = must_compact_first
         self._quarantine = quarantine
         self._size_bytes = 0  # of the overlay, after the last slice of entries
         self._unavoidable_bytes = 0  # its size before the running commit, or after a long entry
@@ -84,7 +87,7 @@ class EngineUpkeep:
         if snapshotter.is_busy:
             return
         self._unavoidable_bytes = overlay_of(self._state_machine.store).size_bytes
-        if self._unavoidable_bytes >= self._overlay_bytes // 2:
+        if self._unavoidable_bytes >= self._overlay_bytes // 2 and not self._must_compact_first():
             snapshotter.take_out_of_turn()
 
     def _is_export_due(self) -> bool:

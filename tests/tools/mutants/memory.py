@@ -103,6 +103,13 @@ MUTANTS = (
         hints=DELETES,
     ),
     Mutant(
+        name="commits-before-compacting",
+        rule="A full node begins no commit while its deleted records wait for a compaction.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/snapshots/engine_upkeep.py", " and not self._must_compact_first():", ":"),),
+        hints=DELETES,
+    ),
+    Mutant(
         name="applies-before-freeing",
         rule="A full node applies nothing until its compacted records are freed.",
         reference="docs/decisions/full-memory.md",

@@ -300,6 +300,23 @@ class SlowCommitTests(DeleteTestCase):
         self.assert_survived(10)
         self.assertIsNone(store.lease(small))
 
+    def test_commit_waits(self):
+        """A full node begins no commit while its deleted records wait for a compaction by the leader."""
+        self.fill(range(1500))
+        self.run_for(3)
+        snapshotter = self.replica("n2").snapshotter
+        self.run_in("n2", snapshotter.take_out_of_turn)
+        self.run_for(1)
+        self.call(delete_range(b"", b""))
+        self.run_for(1)
+        self.cluster.network.partition(["n1"], ["n2"], ["n3"])
+        self.memories["n2"].size_bytes = int(10.5 * MIB)  # makes it full, and its overlay too large
+        taken = snapshotter.taken
+        self.run_for(12)
+        self.assertEqual((self.replica("n2").state().key_count, snapshotter.taken), (0, taken))
+        self.cluster.network.heal()
+        self.wait(lambda: snapshotter.taken > taken)
+
     def test_entries_wait(self):
         """A full node applies nothing while its commit holds compacted records."""
         self.fill(range(1500))
