@@ -82,8 +82,8 @@ class Scheduler:
 
     @property
     def waiting_requests(self) -> int:
-        """The number of connections that wait in the lane of ordinary requests."""
-        return len(self._lanes[Lane.REQUESTS])
+        """The number of connections whose input waits. Those that renew leases have other requests too."""
+        return len(self._lanes[Lane.REQUESTS]) + len(self._lanes[Lane.RENEWALS])
 
     def must_wait(self, size: int = 1) -> bool:
         """Count a step, and return whether it has to be passed to :meth:`add`.

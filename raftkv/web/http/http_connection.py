@@ -574,6 +574,8 @@ class HttpConnection(Protocol):
 
     def _write_response(self, response: HttpResponse) -> None:
         status, headers, body = response
+        if status == 429:  # in a pool, every connection renews a lease some time; their lane could then only refuse
+            place_of(self._tcp).lane = Lane.REQUESTS
         size_bytes = len(body)
         self._write_head(status, headers, b"" if status in BODILESS else b"Content-Length: %d\r\n" % size_bytes)
         if self._method != b"HEAD":

@@ -10,7 +10,7 @@ from raftkv.http2.http2_frames import PING
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
 from raftkv.transport import scheduler
-from raftkv.transport.scheduler import Lane
+from raftkv.transport.scheduler import Lane, Place
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
 from tests.unit.ports import request_paths
 from tests.unit.ports.connections import GrpcClient, RpcClient, connect
@@ -178,6 +178,16 @@ class ManyConnectionsTests(ServedClusterTestCase):
         transports = [*map(connect, protocols)]
         self.assert_late_ones_refused([self.http(each.dataReceived) for each in protocols])
         self.assertEqual([int(each.value().split()[1]) for each in transports], [429] * 10 + [200] * 20)
+
+    def test_pooled_connection(self):
+        """A refusal ends the preference that a keepalive has given to a connection: its lane keeps a strict order."""
+        protocol = self.node.site.buildProtocol(None)
+        place = connect(protocol).place = Place()
+        self.patch(self.node.api.overload, "refuses", lambda _, count, waited_seconds, passes: not passes())
+        for target, lane in (("POST /v1/leases/1/keepalive", Lane.RENEWALS), ("GET /v1/kv/k", Lane.REQUESTS)) * 2:
+            protocol.dataReceived(request(*target.split()))
+            self.advance(0.1)
+            self.assertEqual(place.lane, lane)
 
     def test_grpc(self):
         """The same holds for gRPC."""

@@ -8,6 +8,8 @@ from functools import partial
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.overload import OverloadControl
+from raftkv.config import Limits
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.scheduler import TURN_SECONDS, TURN_STEPS, UNTIMED_STEPS, Lane, Scheduler
 
@@ -85,6 +87,16 @@ class SchedulerTests(SynchronousTestCase):
                 self.scheduler.add(lambda: self.step(self.scheduler.waited_seconds), lane)
             self.assertEqual(self.turn(), expected)
         self.assertEqual(self.scheduler.waited_seconds, 0)
+
+    def test_burst(self):
+        """A burst of three seconds is no overload, also if its clients renew leases."""
+        control = OverloadControl(Limits, lambda: self.now, self.scheduler)
+        for lane in (Lane.REQUESTS, Lane.RENEWALS):
+            self.now += 60
+            for _ in range(1500):
+                self.scheduler.add(lambda: self.step(control.refuses(None), 0.002), lane)
+            while self.due:
+                self.assertNotIn(True, self.turn(), lane)
 
     def test_error(self):
         """An error reaches the reactor, and the other steps run in the next turn."""
