@@ -130,6 +130,7 @@ SLICE_MATCHES: Final = 20_000  #: matches in one turn; a single change may have 
 _CALL_WORK: Final = 4  # of a step, and of a call of a receiver
 _SKIPPED_AS_CHANGE: Final = 8  # so many changes outside the bounds are passed in the time that one is read
 _NAMESPACE_WORK: Final = TURN_BYTES // _EVENT_BYTES  # before the next namespace is served; as much as a full step
+_HOLDING_NAMESPACES: Final = 16  # at most so many wait for their turn with a slice of unsent events
 
 
 class DeliveryHost(Protocol):
@@ -176,6 +177,11 @@ class LaggingWatches:
     def is_busy(self) -> bool:
         """Whether there are watches."""
         return self._members.count > 0 or self._waiting.count > 0
+
+    @property
+    def holds_events(self) -> bool:
+        """Whether a slice has been read, but not sent to all its watches."""
+        return bool(self._found)
 
     # -- adding and removing watches ---------------------------------------------------------------------------------
 
@@ -375,8 +381,13 @@ class NamespacePasses:
             if not lagging.is_busy:
                 del self._by_namespace[namespace]
                 self._work = 0
-            elif self._work >= _NAMESPACE_WORK:
+            elif self._work >= _NAMESPACE_WORK and self._may_wait(lagging):
                 self._by_namespace.move_to_end(namespace)
                 self._work = 0
             else:
                 return
+
+    def _may_wait(self, lagging: LaggingWatches) -> bool:
+        """Return false if a namespace has to send its slice first, since too many hold one."""
+        holding = (each.holds_events for each in self._by_namespace.values())
+        return not lagging.holds_events or sum(holding) <= _HOLDING_NAMESPACES

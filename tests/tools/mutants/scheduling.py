@@ -55,6 +55,18 @@ MUTANTS = (
         "tests.unit.access.test_revocation",
     ),
     _mutant(
+        "burst-of-lease-holders-is-refused",
+        "A burst is no overload, also on connections that renew leases.",
+        Edit(SCHEDULER, " + len(self._lanes[Lane.RENEWALS])", ""),
+        "tests.unit.transport.test_scheduler",
+    ),
+    _mutant(
+        "every-namespace-holds-events",
+        "Only a few namespaces wait for their turn with unsent events.",
+        Edit("raftkv/server/watching/event_delivery.py", " and self._may_wait(lagging):", ":"),
+        "tests.unit.server.watching.test_watch_hub",
+    ),
+    _mutant(
         "relayed-input-overtakes",
         "Input from a worker stays behind that of its connection which waits for a turn.",
         Edit("raftkv/workers/tunnels.py", 'b"".join(self._input)', 'b"".join(self._input[::-1])'),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import pairwise
 from typing import Any, ClassVar
 
@@ -796,6 +797,21 @@ class NamespaceTests(WatchTestCase):
         self.flood()
         self.world.write(delete_range(self.GREEN, self.GREEN + b"\xff"))
         self.assert_soon(reader, watch_hub.MANY_CHANGES)
+
+    def test_many_namespaces(self) -> None:
+        """Only a few namespaces hold events that some of their watches have yet to get."""
+        prefixes = [Namespace(f"n{number}", number).prefix for number in range(3, 60)]
+        for prefix in prefixes:
+            first = self.world.write(put(prefix + b"k", bytes(70_000)))
+            for _ in range(3):
+                self.world.watch(on_prefix(prefix, from_revision=first))
+        readers, most = self.world.readers[len(self.noisy) :], 0
+        for _ in range(4 * len(prefixes)):
+            self.world.turn()
+            served = Counter(each.request.start for each in readers if each.received)
+            most = max(most, sum(count < 3 for count in served.values()))
+        self.assertEqual(served, dict.fromkeys(prefixes, 3))
+        self.assertIn(most, range(2, 20))
 
     def test_foreign_revisions(self) -> None:
         """A pass spends few lines on each revision of another namespace."""
