@@ -10,7 +10,7 @@ data:
       dir: /etc/raftkv/tls
       nodeName: raftkv:node:pods # all pods mount the same secret, so they share one name
     auth:
-      initial: /etc/raftkv/accounts/accounts.yaml # a new cluster starts closed
+      initial: /etc/raftkv/accounts/accounts.yaml # a new cluster starts with authentication
     raft:
       nodeID: ${POD_NAME}
       bindAddr: ":8082"

@@ -9,7 +9,7 @@ scrape_configs:
   - job_name: raftkv
     static_configs:
       - targets: ["node1.example:8080", "node2.example:8080", "node3.example:8080"]
-    # With TLS, and in a closed cluster (docs/monitoring.md says how to create the token):
+    # With TLS and authentication (docs/monitoring.md says how to create the token):
     # scheme: https
     # tls_config: {ca_file: certs/ca.crt}
     # authorization: {credentials_file: raftkv.token}

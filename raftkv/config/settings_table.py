@@ -179,8 +179,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="auth.initial",
         field="auth_initial",
         kind=Text("the path of a file"),
-        derived="none: starts open",
-        doc="YAML file of users, roles and namespaces with which a new cluster starts closed. Set it on all founders.",
+        derived="none: no authentication",
+        doc="YAML file of the accounts of a new cluster, which then requires authentication. Set it on all founders.",
     ),
     # -- discovery: where the other nodes are
     Setting(
