@@ -38,6 +38,7 @@ class WatchRequest:
     :ivar needs_leader: if false, the node's own revision and accounts count when the leader does not answer. The
         caller has to pass the barrier of a stale read first.
     :ivar shares_connection: whether its connection can have other watches, as with gRPC.
+    :ivar host: the client's address, for the log.
     """
 
     start: bytes = b""
@@ -52,6 +53,7 @@ class WatchRequest:
     merges_revisions: bool = False
     needs_leader: bool = True
     shares_connection: bool = False
+    host: str = ""
 
 
 class WatchEvent:

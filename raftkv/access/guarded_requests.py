@@ -90,7 +90,8 @@ class GuardedWatch:
             return
         self._prefix = namespace.prefix
         start, end = namespace.range(self._request.start, self._request.end)
-        self._watch = self._local.key_value.watch(replace(self._request, start=start, end=end), self)
+        request = replace(self._request, start=start, end=end, host=self._rights.caller.address)
+        self._watch = self._local.key_value.watch(request, self)
         if self._for_write is None:
             groups = self._local.watch_guards
             if self._rights not in groups:

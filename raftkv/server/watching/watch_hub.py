@@ -35,6 +35,7 @@ from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
 from raftkv.transport.limit_log import LimitLog
+from raftkv.transport.wrongport import SeldomLog
 from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
@@ -92,6 +93,7 @@ class Watches:
         self._counts: Counter[int] = Counter()  # of these, by namespace
         self._connections = 0  # of these, with a connection of their own
         self._limit_log = LimitLog(clock.seconds)
+        self._stall_log = SeldomLog()
         self._revision = store().revision  # events up to it are found for all synced watches
         self._synced = WatchIndex()
         self._new_events = NewEvents()
@@ -458,7 +460,13 @@ class Watches:
     def _end_if_stalled(self, watch: ServerWatch, now: float) -> None:
         if watch.state is State.FULL and now >= watch.full_since + (seconds := self._limits.watch_stall_seconds):
             self.overflowed += 1
-            self._limit_log.noted(f"ended a watch whose client has not read for {seconds:g} s (limits.watchStall)")
+            if self._stall_log.is_due(watch.request.host, now=now):
+                self._log.warn(
+                    "ended a watch for {peer}, which has not read it for {limit:g} s; see {setting}",
+                    peer=watch.request.host or "a local client",
+                    limit=seconds,
+                    setting="limits.watchStall",
+                )
             self._end(watch, Overflow(self.sent_revision(watch)))
 
     def _look(self, watch: ServerWatch, now: float) -> float | None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any, ClassVar
 
+from twisted.logger import capturedLogs, formatEvent
+
 from raftkv.config import Limits
 from raftkv.errors import Fenced, NoLeader
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, put, transaction
@@ -306,13 +308,16 @@ class EndTests(StreamTestCase):
         self.assertEqual(direct.transport.bufferSize, 2**16)
 
     def test_cut_off(self) -> None:
-        """A reader that does not read for too long finds, when it does, that it was cut off, and where."""
+        """A reader that does not read for too long finds, when it does, that it was cut off. The log names it."""
         self.each(ApiServer.hang_up)
         self.each(lambda server: server.connect(room_bytes=64 * KIB))
         self.send(request("GET", "/v1/watch?prev_kv=false"))
         for _ in range(20):
             self.write(put(b"a", b"x" * 10 * KIB))
-        self.each(lambda server: server.clock.pump([SWEEP_SECONDS] * 6))
+        with capturedLogs() as events:
+            self.each(lambda server: server.clock.pump([SWEEP_SECONDS] * 6))
+        host = self.direct.transport.getPeer().host
+        self.assertRegex("\n".join(map(formatEvent, events)), f"ended a watch for {host},.* limits.watchStall")
         body, is_over = unchunked(self.received())
         self.assertTrue(is_over)
         count = body.count(b"event: put")
