@@ -34,7 +34,13 @@ def key_bytes(key: bytes, value_bytes: int = LARGE_VALUE_BYTES) -> int:
 def lease_cost(store: Store, lease: int) -> DeleteCost:
     """Return the cost of a lease's end. It does not depend on the values, which can be overwritten at any time."""
     keys = store.lease_table.key_count(lease)
-    return DeleteCost(keys, keys and keys * key_bytes(next(store.lease_keys_from(lease, b""))))
+    return DeleteCost(keys, keys and keys * lease_key_bytes(store, lease))
+
+
+def lease_key_bytes(store: Store, lease: int) -> int:
+    """Return the average memory of a deleted key of a lease, judged by its first keys."""
+    sample = [*islice(store.lease_keys_from(lease, b""), FEW_KEYS)] or [b""]
+    return sum(map(key_bytes, sample)) // len(sample)
 
 
 def delete_cost(store: Store, commands: Iterable[Command]) -> DeleteCost:

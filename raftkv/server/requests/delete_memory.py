@@ -22,7 +22,7 @@ from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.delete_room import DeleteRoom, DeleteRooms
-from raftkv.server.requests.delete_costs import DeleteCost, delete_cost, key_bytes
+from raftkv.server.requests.delete_costs import DeleteCost, delete_cost, key_bytes, lease_key_bytes
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.server.requests.write_costs import is_repeat
 from raftkv.transport.limit_log import LimitLog
@@ -202,7 +202,7 @@ class DeleteMemory:
 
     def _lease_refusal(self, room: DeleteRoom, lease: int, count: int, key: bytes) -> LimitReached | None:
         keys = self._store().lease_table.key_count(lease) + sum([each.attached[lease] for each in self._pending()])
-        if keys + count <= (limit := _lease_limit(room, key)):
+        if keys + count <= (limit := _lease_limit(room, key_bytes(key))):
             return None
         return LimitReached(
             f"with a storage engine, lease {lease} can have at most {limit} keys, since its end would exceed "
@@ -215,7 +215,7 @@ class DeleteMemory:
             return 0, 0
         store = self._store()
         lease = store.lease_table.largest()
-        return store.lease_table.key_count(lease), _lease_limit(room, next(store.lease_keys_from(lease, b""), b""))
+        return store.lease_table.key_count(lease), _lease_limit(room, lease_key_bytes(store, lease))
 
     def counters(self) -> dict[str, float]:
         """Return the figures for the metrics."""
@@ -235,8 +235,8 @@ def _uncompacted(room: DeleteRoom) -> str:
     )
 
 
-def _lease_limit(room: DeleteRoom, key: bytes) -> int:
-    return max(room.lease_bytes // key_bytes(key), FEW_KEYS)
+def _lease_limit(room: DeleteRoom, bytes_per_key: int) -> int:
+    return max(room.lease_bytes // bytes_per_key, FEW_KEYS)
 
 
 def _may_need_room(command: Command) -> bool:
