@@ -41,6 +41,7 @@ from raftkv.server.requests.shared_limits import stored_commands
 from raftkv.server.requests.write_batches import Done, PendingWrite
 
 _SHARE: Final = 1 / 5  # of the memory limit: the bound for all sessions, while memory is short
+_ALONE_SHARE: Final = 1 / 2  # for small answers, if no parts have to be kept for other namespaces
 _GROWTH_SHARE: Final = 1 / 64  # by which they may grow in a full cluster, and by deletes beyond the bound
 _STEADY_ANSWERS: Final = SESSION_WINDOW * 15 // 16  # such a session hardly grows; refusals leave gaps in its window
 
@@ -67,7 +68,7 @@ class SessionMemory:
         self._store = store
         self._limit_bytes = limit_bytes
         self._bytes_until_alarm = bytes_until_alarm
-        self._bound_bytes = self._growth_bytes = inf
+        self._bound_bytes = self._small_bound_bytes = self._growth_bytes = inf
         # The lowest size of the sessions since the bound has applied, and since the cluster became full.
         self._bounded_at_bytes = self._full_at_bytes = inf
         self._reserved: Counter[str] = Counter()  # for the large answers of pending writes, by namespace
@@ -78,6 +79,7 @@ class SessionMemory:
         """Follow the memory limit and the state of the cluster."""
         limit_bytes, size_bytes = self._limit_bytes() or inf, self._store().sessions.size_bytes
         self._bound_bytes, self._growth_bytes = _SHARE * limit_bytes, _GROWTH_SHARE * limit_bytes
+        self._small_bound_bytes = (_ALONE_SHARE if _is_alone(self._store()) else _SHARE) * limit_bytes
         self._bounded_at_bytes = min(self._bounded_at_bytes, size_bytes) if self.is_bounded else inf
         self._full_at_bytes = min(self._full_at_bytes, size_bytes) if self._is_full else inf
         self._removers.clear()
@@ -170,7 +172,7 @@ class SessionMemory:
     def _has_outgrown_deletes(self, store: Store, namespace: Namespace) -> bool:
         """Return whether deletes have taken a namespace beyond the bound: its keys may be written again."""
         has_grown = store.sessions.size_bytes >= self._bounded_at_bytes + self._growth_bytes
-        return has_grown and _held_bytes(store, namespace) >= self._bound_bytes
+        return has_grown and _held_bytes(store, namespace) >= self._small_bound_bytes + self._growth_bytes
 
     def _has_room(self, store: Store, namespace: Namespace, *, is_large: bool) -> bool:
         """Return whether the sessions of a namespace may keep another answer.
@@ -185,8 +187,10 @@ class SessionMemory:
             held_bytes += self._reserved[namespace.name]
         if total_bytes >= self._full_at_bytes + self._growth_bytes:
             return False
-        if not self.is_bounded or (not is_large and total_bytes - sessions.large_bytes < self._bound_bytes):
+        if not self.is_bounded or (not is_large and total_bytes - sessions.large_bytes < self._small_bound_bytes):
             return True
+        if _is_alone(store) and total_bytes < self._small_bound_bytes:
+            return sessions.large_bytes + self._reserved_bytes < self._bound_bytes
         return held_bytes < self._bound_bytes / store.accounts.namespace_count
 
     def _error(self, store: Store) -> LimitReached:
@@ -199,10 +203,13 @@ class SessionMemory:
         )
 
 
+def _is_alone(store: Store) -> bool:
+    return store.accounts.namespace_count == 1
+
+
 def _held_bytes(store: Store, namespace: Namespace) -> int:
     # Without accounts, a client can choose an id that looks like one of another namespace.
-    is_alone = store.accounts.namespace_count == 1
-    return store.sessions.size_bytes if is_alone else store.sessions.bytes_in(namespace.number)
+    return store.sessions.size_bytes if _is_alone(store) else store.sessions.bytes_in(namespace.number)
 
 
 def _most_answer_bytes(operation: Command) -> int:

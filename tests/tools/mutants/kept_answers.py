@@ -42,6 +42,11 @@ MUTANTS = (
         Edit(ROOM, "total_bytes - sessions.large_bytes <", "total_bytes <"),
     ),
     _mutant(
+        "one-namespace-leaves-room-for-others",
+        "Without other namespaces, small answers may use the room that would be kept for these.",
+        Edit(ROOM, "_ALONE_SHARE if _is_alone(self._store()) else _SHARE", "_SHARE"),
+    ),
+    _mutant(
         "upgrade-raises-level-7",
         "Only a cluster that was founded with this rule raises level 7 by itself.",
         Edit("raftkv/server/node.py", "BOUNDS_LEVEL, BOUNDS_FILE", "BOUNDS_LEVEL, NEW_FILE"),

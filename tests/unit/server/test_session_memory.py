@@ -197,11 +197,13 @@ class OpenClusterTests(LimitedTestCase):
         self.assertEqual(self.store.feature_level, 0)
 
     def test_many_clients(self):
-        """Ordinary clients may use the memory until it is short, and can still read in their writes."""
-        self.assertIsNone(self.flood(IDLE_DELETE, 60, size=50, namespace="default"))
-        self.assertEqual(self.send([self.new(READING)], "default")[0], OK)
+        """Ordinary clients may use half of a short memory, and can still read in their writes, and then delete."""
         self.use(0.62)
-        self.assertIsInstance(self.send([self.new(IDLE_DELETE)], "default"), LimitReached)
+        self.assertIsNone(self.flood(IDLE_DELETE, 40, size=50, namespace="default"))
+        self.assertEqual(self.send([self.new(READING)], "default")[0], OK)
+        self.assertIsInstance(self.flood(IDLE_DELETE, 60, size=50, namespace="default"), LimitReached)
+        self.assertApproximates(self.store.sessions.size_bytes / LIMIT_BYTES, 0.5, 0.02)
+        self.assertEqual(self.send([self.new(c.delete(b"config"))], "default")[::2], (OK, True))
 
     def test_records_are_counted_late(self):
         """The size of the records is reported once memory is short, since counting it slows down writes."""
