@@ -213,6 +213,7 @@ def next_configuration(
         voters=frozenset(voters),
         learners=frozenset(learners),
         promoting=frozenset(promoting),
+        standbys=configuration.standbys.difference(change.promote),
     )
 
 

@@ -393,7 +393,7 @@ class Membership:
                 try:
                     # Includes the latest addresses of the members.
                     target = plan(self._directory.updated_configuration() or node.configuration)
-                    if target == node.configuration:
+                    if target == node.configuration and target.standbys == node.configuration.standbys:
                         return None
                     entry = node.propose_configuration(target)
                 except ProposalDropped as error:

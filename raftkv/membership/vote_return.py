@@ -61,12 +61,13 @@ class VoteReturn:
             await deferLater(self._clock, self._config.tick_interval_seconds)
 
     def _may_votes_move(self) -> bool:
-        """A future voter asks too: the leader may be about to give it a vote that the cluster then depends on."""
+        """Future voters and standbys ask too: the leader may be about to give them votes that the cluster needs."""
         own, configuration = self._node.node_id, self._node.configuration
-        is_concerned = configuration.is_voter(own) or own in configuration.promoting - configuration.standbys
-        if not self._config.stated_voters or not is_concerned:
+        if not self._config.stated_voters or not (configuration.is_voter(own) or own in configuration.promoting):
             return False
         peers = self._transport.connected_peers()
+        if own in configuration.standbys and not configuration.is_voter(own) and self._node.leader not in peers:
+            return False  # a later leader sees that it cannot serve
         has_surplus = len(configuration.voters) > self._config.stated_voters
         return bool(peers) and (has_surplus or not configuration.promoting.isdisjoint(peers | {own}))
 

@@ -58,6 +58,13 @@ MUTANTS = (
         hints=WHOLE_SET_TESTS,
     ),
     Mutant(
+        name="standby-stops-unasked",
+        rule="A stopping standby tells the leader, which would otherwise give it a vote.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit("raftkv/membership/vote_return.py", " and self._node.leader not in peers:", ":"),),
+        hints=WHOLE_SET_TESTS,
+    ),
+    Mutant(
         name="vote-kept-beside-a-standby",
         rule="A stopping voter waits until a standby has its vote.",
         reference="docs/decisions/automatic-steps.md",

@@ -196,10 +196,11 @@ class Machines:
                 self.running.pop(host).clock.die()
                 self.streams.network.on_leave(host, silently)
 
-    def shut_down(self, *hosts: str, linger_seconds: float = 0.0) -> float:
+    def shut_down(self, *hosts: str, linger_seconds: float = 0.0, gap_seconds: float = 0.0) -> float:
         """Stop nodes together as SIGTERM does, and return how long that took.
 
         :param linger_seconds: for how long each still answers its peers after the hand-over.
+        :param gap_seconds: between two signals.
         """
 
         def stop(host: str, node: Any) -> None:
@@ -208,6 +209,8 @@ class Machines:
         began = self.clock.seconds()
         for host in hosts:
             self.running[host].clock.run(partial(stop, host, self.node(host)))
+            if gap_seconds:
+                self.clock.advance(gap_seconds)
         assert self.run(40, lambda: self.running.keys().isdisjoint(hosts)), self
         return self.clock.seconds() - began
 

@@ -133,6 +133,30 @@ class WholeSetTests(ReplacementTestCase):
             self.wait(lambda name=name: name not in self.voters())
         self.assertEqual(self.voters(), set(NAMES))
 
+    def test_all_stop(self) -> None:
+        """Standbys that are stopping get no votes, so the new set alone can start again."""
+        self.start(*NEW)
+        self.machines.make_leader("n6")
+        self.machines.run(4)
+        self.assertLess(self.machines.shut_down(*NAMES, *NEW, linger_seconds=0.3, gap_seconds=0.02), 5)
+        self.start(*NEW)
+        self.assertEqual(self.voters(), set(NEW))
+
+    def test_standbys_stop_without_leader(self) -> None:
+        """Nobody can give them votes, so they do not wait."""
+        self.start(*NEW)
+        self.machines.stop(*NEW)
+        self.assertLess(self.machines.shut_down(*NAMES), 5)
+
+    def test_standby_is_promoted_by_hand(self) -> None:
+        """The request also has its effect if the standby has to catch up first."""
+        self.start(*NEW)
+        self.machines.stop("n1")
+        self.machines.run(2)
+        self.machines.call("n4", lambda node: node.change_members({"promote": ["n1"]}))
+        self.start("n1")
+        self.assertEqual(self.voters(), {"n1", *NEW})
+
     def test_ordinary_restarts(self) -> None:
         """A restart changes no vote and is not delayed, with three voters and with more."""
         for added in ((), ("n4", "n5")):
