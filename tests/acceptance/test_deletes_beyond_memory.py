@@ -52,7 +52,7 @@ class DeletesTestCase(SupervisedTestCase):
     def wait_for_keys(self, count: int) -> None:
         def has_deleted(node: Node) -> bool:
             status = node.status(60)
-            return bool(status and status["revision"] and status["keys"] <= count)
+            return bool(status and status.get("revision") and status["keys"] <= count)
 
         for node in self.nodes:
             self.wait_until(partial(has_deleted, node), f"{node.name} to have {count} keys")
