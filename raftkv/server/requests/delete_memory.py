@@ -50,7 +50,7 @@ class _Admitted:
 class DeleteMemory:
     """Admits deletes and keys of leases, and says how far the history has to give way; a participant of the driver.
 
-    :param may_compact: false if the history has no limit, so that only clients compact it.
+    :param may_compact: false if the history has no limit, so that clients have to compact it.
     :param seconds: the monotonic clock.
     """
 
@@ -97,6 +97,16 @@ class DeleteMemory:
         if self._deleted.size_bytes <= kept_bytes:
             return 0
         return self._deleted.first_within(max(kept_bytes - room.slack_bytes // 2, 0))  # not again for each key
+
+    def due_compaction(self) -> int:
+        """Return the same if the leader may compact by itself. A history without limits gives way only in danger.
+
+        Admitted deletes stay below that mark, but small leases end without an admission.
+        """
+        room = self.rooms.least
+        if room is None or not (self.may_compact or self._deleted.size_bytes > room.most_bytes + room.slack_bytes):
+            return 0
+        return self.needed_compaction()
 
     def note_compaction(self, revision: int) -> None:
         """Log that the history gives way."""

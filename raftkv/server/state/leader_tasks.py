@@ -413,8 +413,8 @@ class Compaction(LeaderTask):
         if is_time:
             self._seen.append(store.revision)
         is_left_to_client = self._choose_limits(store)
-        if (deletes := self._deletes) is not None and deletes.rooms.least and deletes.may_compact and self._may_propose:
-            needed = min(deletes.needed_compaction(), store.revision)
+        if (deletes := self._deletes) is not None and deletes.rooms.least and self._may_propose:
+            needed = min(deletes.due_compaction(), store.revision)
             if needed > store.compact_revision:
                 deletes.note_compaction(needed)
                 self._propose(compact(needed), self._compacted)

@@ -156,11 +156,11 @@ class DeleteTestCase(TrioTestCase):
         self.call_all([*map(keepalive, leases)])
         return leases
 
-    def assert_survived(self, keys=0):
+    def assert_survived(self, keys=0, peak_share=0.9):
         self.wait(lambda: all(self.replica(name).state().key_count == keys for name in NAMES))
         for name, memory in self.memories.items():
             if self.engines[name] != "memory":
-                self.assertLess(memory.peak_bytes, 0.9 * memory.size_bytes, name)
+                self.assertLess(memory.peak_bytes, peak_share * memory.size_bytes, name)
         self.run_for(2)
         self.assertEqual(self.call(put(b"k", b""))[0], OK)
         self.wait(lambda: len({self.replica(name).state().digest() for name in NAMES}) == 1)
@@ -447,6 +447,12 @@ class UnlimitedHistoryTests(DeleteTestCase):
             self.call(compact(self.store.revision))
             self.run_for(2)
         self.assert_survived(MANY - start)
+
+    def test_expired_small_leases(self):
+        """They can neither wait nor be refused, so even this history gives way before a node is killed."""
+        self.fill_leases(160, 50)
+        self.assert_survived(peak_share=0.93)  # it begins only at the level of an exhausted node
+        self.assertGreater(self.store.compact_revision, 0)
 
 
 class SmallLimitTests(DeleteTestCase):
