@@ -25,6 +25,7 @@ MAX_QUEUED: Final = 64  #: passwords that wait for the one that is being hashed
 _HASHER: Final = PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
 #: Checked for users who cannot log in, so that their refusal takes the same time.
 _NO_HASH: Final = f"$argon2id$v=19$m={_HASHER.memory_cost},t={_HASHER.time_cost},p=1${'A' * 22}${'A' * 43}"
+_NO_RESOURCES: Final = ("Memory allocation error", "Threading failure")  # argon2 has no class for them
 _CACHE_SECONDS: Final = 300.0
 _FREE_FAILURES: Final = 5
 _MINUTE: Final = 60.0
@@ -49,7 +50,9 @@ def hash_password(password: str, min_characters: int = MIN_PASSWORD_CHARACTERS) 
 def _matches(password_hash: str, password: str) -> bool:
     try:
         return _HASHER.verify(password_hash or _NO_HASH, password)
-    except (VerificationError, InvalidHashError):
+    except (VerificationError, InvalidHashError) as error:
+        if str(error) in _NO_RESOURCES:  # a correct password would be remembered as wrong
+            raise Overloaded(f"the password cannot be checked ({error}); retry later") from None
         return False
 
 
@@ -143,7 +146,9 @@ class PasswordChecks:
         A password that has just failed is not hashed again: programs with an outdated one repeat it for hours.
         """
         if (failures := self._failures.get(attempt.source)) is not None and self._digest(attempt) in failures.times:
-            return succeed(self._count(False, attempt))
+            # The entry keeps its place in the table, or repeats could displace a penalty without any hash.
+            failures.add(self._digest(attempt), self._seconds())
+            return succeed(False)
         result: Deferred[bool] = Deferred()
         waiting = self._pending.setdefault(self._digest(attempt), [])
         waiting.append((attempt, result))

@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from argon2 import extract_parameters
+from argon2 import PasswordHasher, extract_parameters
+from argon2.exceptions import VerificationError
+from argon2.low_level import error_to_str, lib
 
 from raftkv.access import passwords
 from raftkv.kvstore import account_commands
@@ -40,6 +42,19 @@ class CredentialTests(ServedClusterTestCase):
             self.expect(401, "GET /v1/kv", f"Authorization: {value}")
         self.expect(401, "GET /v1/kv", bearer(token), bearer(token))
         self.expect(401, f"GET /v1/auth/users?token={token}")
+
+    def test_no_memory_for_a_hash(self) -> None:
+        """A correct password that could not be hashed is not remembered as wrong."""
+
+        def verify(*_: object) -> bool:
+            raise VerificationError(error_to_str(lib.ARGON2_MEMORY_ALLOCATION_ERROR))
+
+        self.control("PUT /v1/auth/users/ann", {"password_hash": cheap_hash()})
+        failing = self.patch(PasswordHasher, "verify", verify)
+        status = self.ask(SELF, basic("ann")).status
+        failing.restore()
+        self.expect(200, SELF, basic("ann"))
+        self.assertEqual(status, 429)
 
     def test_b81_certificate_names(self) -> None:
         """B81: only a whole name of the right kind identifies a user, and a header takes precedence."""
@@ -180,6 +195,17 @@ class GuessingTests(ServedClusterTestCase):
         self.assertEqual(len(self.hashed), 2)
         self.control("PUT /v1/auth/users/root", {"password_hash": cheap_hash("next year's")})
         self.expect(200, LOGIN, body={"user": "root", "password": "next year's"})
+
+    def test_repeats_displace_no_penalty(self) -> None:
+        """A guesser cannot push its penalty out of the full table with repeats, which cost it no hash."""
+        self.patch(passwords, "_MAX_REMEMBERED", 3)
+        for user in ("a", "b"):
+            self.expect(401, SELF, basic(user))
+        for number in range(5):
+            self.expect(401, SELF, basic("root", f"guess {number}"))
+        for user in ("a", "b", "c"):
+            self.expect(401, SELF, basic(user))
+        self.expect(429, SELF, basic("root", "another guess"))
 
     def test_parallel_guesses(self) -> None:
         """Guesses that are already queued meet the limit too."""
