@@ -120,6 +120,10 @@ class Reporter:
         """Report why something that lasts as long as its process pauses. The caller does so once for each cause."""
         self._write(_REFUSED if _is_refusal(error) else _FAILED, is_warning=True, what=what, reason=str(error))
 
+    def cut_off(self, what: str, reason: str) -> None:
+        """Report a cache or an observer whose watch retries during an outage. The caller does so once."""
+        self._write("{what} receives no changes, and keeps trying: {reason}", is_warning=True, what=what, reason=reason)
+
     def started_behind(self, what: str, reason: str) -> None:
         """Report a cache or a registration whose start has returned before a leader had served it."""
         self._write("{what}, and catches up in the background: {reason}", is_warning=True, what=what, reason=reason)

@@ -429,6 +429,7 @@ class CacheProgram:
             silence_seconds=self._silence_seconds,
             patience_seconds=math.inf,
             is_resumed=True,
+            owner=self._what,
         )
         copy = _Copy(
             records=records,

@@ -114,10 +114,13 @@ class Engine:
         result: T = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
         return result
 
-    async def open(self, call: HTTPCall[Any], stop: Flag, *, until: float = math.inf) -> Stream | None:
+    async def open(
+        self, call: HTTPCall[Any], stop: Flag, *, on_retry: Callable[[str], None], until: float = math.inf
+    ) -> Stream | None:
         """Open a stream, with retries.
 
         :param call: made by the caller, who uses it again after the stream breaks.
+        :param on_retry: called with the reason for each further attempt.
         :param until: when to return ``None`` if there is no stream, on the clock of the runtime.
         :raises RaftKVError: the retries failed.
         :raises Stopped: ``stop`` was set.
@@ -137,6 +140,7 @@ class Engine:
                 return opened
             if isinstance(opened, RetryAfter):
                 self.reporter.retried(self._parts.runtime.now(), opened.reason)
+                on_retry(opened.reason)
             await self.rest(opened, stop, until=until)
         return None
 

@@ -55,6 +55,7 @@ class LeaseKeeper:
     :ivar over: set when the keeper has sent its last request. Waiting for it does not report a loss, unlike waiting for
         the others.
     :ivar is_gone: whether the cluster reported that the lease does not exist.
+    :ivar failure: why the last keepalive has failed, for the log; empty after a success.
     """
 
     def __init__(self, engine: Engine, granted: GrantedLease, *, sent: float, persists: bool = False) -> None:
@@ -69,6 +70,7 @@ class LeaseKeeper:
         self._stop = Flag()
         self._is_reported = False  # to the user's program, as lost
         self.is_gone = False
+        self.failure = ""
         self._valid_until = sent + granted.ttl
         self._next_at = sent + granted.ttl / KEEPALIVES_PER_TTL
         self._forget_closing = engine.closing.on_set(self._stop.set)
@@ -163,12 +165,14 @@ class LeaseKeeper:
         except RaftKVError as error:
             # Try again, whatever the error: only the time decides whether the lease is lost.
             now = runtime.now()
+            self.failure = str(error)
             if not self._stop.is_set:
                 self._engine.reporter.failed(now, f"the keepalive of lease {self.id}", error)
             self._next_at = now + self.ttl / (_RETRIES_PER_TTL if now < self._valid_until else KEEPALIVES_PER_TTL)
             if now >= self._valid_until and isinstance(error, Unauthenticated):
                 self._next_at = self._engine.next_login()
             return False
+        self.failure = ""
         self._valid_until = max(self._valid_until, sent + kept.ttl)
         self._next_at = sent + kept.ttl / KEEPALIVES_PER_TTL
         return True

@@ -463,10 +463,17 @@ class ElectionProgram:
             # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
             if all(remedy_of(cause) is not Remedy.PROGRAM for cause in _leaves(error)):
                 await recovery.pause(_leaves(error)[0])
-            elif not was_lost:
+                return []
+            if not was_lost:
                 raise
-            return []
-        return [] if await lock.release_after_work(has_failed=False) else [result]
+        else:
+            if not await lock.release_after_work(has_failed=False):
+                return [result]
+        if not self._engine.closing.is_set:
+            message = "{what} has lost its leadership, and campaigns again: {reason}"
+            reason = lock.keeper.failure or "it was released, or its lease has expired"
+            self._engine.reporter.warn(self._engine.runtime.now(), message, what=recovery.what, reason=reason)
+        return []
 
     async def info(self, *, timeout: float | None = None) -> ElectionInfo:
         """Read the leader, and the number of other candidates.
@@ -618,6 +625,7 @@ class ObserveProgram(Iteration[Leader | None]):
                 silence_seconds=self._silence_seconds,
                 patience_seconds=self._patience_seconds,
                 timeout_seconds=self._timeout_seconds,
+                owner=self._recovery.what,
             )
         self._found(page.records[0] if page.records else None)
 

@@ -55,6 +55,7 @@ class WatchProgram(Iteration[Event]):
     :param timeout_seconds: how long to wait for each event; can be infinite.
     :param is_resumed: whether ``from_revision`` follows a revision that was read from the cluster. If the cluster does
         not have that revision, the watch then fails with :exc:`raftkv.errors.FutureRevision` instead of waiting for it.
+    :param owner: the cache or observer that it serves, for a warning about an outage; ``None``: there is no warning.
     :ivar streams: how many streams it has opened.
     """
 
@@ -68,6 +69,7 @@ class WatchProgram(Iteration[Event]):
         patience_seconds: float,
         timeout_seconds: float = math.inf,
         is_resumed: bool = False,
+        owner: str | None = None,
     ) -> None:
         if not MIN_SILENCE_SECONDS <= silence_seconds <= MAX_SILENCE_SECONDS:
             expected = f"expected a number of seconds from {MIN_SILENCE_SECONDS} to {MAX_SILENCE_SECONDS}"
@@ -83,6 +85,8 @@ class WatchProgram(Iteration[Event]):
         self._silence_seconds = silence_seconds
         self._patience_seconds = patience_seconds
         self._timeout_seconds = timeout_seconds
+        self._owner = owner
+        self._warn_at: float | None = None  # set by the first failure of an outage; infinite after the warning
         self.streams = 0
         self._call: HTTPCall[NoReturn] | None = None  # of the current stream, with its retries
         self._stream: Stream | None = None
@@ -225,7 +229,7 @@ class WatchProgram(Iteration[Event]):
             self._call = self._engine.core.call(operation, timeout_seconds=self._patience_seconds, now=now)
         else:
             self._call.ask(operation)
-        self._stream = await self._engine.open(self._call, self._stop, until=until)
+        self._stream = await self._engine.open(self._call, self._stop, on_retry=self._note_failure, until=until)
         if self._stream is None:
             self._call = None  # the next step begins with the whole patience
             return
@@ -286,7 +290,17 @@ class WatchProgram(Iteration[Event]):
             self._call.renew(now)
         verdict = self._engine.broke(self._call, broken)
         self._engine.reporter.resumed(now, self._position, str(broken))
+        self._note_failure(str(broken))
         await self._engine.rest(verdict, self._stop, until=until)
+
+    def _note_failure(self, reason: str) -> None:
+        """Warn once about an outage that a single call would not have outlasted."""
+        now = self._engine.runtime.now()
+        if self._warn_at is None:
+            self._warn_at = now + self._engine.core.policy.timeout_seconds
+        elif now >= self._warn_at and self._owner is not None:
+            self._warn_at = math.inf
+            self._engine.reporter.cut_off(self._owner, reason)
 
     def _disconnect(self) -> None:
         stream, self._stream = self._stream, None
@@ -309,6 +323,7 @@ class WatchProgram(Iteration[Event]):
         if self._has_message or self._position is None:
             # The first message of a resumed stream does not count: a node sends it even if it is partitioned.
             self._heard_at = self._engine.runtime.now()
+            self._warn_at = None
         self._has_message = True
         handler(self, message, body)
 

@@ -17,12 +17,14 @@ from raftkv.client.reporting import Reporter
 from raftkv.client.retry import Backoff, RetryPolicy
 from raftkv.kvstore import commands
 from tests.unit.client.fakecluster import Request
+from tests.unit.client.fakes import FakeResponse
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.http_case import ClientTestCase
 
 FULL = (errors.DiskFull("full"), errors.QuotaExceeded("max_keys"))
 NO_ACCESS = (errors.Unauthenticated("no token"), errors.Forbidden("no role"), errors.NotFound("no namespace"))
 EMPTY_PAGE = {"kvs": [], "count": 0, "continue": None, "revision": 3}
+ELECTED = {"name": "x", "token": 4, "lease": 5, "ttl": 3, "revision": 4}
 
 
 def collect_warnings(case: SynchronousTestCase, client: Any) -> list[str]:
@@ -447,6 +449,52 @@ class TimingTests(ClientTestCase):
         self.treq.last.answer(200, EMPTY_PAGE)
         self.successResultOf(first)
         return leaders, leaders.__anext__()
+
+    def test_outage_is_logged(self) -> None:
+        """A cache and an observer log the cause of each outage that is longer than a call, once."""
+        warnings = collect_warnings(self, self.client)
+        starting = self.client.cache("a/").start()
+        self.treq.last.refuse(403, "forbidden")
+        self.treq.last.answer(200, EMPTY_PAGE)
+        cache = self.successResultOf(starting)
+        _, waiting = self.observing(max_outage=None)
+        for _ in range(2):
+            self.refuse_for(9, 503, "no_leader")
+            self.assertEqual(warnings, [])
+            self.refuse_for(100, 503, "no_leader")
+            self.assertEqual([line.split()[1] for line in sorted(warnings)], ["cache", "observer"])
+            self.assertIn("so it is", warnings[0])
+            warnings.clear()
+            self.send_progress()
+            self.assertTrue(cache.is_current)
+        self.successResultOf(self.client.close())
+        self.error_of(waiting, results.ClientClosed)
+
+    def send_progress(self) -> None:
+        """For two seconds, give each watch a stream with two messages of progress."""
+        for _ in range(8):
+            while pending := [sent for sent in self.treq.sent if not sent.responding.called]:
+                if "/status" in pending[0].url:
+                    pending[0].refuse(403, "forbidden")
+                else:
+                    response = FakeResponse(200, {"Content-Type": "text/event-stream"}, None)
+                    pending[0].responding.callback(response)
+                    response.protocol.dataReceived(b'event: progress\ndata: {"revision": 3}\n\n' * 2)
+            self.clock.advance(0.25)
+
+    def test_lost_leadership_is_logged(self) -> None:
+        """``lead`` logs why its function was cancelled."""
+        warnings = collect_warnings(self, self.client)
+        leading = self.client.election("x").lead(lambda _: Deferred(), "me", ttl=3)
+        self.treq.last.answer(200, ELECTED)
+        self.refuse_for(100, 503, "no_leader")
+        self.assertEqual(len(warnings), 1, warnings)
+        self.assertRegex(
+            warnings[0], "election 'x' has lost its leadership, and campaigns again: .*keepalive.*so it is"
+        )
+        self.client.close()
+        self.clock.pump([1] * 3)
+        self.error_of(leading, errors.RaftKVError)
 
     def test_max_outage(self) -> None:
         """An observer raises a refusal after ``max_outage``, and logs that."""
