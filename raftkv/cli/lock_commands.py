@@ -242,8 +242,12 @@ def elect(
                 raise Failure(f"the election {name!r} has no leader", "not_found")
             _show_leader(calls, name, found)
         else:
-            if wait != 0 and sys.stderr.isatty() and (found := election.info().leader):
-                calls.note(f"{found.text!r} leads; waiting to be elected …")
+            try:
+                if wait != 0 and sys.stderr.isatty() and (found := election.info().leader):
+                    calls.note(f"{found.text!r} leads; waiting to be elected …")
+            except RequestTimeout:
+                if wait is not None:  # otherwise the campaign outlasts the outage, and reports it
+                    raise
             published = socket.gethostname() if value is None else os.fsencode(value)
             held = election.campaign(published, ttl=ttl, wait=wait, label=label).campaign()
             _hold(calls, held, held.resign, program, ttl)
