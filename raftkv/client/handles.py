@@ -14,7 +14,8 @@ import ssl
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
 from functools import partial, update_wrapper
 from random import Random
-from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+from weakref import WeakSet
 
 from raftkv.client.call_hook import OnCall
 from raftkv.client.calls import Calls
@@ -41,6 +42,9 @@ Program = TypeVar("Program")
 Made = TypeVar("Made", bound="Handle[Any]")
 Method = TypeVar("Method", bound=Callable[..., Any])
 Closable = TypeVar("Closable", WatchProgram, ObserveProgram)
+
+#: Of the clients that ``from_env()`` has made. The fixture ``raftkv_env`` does not run a test beside an older one.
+ENGINES_FROM_ENV: Final[WeakSet[Engine]] = WeakSet()
 
 
 def returns(
@@ -296,7 +300,9 @@ class CallsHandle(Handle[Calls]):
 
         :param keywords: of the constructor. They have priority over the variables.
         """
-        return cls(**client_keywords(os.environ, keywords))
+        client = cls(**client_keywords(os.environ, keywords))
+        ENGINES_FROM_ENV.add(client._engine)
+        return client
 
     @property
     def counters(self) -> ClientCounters:

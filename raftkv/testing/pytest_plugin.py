@@ -55,10 +55,12 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     It is that of ``raftkv_cluster``, or with the option ``raftkv_session`` that of the whole run. With an indirect
     parameter, it is a new one with so many nodes.
     """
+    from raftkv.client.handles import ENGINES_FROM_ENV
+
     stash = request.config.stash
-    if stash.get(_HAS_IMPORTED_CLIENT, False):
+    if _SESSION_CLUSTER not in stash and (stash.get(_HAS_IMPORTED_CLIENT, False) or _has_client_from_env()):
         pytest.fail(
-            "a raftkv client was created at import, so it would not use the nodes of raftkv_env; "
+            "a raftkv client was created at import or before this test, so it would not use the nodes of raftkv_env; "
             f"set '{_SESSION_OPTION} = true' in pytest's configuration",
             pytrace=False,
         )
@@ -74,6 +76,7 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
             cluster = request.getfixturevalue("raftkv_cluster")
         with cluster.environment():
             yield cluster
+    ENGINES_FROM_ENV.clear()  # those of this test cannot reach a real cluster
 
 
 @pytest.fixture
@@ -100,10 +103,19 @@ def _make_cluster(nodes: int) -> _Cluster:
 
 
 def _has_client() -> bool:
-    """Return whether this process has a client. One search here spares every program a list of its clients."""
+    """Return whether this process has a client, whatever the source of its addresses."""
     handles = sys.modules.get("raftkv.client.handles")
     # Not isinstance(), which would evaluate lazy objects such as Django's settings.
     return handles is not None and any(handles.CallsHandle in kind.__mro__ for kind in map(type, gc.get_objects()))
+
+
+def _has_client_from_env() -> bool:
+    """Return whether a client of ``from_env()`` is open, such as that of a module which an earlier test imported."""
+    from raftkv.client.handles import ENGINES_FROM_ENV
+
+    if ENGINES_FROM_ENV:
+        gc.collect()
+    return any(not engine.closing.is_set for engine in ENGINES_FROM_ENV)
 
 
 @contextmanager

@@ -50,6 +50,28 @@ def test_order(raftkv_env, turn):
     assert raftkv_env.client().get("order") == "1"
     raftkv_env.leader().kill()
 """
+_LATE = """
+from raftkv.client.sync import KVClient
+
+kept = []
+
+def test_forgets_its_client(raftkv_env):
+    kept.append(KVClient.from_env())
+
+def test_closes_its_client():
+    kept.append(KVClient.from_env())
+    kept[-1].close()
+
+def test_unaffected(raftkv_env):
+    pass
+
+def test_imports():
+    import shop
+
+def test_order(raftkv_env):
+    import shop
+    shop.client.increment("order")
+"""
 _DJANGO = """
 from django.test import Client
 from django_flags import flags
@@ -102,9 +124,16 @@ class FixtureTests(FunctionalTestCase):
 
     def test_client_at_import(self) -> None:
         """A test does not run if its client was created before the fixture. The error names the option."""
-        output = self.pytest(shop=_SHOP, test_it=_AT_IMPORT)
+        shop = "import os" + _SHOP.replace(".from_env()", '(os.environ["RAFTKV_ADDRESSES"])')
+        output = self.pytest(shop=shop, test_it=_AT_IMPORT)
         self.assertIn("set 'raftkv_session = true'", output)
         self.assertIn(" 2 errors in", output)
+
+    def test_client_of_an_earlier_test(self) -> None:
+        """Nor does it run beside an open client of the real cluster, as from views that Django has imported late."""
+        output = self.pytest(shop=_SHOP, test_it=_LATE)
+        self.assertIn("ERROR test_it.py::test_order", output)
+        self.assertIn(" 4 passed, 1 error in", output)
 
     def test_session(self) -> None:
         """With the option, even a client of conftest.py uses the node, which runs without keys for each test."""

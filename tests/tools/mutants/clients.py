@@ -88,6 +88,26 @@ MUTANTS = (
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
+        name="fixture-ignores-earlier-client",
+        rule="A test with raftkv_env does not run beside a client that from_env() has made for the real cluster.",
+        reference="our design",
+        edits=(Edit(PYTEST_PLUGIN, " or _has_client_from_env()", ""),),
+        hints=("tests.functional.test_pytest_fixtures",),
+    ),
+    Mutant(
+        name="repeated-password-displaces-penalty",
+        rule="A refused login that costs no hash does not move its entry in the table of failures.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/access/passwords.py",
+                "failures.add(self._digest(attempt), self._seconds())",
+                "self._count(False, attempt)",
+            ),
+        ),
+        hints=("tests.unit.access.test_logins",),
+    ),
+    Mutant(
         name="fixture-ignores-imported-client",
         rule="A test with raftkv_env does not run beside a client that was created at import.",
         reference="our design",
