@@ -32,9 +32,10 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
         resources = ExitStack()
         early_config.add_cleanup(resources.close)
         try:
-            cluster = resources.enter_context(_make_cluster(1))
+            cluster = _make_cluster(1)
         except pytest.fail.Exception as error:
             raise pytest.UsageError(f"{_SESSION_OPTION}: {error}") from None
+        resources.enter_context(cluster)
         resources.enter_context(cluster.environment())
         early_config.stash[_SESSION_CLUSTER] = cluster
 
@@ -66,7 +67,8 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
         )
     with ExitStack() as resources:
         if hasattr(request, "param"):
-            cluster = resources.enter_context(_make_cluster(request.param))
+            cluster = _make_cluster(request.param)
+            resources.enter_context(cluster)
         elif _SESSION_CLUSTER in stash:
             cluster = stash[_SESSION_CLUSTER]
             cluster.nodes[0].start()  # an earlier test may have killed it
