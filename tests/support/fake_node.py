@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import Clock
 from zope.interface import implementer
 
 from raftkv.client_ports import ClientPorts, PortEnvironment, client_ports
@@ -32,6 +33,7 @@ from raftkv.kvstore.commands import OK, expire, innermost, pack_batch
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.transport.memory_account import MemoryAccount
+from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 
@@ -83,6 +85,7 @@ class FakeNode:
             barrier=self.barrier,
             last_entry_age=lambda: math.inf,
             seconds=lambda: self.now_seconds,
+            scheduler=reactor_calls(Clock()).scheduler,
             patience_seconds=lambda: 5.0,
         )
         self.watches: Any = None

@@ -38,6 +38,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.lock_reports import MAX_GRANT_AGE_SECONDS
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.requests.lock_waiters import LockWaiters
+from raftkv.transport import scheduler
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 PATIENCE_SECONDS = 5.0
@@ -56,12 +57,15 @@ class TicketsTests(SynchronousTestCase):
         self.now_seconds = 0.0
         self.submitted: list[tuple[Command, Callable[[Any], None]]] = []
         self.barriers: list[Callable[[RaftKVError | None], None]] = []
+        self.due: list[Callable[[], object]] = []
+        self.scheduler = scheduler.Scheduler(lambda: 0.0, soon=self.due.append, after_events=lambda call: call())
         self.lock_waiters = LockWaiters(
             store=lambda: self.store,
             submit=self.submit,
             barrier=self.barrier,
             last_entry_age=lambda: math.inf,
             seconds=lambda: self.now_seconds,
+            scheduler=self.scheduler,
             patience_seconds=lambda: PATIENCE_SECONDS,
         )
         self.apply(lock(b"l", ttl_ms=60_000))
@@ -113,6 +117,79 @@ class TicketsTests(SynchronousTestCase):
         self.commit()
         self.assertEqual(answers, [])
         return answers, give_up
+
+    def crowd(self) -> list[Any]:
+        """Let 100 requests wait for a lock each, with ten steps in a turn; return the list that gets all answers."""
+        self.patch(scheduler, "TURN_STEPS", 10)
+        answers: list[Any] = []
+        self.apply(*[lock(b"%d" % number, ttl_ms=60_000) for number in range(100)])
+        for number in range(100):
+            self.lock_waiters.acquire(lock(b"%d" % number, ttl_ms=5_000, wait_ms=10_000), answers.append)
+        self.commit()
+        return answers
+
+    def assert_in_turns(self, event: Callable[[], object], results: list[Any]) -> None:
+        """An event adds a result for each request of the crowd, but few in one turn."""
+        self.scheduler.must_wait(scheduler.UNTIMED_STEPS)
+        self.due.append(event)
+        while self.due:
+            before = len(results)
+            self.due.pop()()
+            self.assertLessEqual(len(results) - before, 20)
+        self.assertEqual(len(results), 100)
+
+    def test_crowd_times_out(self) -> None:
+        """Waits that expire in one entry end in several turns."""
+        answers = self.crowd()
+        self.now_ms = 11_000
+        self.assert_in_turns(lambda: self.apply(expire(1000)), answers)
+        self.assertEqual({answer[0] for answer in answers}, {LOCK_HELD})
+
+    def test_crowd_without_a_leader(self) -> None:
+        """The removals of many tickets, their failures and their repeats take turns."""
+        answers = self.crowd()
+        self.now_seconds = 10 + PATIENCE_SECONDS
+        self.assert_in_turns(self.lock_waiters.tick, self.submitted)
+        self.assert_in_turns(lambda: self.reject(NoLeader()), answers)
+        self.assert_in_turns(self.lock_waiters.tick, self.submitted)
+
+    def test_crowd_at_a_stop(self) -> None:
+        """All cancellations are submitted at once, since the node accepts none later. The answers take turns."""
+        answers = self.crowd()
+        self.scheduler.add(lambda: None)
+        self.lock_waiters.refuse()
+        self.assertEqual(len(self.submitted), 100)
+        self.assert_in_turns(self.commit, answers)
+        self.assertEqual({*map(type, answers)}, {ShuttingDown})
+
+    def test_crowd_is_interrupted(self) -> None:
+        """All requests fail in turns, also those whose grants wait for one."""
+        answers = self.crowd()
+        self.patch(self.lock_waiters, "_last_entry_age", lambda: 0.0)
+        self.scheduler.add(lambda: None)
+        self.apply(unlock(b"0"))
+        self.assert_in_turns(lambda: self.lock_waiters.interrupt("the node stopped"), answers)
+        self.assertEqual({*map(type, answers)}, {OutcomeUnknown})
+
+    def test_crowd_of_grants(self) -> None:
+        """The grants of one entry take turns, and one that is lost meanwhile is not reported."""
+        answers = self.crowd()
+        self.patch(self.lock_waiters, "_last_entry_age", lambda: 0.0)
+
+        def hand_over() -> None:
+            self.apply(*[unlock(b"%d" % number) for number in range(100)])
+            self.apply(unlock(b"99"))
+
+        self.assert_in_turns(hand_over, answers)
+        self.assertEqual(sorted(answer[0] for answer in answers), [OK] * 99 + [LOCK_HELD])
+
+    def test_grant_does_not_wait_after_its_check(self) -> None:
+        """A confirmed grant is reported even in a long turn: it could be lost before the next one."""
+        answers, _ = self.waiting()
+        self.apply(unlock(b"l"))
+        self.scheduler.add(lambda: None)
+        self.confirm()
+        self.assertEqual(answers, [(OK, 2, 2, 2)])
 
     def test_slow_confirmation(self) -> None:
         """A confirmation that took longer than the lease lasts is not reported: later entries may have ended it."""
