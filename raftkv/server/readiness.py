@@ -100,12 +100,22 @@ class Reachability:
         self._ticks += 1
         if self._ticks % self._election_ticks == 0:
             self._connect_to_leader()
+            self._connect_to_successors()
             self._check()
 
     def _connect_to_leader(self) -> None:
         address = self._directory.addresses(self._node.leader).rpc_addr
         if address and self._node.role is not Role.LEADER:
             self._forwarder.prepare(address)
+
+    def _connect_to_successors(self) -> None:
+        """Connect to the voters that may lead next. After a leader's end, its clients queue at their RPC ports."""
+        node = self._node
+        if node.role is Role.FOLLOWER and node.leader is not None:
+            # A failed attempt while a voter is down would still count as a problem when it returns and leads.
+            for name in sorted(node.configuration.voters - {node.node_id, node.leader, *self._transport.problems()}):
+                if address := self._directory.addresses(name).rpc_addr:
+                    self._forwarder.prepare(address)
 
     def _check(self) -> None:
         problems, leader = self.problems(), self._node.leader

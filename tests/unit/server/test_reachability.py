@@ -106,6 +106,15 @@ class ReachabilityTests(LoggingTestCase):
         self.node.role, self.node.leader = Role.LEADER, "a"
         self.assertEqual(self.reachability.problem(), "")
 
+    def test_connected_before_an_election(self) -> None:
+        """A follower also connects to the other voters that are up, since a later connection waits behind clients."""
+        self.node.leader = "b"
+        self.run_for(1)
+        self.assertEqual(self.others.prepared, ["b:rpc", "c:rpc"])
+        self.others.prepared, self.others.unreached = [], {"c": "c cannot be reached at c:1 (no answer)"}
+        self.run_for(1)
+        self.assertEqual(self.others.prepared, ["b:rpc"])
+
     def test_log(self) -> None:
         """What is not reached is logged after a while, again when it changes, and when all is well."""
         self.node.leader = "b"
