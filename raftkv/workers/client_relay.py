@@ -19,6 +19,7 @@ from raftkv import __version__
 from raftkv.config import Limits, NodeConfig
 from raftkv.errors import ConfigurationError
 from raftkv.transport.connection_facts import facts_of
+from raftkv.transport.scheduler import Lane, place_of
 from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
 from raftkv.web.http.exchange import JSON, STATUS_LINES, header_lines
 from raftkv.workers.key_requests import KeyRequest, KeyRequestParser
@@ -119,6 +120,10 @@ class ClientRelay(Protocol):
         """The node has processed this much input, and wants more."""
         self._unconfirmed_bytes -= size_bytes
         self._choose_to_read()
+
+    def on_lane(self, lane: int) -> None:
+        """Let further input wait in the lane that the node has chosen for this connection."""
+        place_of(self.transport).lane = Lane(lane)
 
     # -- the node's reply to an offer ---------------------------------------------------------------------------------
 

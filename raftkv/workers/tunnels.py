@@ -46,6 +46,7 @@ class Tunnel:
         self.backlog: deque[tuple[object, ...]] | None = None
         self.disconnecting = False
         self.place = Place()
+        self._socket_lane = self.place.lane  # in the worker's scheduler
         self._input: list[bytes] = []  # that waits in the scheduler
         self._input_bytes = 0
         self._link = link
@@ -137,6 +138,9 @@ class Tunnel:
 
     def write(self, data: bytes) -> None:
         if data and not self.disconnecting:
+            if self.place.lane is not self._socket_lane:  # before the response, on which the client may send again
+                self._socket_lane = self.place.lane
+                self.send("lane", int(self._socket_lane or Lane.REQUESTS))
             for start in range(0, len(data), TRANSPORT_BUFFER_BYTES):  # other clients get a turn between the pieces
                 self.send("output", data[start : start + TRANSPORT_BUFFER_BYTES])
             self._count_unsent(len(data))

@@ -211,6 +211,17 @@ class ManyConnectionsTests(ServedClusterTestCase):
         worker = MemoryWorker(self.node.site, self.node.clock)
         self.assert_late_ones_refused([self.http(worker.accept(ClientSocket(peer=REMOTE)).send) for _ in range(30)])
 
+    def test_lane_in_worker(self):
+        """A socket in a worker changes its lane like one in the node, by a keepalive and by a refusal."""
+        client = MemoryWorker(self.node.site, self.node.clock).accept(ClientSocket(peer=REMOTE))
+        client.place = Place()
+        self.advance(0.1)
+        self.patch(self.node.api.overload, "refuses", lambda _, count, waited_seconds=0, passes=bool: not passes())
+        for target, lane in (("POST /v1/leases/1/keepalive", Lane.RENEWALS), ("GET /v1/kv/k", Lane.REQUESTS)) * 2:
+            client.send(request(*target.split()))
+            self.advance(0.1)
+            self.assertIs(client.place.lane, lane)
+
     def test_relayed_input(self):
         """Input from a worker that waits in the node keeps its order, counts as memory, and spares its connection."""
         worker = MemoryWorker(self.node.site, self.node.clock)
