@@ -55,6 +55,16 @@ MUTANTS = (
         "tests.unit.access.test_revocation",
     ),
     _mutant(
+        "grant-waits-after-its-check",
+        "The grant of a lock is reported in the turn in which it is checked.",
+        Edit(
+            "raftkv/server/requests/lock_waiters.py",
+            "if isinstance(outcome, RaftKVError) or outcome[0] != OK:",
+            "if True:",
+        ),
+        "tests.unit.server.test_lock_waiters",
+    ),
+    _mutant(
         "burst-of-lease-holders-is-refused",
         "A burst is no overload, also on connections that renew leases.",
         Edit(SCHEDULER, " + len(self._lanes[Lane.RENEWALS])", ""),
