@@ -34,7 +34,7 @@ class PlantedBugTests(SynchronousTestCase):
     def test_stale_plain_read(self) -> None:
         """Reads on a kept connection skip the barrier."""
         self.patch(plain_keys, "_QUERIES", {**plain_keys._QUERIES, b"": "stale"})
-        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=16)
+        assert_caught(self, run_with_ports, "linearizability", "read misses a write", start=36)
 
     def test_swapped_results_of_puts(self) -> None:
         """Two combined puts get each other's revision."""
