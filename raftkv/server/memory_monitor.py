@@ -231,15 +231,18 @@ class MemoryMonitor:
         unfreed_bytes = self._unfreed_bytes()  # in any case: a delete must be counted before it is compacted
         return self._node.memory is not Memory.AMPLE and unfreed_bytes > _DELETE_SLACK_SHARE * self._limit_bytes
 
-    def must_compact_first(self) -> bool:
+    def must_compact_first(self, is_replaying: bool) -> bool:
         """Return whether a commit must wait for the leader's early compaction.
 
         It would hold the deleted records, and its process may be more than is left, as after the start of a node that
-        they have killed.
+        they have killed. A commit outlasts the replay of such a log, so it must not begin while there is still room.
         """
-        if self._node.memory is Memory.AMPLE or not self.may_compact or (room := self.delete_room()) is None:
+        if not self.may_compact or (room := self.delete_room()) is None:
             return False
-        return self.deleted.size_bytes > room.kept_bytes + room.slack_bytes
+        if is_replaying and self.deleted.size_bytes > room.slack_bytes:
+            return True
+        held_bytes = self.deleted.size_bytes + room.unfreed_bytes
+        return self._is_nearly_full and held_bytes > room.kept_bytes + room.slack_bytes
 
     def _note_other_memory(self) -> None:
         """Measure what no compaction frees. Compacted records may or may not be gone, so they only give a bound."""

@@ -30,7 +30,8 @@ class EngineUpkeep:
 
     :param overlay_bytes: returns the limit of the overlay.
     :param must_free_first: returns whether entries must wait until compacted records are freed.
-    :param must_compact_first: returns whether a commit must wait until deleted records are compacted.
+    :param must_compact_first: returns whether a commit must wait until deleted records are compacted, given
+        whether the log of the start is being replayed.
     :param quarantine: stops serving the state, and fetches that of another member.
     """
 
@@ -45,7 +46,7 @@ class EngineUpkeep:
         engine: EngineStateStore,
         overlay_bytes: Callable[[], int],
         must_free_first: Callable[[], bool],
-        must_compact_first: Callable[[], bool],
+        must_compact_first: Callable[[bool], bool],
         quarantine: Callable[[], None],
     ) -> None:
         self._node = node
@@ -87,7 +88,9 @@ class EngineUpkeep:
         if snapshotter.is_busy:
             return
         self._unavoidable_bytes = overlay_of(self._state_machine.store).size_bytes
-        if self._unavoidable_bytes >= self._overlay_bytes // 2 and not self._must_compact_first():
+        # Beyond the overlay that the node can have had, the log has entries that it never applied.
+        is_replaying = snapshotter.is_replaying and self._unavoidable_bytes < 2 * self._overlay_bytes
+        if self._unavoidable_bytes >= self._overlay_bytes // 2 and not self._must_compact_first(is_replaying):
             snapshotter.take_out_of_turn()
 
     def _is_export_due(self) -> bool:

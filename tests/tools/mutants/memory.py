@@ -106,7 +106,9 @@ MUTANTS = (
         name="commits-before-compacting",
         rule="A full node begins no commit while its deleted records wait for a compaction.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/snapshots/engine_upkeep.py", " and not self._must_compact_first():", ":"),),
+        edits=(
+            Edit("raftkv/server/snapshots/engine_upkeep.py", " and not self._must_compact_first(is_replaying):", ":"),
+        ),
         hints=DELETES,
     ),
     Mutant(
