@@ -102,6 +102,10 @@ class History:
         """The revision of the next slot."""
         return self._tail_first + len(self._tail) // _STRIDE
 
+    def keeps(self, revision: int) -> bool:
+        """Return whether :meth:`tidy` has yet to get the slot of a revision. Postponed changes are compacted later."""
+        return self._earlier is not None or revision >= self.first_revision
+
     @property
     def size_bytes(self) -> int:
         """Approximate memory of the records that these changes have written: their log entries, and their objects."""

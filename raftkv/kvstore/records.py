@@ -490,7 +490,7 @@ class Records:
             del self._by_key[key]
         if record is None:
             self.tombstones.remove(key)
-        elif type(before) is int and before >= self.history.first_revision:  # else it may have been tidied
+        elif type(before) is int and self.history.keeps(before):  # else it may have been tidied
             self.tombstones.add(key, before)
 
     def _put_back(self, key: bytes, old: Record) -> None:

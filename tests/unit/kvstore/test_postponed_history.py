@@ -64,6 +64,7 @@ class PostponedHistoryTests(SynchronousTestCase):
                 results = store.begin(store.applied_index + 1, pack_batch(0, 0, [command]), 1)
                 while results is None:
                     store.load_history()
+                    store.tidy(seed % 3)
                     results = store.resume()
                 self.assertEqual(results, apply(twin, command), seed)
                 store.tidy(rng.randrange(3))
