@@ -27,6 +27,7 @@ from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.membership.learner_promotion import MAY_STOP
 from raftkv.membership.successor_check import UNREACHED
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
+from raftkv.server.delete_room import REPORT_DELETE_ROOM
 from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.encryption_check import EXPECT_ENCRYPTION
 from raftkv.server.state.reader_reports import KEEP_REVISION
@@ -49,6 +50,7 @@ _CALLS: Final = (
     EXPECT_ENCRYPTION,
     UNREACHED,
     MAY_STOP,
+    REPORT_DELETE_ROOM,
     LOG_ENTRIES,
 )
 
