@@ -8,6 +8,7 @@ from typing import Any
 
 from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.protocols.raft_port.known_peers import KnownPeers
+from raftkv.raft import node
 from raftkv.raft.leadership import LeaderState
 from raftkv.raft.messages import Heartbeat, HeartbeatResponse, Message, ReadIndexRequest, ReadIndexResponse
 from raftkv.raft.quorum import has_quorum
@@ -206,6 +207,7 @@ class ConditionTests(ReadsTestCase):
     def test_replaced_disk(self) -> None:
         """A node that has lost its vote with its disk confirms no read (B24)."""
         self.patch(HistoryIdentity, "is_other", lambda history, peer: False)  # as if it had joined the others
+        self.patch(node, "shows_loss", lambda state, message: False)  # as if it had acknowledged nothing to n1
 
         def situation() -> None:
             self.begin(real_transport=True)
