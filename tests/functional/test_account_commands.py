@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 
+from raftkv.client.sync import KVClient
 from tests.functional import canaries
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import RAFTKV, STEADY, Node
@@ -97,6 +98,20 @@ class ClosedClusterTests(CommandTestCase):
         self.call("login bob", data=PASSWORD)
         self.assertEqual(self.documents("token list alice"), [])
         self.assertEqual(self.documents("auth open"), [{"open": True}])
+
+    def test_delete_in_parts(self) -> None:
+        """The rights for a prefix are enough to delete it in parts: the user need not be allowed to compact."""
+        (node,) = self.make_cluster(1, tls=True)
+        self.close(node, self.certs.authority_path)
+        self.call("role add app --grant read,write:app/")
+        self.call("user add ci --no-password --role app")
+        token = self.documents("token add ci")[0]["token"]
+        with KVClient(node.url, ca=self.certs.authority_path, token=token) as client:
+            client.put_many({f"app/{number}": "" for number in range(2100)})
+        refusal = self.documents("compact --keep 1", status=1, RAFTKV_TOKEN=token)[0]
+        self.assertEqual(refusal["needs"]["right"], "operate")
+        self.assertEqual(self.documents("delete --prefix --in-parts app/", RAFTKV_TOKEN=token)[0]["deleted"], 2100)
+        self.assertEqual(self.call("ls --count"), "0\n")
 
     def test_renewed_credentials(self) -> None:
         """Running commands use a renewed token file and a new login, and print a refusal that persists."""
