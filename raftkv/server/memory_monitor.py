@@ -208,7 +208,10 @@ class MemoryMonitor:
             return None
         limit = min(self._limit_bytes, self._lowest_limit_bytes)
         slack_bytes = int(_DELETE_SLACK_SHARE * limit)
-        below_alarm_bytes = int(_ALARM_SHARE * limit) - self.overlay_bytes() - self._other_bytes
+        changed_bytes = self._state_machine.store.records.memory_bytes(may_count=False) or 0
+        # What exceeds the overlay's limit counts twice, since the room for a commit's process does not cover it.
+        overlay_bytes = self.overlay_bytes() + 2 * max(changed_bytes - self.overlay_bytes(), 0)
+        below_alarm_bytes = int(_ALARM_SHARE * limit) - overlay_bytes - self._other_bytes
         kept_bytes = max(below_alarm_bytes, slack_bytes)
         most_bytes = self._exhausted_bytes - int(_END_SHARE * limit) - self._job_bytes - self._other_bytes
         return DeleteRoom(
@@ -291,6 +294,8 @@ class MemoryMonitor:
             store.tidy(_TIDIED_AT_ONCE)
         if has_unfreed and not (store.records.history.removed or self._states.is_busy):
             self._freed_bytes = self.deleted.compacted_bytes
+            if self._node.memory is not Memory.AMPLE:  # the process of a commit can use it only after a trim
+                self._next_survey = self._next_trim = self._seconds()
         is_current = self._seconds() >= self._next_survey and self._survey(self._gauge)
         self._measure(self._gauge)
         if is_current and self._has_engine:

@@ -62,6 +62,7 @@ class EngineUpkeep:
         self._unavoidable_bytes = 0  # its size before the running commit, or after a long entry
         self._is_held = False  # whether entries wait for the end of the running commit
         state_machine.throttle = self._throttle
+        snapshotter.must_wait = self._must_commit_wait
         # The entry was partly applied, so no request may see the state.
         state_machine.on_unreadable(lambda error: engine.read_failed(error.__context__ or error))
         engine.on_damage(self._damaged)
@@ -88,10 +89,13 @@ class EngineUpkeep:
         if snapshotter.is_busy:
             return
         self._unavoidable_bytes = overlay_of(self._state_machine.store).size_bytes
-        # Beyond the overlay that the node can have had, the log has entries that it never applied.
-        is_replaying = snapshotter.is_replaying and self._unavoidable_bytes < 2 * self._overlay_bytes
-        if self._unavoidable_bytes >= self._overlay_bytes // 2 and not self._must_compact_first(is_replaying):
+        if self._unavoidable_bytes >= self._overlay_bytes // 2 and snapshotter.can_take:
             snapshotter.take_out_of_turn()
+
+    def _must_commit_wait(self) -> bool:
+        size_bytes = overlay_of(self._state_machine.store).size_bytes
+        # Beyond the overlay that the node can have had, the log has entries that it never applied.
+        return self._must_compact_first(self._snapshotter.is_replaying and size_bytes < 2 * self._overlay_bytes)
 
     def _is_export_due(self) -> bool:
         engine, snapshotter = self._engine, self._snapshotter

@@ -93,6 +93,7 @@ class Snapshotter(Service):
         is not compacted.
     :param compaction_limit: returns up to which index the log can be compacted, at most the given one.
     :ivar states: saves and loads the states.
+    :ivar must_wait: returns whether a snapshot that no caller has asked for must wait for memory.
     :ivar taken: number of snapshots since the start; ``failed`` is the number of failed attempts.
     :ivar has_failed: whether the last attempt failed for lack of space; any other failure stops the node.
     :ivar has_given_up: whether it takes no more snapshots, because the node stops.
@@ -117,6 +118,7 @@ class Snapshotter(Service):
         compaction_limit: Callable[[int], int] = lambda index: index,
     ) -> None:
         self.states = states
+        self.must_wait: Callable[[], bool] = bool
         self.taken = 0
         self.failed = 0
         self.has_failed = False
@@ -303,8 +305,8 @@ class Snapshotter(Service):
 
     @property
     def can_take(self) -> bool:
-        """Whether a snapshot could begin now."""
-        return not self.is_busy and self.can_save
+        """Whether a snapshot that is due may begin now."""
+        return not self.is_busy and self.can_save and not self.must_wait()
 
     @property
     def is_writing(self) -> bool:

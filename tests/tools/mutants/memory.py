@@ -106,9 +106,21 @@ MUTANTS = (
         name="commits-before-compacting",
         rule="A full node begins no commit while its deleted records wait for a compaction.",
         reference="docs/decisions/full-memory.md",
-        edits=(
-            Edit("raftkv/server/snapshots/engine_upkeep.py", " and not self._must_compact_first(is_replaying):", ":"),
-        ),
+        edits=(Edit("raftkv/server/snapshots/snapshotter.py", " and not self.must_wait()", ""),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="commits-before-trimming",
+        rule="A full node returns the memory of compacted records before it begins a commit.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/memory_monitor.py", "self._next_trim = self._seconds()", "self._next_survey"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="large-overlay-takes-no-room",
+        rule="Deleted records give way to an overlay beyond its limit.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/memory_monitor.py", " + 2 * max(changed_bytes - self.overlay_bytes(), 0)", ""),),
         hints=DELETES,
     ),
     Mutant(

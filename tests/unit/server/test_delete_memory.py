@@ -42,13 +42,22 @@ SHOP = ANONYMOUS._replace(namespace="shop")
 
 @dataclass(kw_only=True)
 class EngineMemory(SimulatedMemory):
-    """Of the data, only the deleted keys take memory."""
+    """Of the data, only the deleted keys take memory.
+
+    :ivar untrimmed_keys: deleted keys whose memory only a trim returns.
+    """
 
     peak_bytes: int = 0
+    untrimmed_keys: int = 0
+
+    def trim(self):
+        if self.untrimmed_keys:
+            self.untrimmed_keys = min(self.untrimmed_keys, self.replica.state().records.tombstones.size)
+        return super().trim()
 
     def own_bytes(self):
         deleted = self.replica.state().records.tombstones.size if self.replica else 0
-        size_bytes = self.buffer_bytes + DELETED_BYTES * deleted
+        size_bytes = self.buffer_bytes + DELETED_BYTES * max(deleted, self.untrimmed_keys)
         self.peak_bytes = max(self.peak_bytes, size_bytes)
         return size_bytes
 
@@ -301,7 +310,7 @@ class SlowCommitTests(DeleteTestCase):
         self.assertIsNone(store.lease(small))
 
     def test_commit_waits(self):
-        """A full node begins no commit while its deleted records wait for a compaction by the leader."""
+        """A full node begins no commit while its deleted records wait for a compaction, and then for a trim."""
         self.fill(range(1500))
         self.run_for(3)
         snapshotter = self.replica("n2").snapshotter
@@ -311,11 +320,29 @@ class SlowCommitTests(DeleteTestCase):
         self.run_for(1)
         self.cluster.network.partition(["n1"], ["n2"], ["n3"])
         self.memories["n2"].size_bytes = int(10.5 * MIB)  # makes it full, and its overlay too large
+        self.memories["n2"].untrimmed_keys = 1500
         taken = snapshotter.taken
-        self.run_for(12)
+        self.run_for(2)
+        snapshotter.has_failed = True  # makes a periodic commit due as well
+        self.run_for(10)
         self.assertEqual((self.replica("n2").state().key_count, snapshotter.taken), (0, taken))
         self.cluster.network.heal()
+        self.wait(lambda: snapshotter.is_busy)
+        self.assertEqual(self.memories["n2"].untrimmed_keys, 0)
         self.wait(lambda: snapshotter.taken > taken)
+
+    def test_large_overlay(self):
+        """Deleted records that fit beside the usual overlay give way to a larger one, and to its commit."""
+        self.fill(range(1500))
+        self.run_for(3)
+        self.call(delete_range(b"", b""))
+        self.run_for(3)
+        self.stall_commit("n2")
+        self.assertEqual(self.store.compact_revision, 0)
+        self.fill(range(2000, 3000))
+        self.run_for(3)
+        self.memories["n2"].buffer_bytes += self.replica("n2").state().records.memory_bytes(may_count=False)
+        self.wait(lambda: self.store.compact_revision, seconds=5)
 
     def test_entries_wait(self):
         """A full node applies nothing while its commit holds compacted records."""
