@@ -382,6 +382,16 @@ class LeaseLimitTests(DeleteTestCase):
             self.assertEqual(self.call(command)[0], OK)
         self.assert_survived()
 
+    def test_long_first_key(self):
+        """One long key does not stand for the others: a lease within its limit has no alarm, and can be revoked."""
+        lease = self.call(grant(60_000))[1]
+        self.call(put(b"!" * 1000, b"", lease=lease))
+        self.fill(range(1800), lease=lease)
+        self.run_for(2)
+        self.assertEqual(self.replica("n1").status()["alarms"], [])
+        self.assertEqual(self.call(revoke(lease))[0], OK)
+        self.assert_survived()
+
     def test_keepalive_in_log(self):
         """A small lease is not ended out of turn while a keepalive may still renew it."""
         [large] = self.fill_leases(1, 100)
