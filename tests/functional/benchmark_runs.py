@@ -18,6 +18,12 @@ SHORT_RUNS = {
 LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
     "costs": ["--no-etcd"],
+    "crowds": [
+        "pauses --nodes 1 --clients 50 --tls --protocol rpc",
+        "endings --nodes 1 --clients 50",
+        "elections --clients 50 --bursts 1",
+        "return --clients 50",
+    ],
     "encrypted_put": ["--rounds 1", "--rounds 1 --engine lmdb --keys 1000"],
     "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
     "growth": [

@@ -12,7 +12,7 @@ class TableTests(SynchronousTestCase):
     def test_complete(self) -> None:
         """Each program in the folder has arguments for a test."""
         programs = {path.stem for path in ROOT.glob("benchmarks/*.py") if '== "__main__"' in path.read_text()}
-        self.assertEqual(programs, {*SHORT_RUNS, *LONG_RUNS})
+        self.assertEqual(programs, {*SHORT_RUNS, *LONG_RUNS, "turn_meter"})  # crowds runs its nodes with that one
 
 
 class SmallestSizeTests(BenchmarkTestCase, runs=SHORT_RUNS):
