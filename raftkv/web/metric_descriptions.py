@@ -101,8 +101,8 @@ _TABLE: Final = (
     Metric("raftkv_compact_revision", "gauge", "Revisions below this one cannot be read."),
     Metric("raftkv_sessions", "gauge", "Clients with exactly-once writes."),
     Metric("raftkv_leases", "gauge", "Leases, including those of single keys and of locks."),
-    Metric("raftkv_largest_lease_keys", "gauge", "Keys of the largest lease, if above 64; with a storage engine."),
-    Metric("raftkv_lease_keys_limit", "gauge", "Keys that this lease may have; with a storage engine."),
+    Metric("raftkv_largest_lease_keys", "gauge", "Keys of the largest lease, if above 64; 0 without an engine."),
+    Metric("raftkv_lease_keys_limit", "gauge", "Keys that this lease may have; 0 without an engine."),
     Metric("raftkv_lock_waiters", "gauge", "Clients that hold a lock or wait for one."),
     Metric(
         "raftkv_namespace_usage",

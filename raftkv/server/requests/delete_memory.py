@@ -230,7 +230,7 @@ class DeleteMemory:
     def counters(self) -> dict[str, float]:
         """Return the figures for the metrics."""
         keys, limit = self.largest_lease()
-        return {"largest_lease_keys": keys, "lease_keys_limit": limit} if limit else {}
+        return {"largest_lease_keys": keys, "lease_keys_limit": limit}
 
 
 def _largest(room: DeleteRoom) -> int:
