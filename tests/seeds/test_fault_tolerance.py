@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -14,7 +15,8 @@ from raftkv.config import NodeConfig
 from raftkv.errors import Conflict
 from raftkv.fault_tolerance import FaultTolerance
 from raftkv.kvstore.commands import put
-from raftkv.raft.state import ServerState
+from raftkv.raft import node as raft_node
+from raftkv.raft.follower import accept_heartbeat, shows_loss
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
@@ -162,7 +164,13 @@ class QuietFaultTests(ExperimentTestCase):
 
     def test_unnoticed_old_copy(self) -> None:
         """A voter of 0.4.0 does not notice that it is an old copy; it has contact and no alarm, but no progress."""
-        self.patch(ServerState, "note_loss", lambda state: None)
+
+        def respond(state, message, **promise):
+            known = replace(message, commit_index=0) if shows_loss(state, message) else message
+            accept_heartbeat(state, known, **promise)
+
+        self.patch(raft_node, "shows_loss", lambda state, message: False)
+        self.patch(raft_node, "accept_heartbeat", respond)
         experiment = Experiment(3, trailing_entries=10_000)
         cluster, (name, other) = experiment.cluster, experiment.followers()
         copy = cluster.nodes[name].disk.copy()
