@@ -265,8 +265,9 @@ class CacheStartTests(RefusalTestCase):
         self.assertEqual((dict(flags), flags.is_current, flags.revision), ({"a": "1"}, False, 1))
         self.put("flags/b", "2")
         self.repair()
-        self.cluster.wait_for(lambda: len(self.changes) == 2)
-        self.assertEqual((self.changes[1], flags.is_current), ([("put", "flags/b")], True))
+        # If only the cluster's id was still refused, the cache reads the range once more.
+        self.cluster.wait_for(lambda: len(self.changes) == 2 and flags.is_current)
+        self.assertEqual(self.changes[1], [("put", "flags/b")])
 
     def test_refused(self) -> None:
         """Refused credentials do not delay the start. They are logged once, and retried."""
