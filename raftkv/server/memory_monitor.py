@@ -20,6 +20,7 @@ from raftkv.errors import Conflict
 from raftkv.interfaces import IStorage, Result
 from raftkv.kvstore.commands import unpack_payload
 from raftkv.kvstore.deleted_records import DeletedRecords
+from raftkv.kvstore.leases import FEW_KEYS
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.snapshot_memory import memory_bytes, most_memory_bytes
 from raftkv.raft.disk_condition import Memory
@@ -263,8 +264,8 @@ class MemoryMonitor:
         with suppress(BaseUnreadable):  # the entry meets it too
             keys, size_bytes = delete_cost(self._state_machine.store, commands)
             needed_bytes = self._used_bytes + self._job_bytes + size_bytes
-            if keys and needed_bytes > self._limit_bytes:
-                self._log.error(
+            if keys > FEW_KEYS and needed_bytes > self._limit_bytes:  # a few keys are never the cause
+                self._log.warn(
                     "{node_id} needs about {size_bytes} bytes of memory for entry {index}, which deletes {count} keys, "
                     "but has {limit} ({setting}); if it is killed, start it once with more memory",
                     node_id=self._node.node_id,
