@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import runpy
 import shutil
 import subprocess
@@ -15,6 +16,17 @@ from packaging.utils import canonicalize_name
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.functional.processes import ROOT
+
+
+class ClientDistributionTests(SynchronousTestCase):
+    def test_shared_modules(self) -> None:
+        """raftkv-client has each module of the top level that its packages import."""
+        shipped = re.search(r'"raftkv": \{(.*?)\}', (ROOT / "deploy/raftkv-client/setup.py").read_text())[1]
+        paths = [path for name in ("client", "dialing", "discovery") for path in ROOT.glob(f"raftkv/{name}/**/*.py")]
+        source = "".join(path.read_text() for path in paths if "native" not in path.parts)
+        imported = set(re.findall(r"from raftkv\.(\w+) import", source))
+        modules = {name for name in imported if (ROOT / "raftkv" / f"{name}.py").exists()}
+        self.assertEqual(modules - set(re.findall(r"\w+", shipped)), set())
 
 
 class PackagingTests(SynchronousTestCase):
