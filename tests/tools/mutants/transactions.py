@@ -136,7 +136,7 @@ MUTANTS = (
         name="revert-forgets-a-ghost",
         rule="A deleted key that a refused transaction would have created stays in the list of deleted keys.",
         reference="our design",
-        edits=(Edit(RECORDS, "elif type(before) is int and before >=", "elif False and before >="),),
+        edits=(Edit(RECORDS, "elif type(before) is int and self.history", "elif False and self.history"),),
         hints=TRANSACTION_TESTS,
     ),
     Mutant(
