@@ -28,7 +28,9 @@ class DeletesTestCase(SupervisedTestCase):
         self.wait_until(lambda: self.nodes[0].control("PUT", f"/v1/namespaces/{name}", {}).status < 300, name)
 
     def remove_shop(self) -> None:
-        self.assertEqual(self.nodes[0].control("DELETE", "/v1/namespaces/shop?force=true").status, 200)
+        """An attempt with an unknown outcome may have removed the namespace."""
+        attempt = partial(self.nodes[0].control, "DELETE", "/v1/namespaces/shop?force=true")
+        self.wait_until(lambda: attempt().status in (200, 404), "the removal")
 
     def write(self, prefix: str, number: int, *, path: str = "", lease: int = 0, value: str = VALUE) -> bool:
         """Write some keys; return false if their lease is full."""
