@@ -20,7 +20,10 @@ from raftkv.kvstore.command_checks import (
     MAX_DEPTH,
     NUMBER_LIMIT,
     CommandChecker,
+    CommandLimits,
+    checked_bound,
     checked_key,
+    checked_value,
     writes_of,
 )
 from raftkv.kvstore.commands import Operation
@@ -28,6 +31,9 @@ from raftkv.kvstore.ranges import Selection
 
 END_OF_KEYS: Final = b"\xff"  #: after all keys in UTF-8, and before those of other namespaces
 CONVERTED_RANGE: Final = -1  #: instead of ``RANGE`` in a result whose records are ``KeyValue`` messages already
+
+# Writes are checked again with the node's limits. Reads are not: clients continue a range at its last key plus a byte.
+_ANY_SIZE: Final = CommandLimits(max_key_bytes=NUMBER_LIMIT, max_value_bytes=NUMBER_LIMIT)
 
 # By the numbers of etcd's enums.
 _SORT_TARGETS: Final = (
@@ -48,7 +54,15 @@ def key_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     """Return start and end of a range in the caller's namespace; they are equal if it is empty."""
     start = min(key, END_OF_KEYS)
     end = END_OF_KEYS if range_end == b"\0" else min(range_end or key + b"\0", END_OF_KEYS)
-    return start, max(start, end)
+    return checked_bound(start, _ANY_SIZE, "key"), checked_bound(max(start, end), _ANY_SIZE, "range_end")
+
+
+def watched_range(request: Request) -> tuple[bytes, bytes]:
+    """Return start and end of a ``WatchCreateRequest``."""
+    key = request.key or b"\0"
+    if not request.range_end and key < END_OF_KEYS:
+        return checked_key(key, _ANY_SIZE), key + b"\0"
+    return key_range(key, request.range_end)
 
 
 def _key(request: Request) -> bytes:
@@ -154,7 +168,7 @@ class TranslatedTransaction:
             key, end = key_range(key, compare.range_end)
         else:
             checked_key(key, self._checker.limits)
-        operand = getattr(compare, field)
+        operand = checked_value(compare.value, _ANY_SIZE) if field == "value" else getattr(compare, field)
         return commands.compare(commands.TARGETS[field], _OPERATORS[compare.result], key, operand, end=end)
 
     def _operations(self, request: Request, limit: int, depth: int) -> tuple[Operation, ...]:

@@ -15,7 +15,7 @@ from raftkv.etcd.etcd_calls import Request, Response
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import METHODS, EventType, FilterType
 from raftkv.etcd.etcd_streams import EtcdStream
-from raftkv.etcd.kv_translation import key_range, key_value
+from raftkv.etcd.kv_translation import key_value, watched_range
 from raftkv.etcd.response_memory import LARGE_SHARE
 from raftkv.transport.memory_account import SHORTAGE
 from raftkv.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
@@ -90,8 +90,13 @@ class _StreamWatches:
         elif request.start_revision < 0:
             self.refuse("etcdserver: mvcc: required revision has been compacted")
         else:
+            try:
+                start, end = watched_range(request)
+            except RaftKVError as error:
+                self.refuse(str(error))
+                return
             watch_id = request.watch_id or self._new_id()
-            watcher = self.by_id[watch_id] = _Watcher(self, watch_id, request)
+            watcher = self.by_id[watch_id] = _Watcher(self, watch_id, request, start, end)
             watcher.begin()
             await self.stream.until(lambda: watcher.is_created or watch_id not in self.by_id)
 
@@ -145,7 +150,7 @@ class _StreamWatches:
 class _Watcher:
     """One watch. Implements :class:`raftkv.watches.WatchReceiver`."""
 
-    def __init__(self, owner: _StreamWatches, watch_id: int, request: Request) -> None:
+    def __init__(self, owner: _StreamWatches, watch_id: int, request: Request, start: bytes, end: bytes) -> None:
         self._owner = owner
         self._call = owner.stream.call
         self._id = watch_id
@@ -161,7 +166,6 @@ class _Watcher:
         self._unsent_bytes = 0
         self._created_revision = 0
         self.is_created = False
-        start, end = key_range(request.key or b"\0", request.range_end)
         watched = WatchRequest(
             start=start,
             end=end,
