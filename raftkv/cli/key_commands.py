@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -21,7 +21,7 @@ from raftkv.cli.printing import counted, fields_of_key, json_line, one_line, pro
 from raftkv.key_text import encode_key
 
 if TYPE_CHECKING:
-    from raftkv.client import DeletedRange, Fence, Page, Record
+    from raftkv.client import Deleted, DeletedRange, Fence, Page, Record
     from raftkv.client.sync import KVClient
 
 _CONSISTENCIES = ("linearizable", "lease", "stale")
@@ -246,7 +246,8 @@ def _delete_in_parts(client: KVClient, prefix: str, lock: Fence | None) -> Delet
                 if not (keys := page.keys):
                     return DeletedRange(deleted=deleted, revision=page.revision)
                 show(deleted, deleted + page.count)
-                part = client.delete_range(start=keys[0], end=f"{keys[-1]}\0", lock=lock)
+                for part in _delete_page(client, keys, lock):
+                    deleted += part.deleted
             except Compacted:
                 continue  # while the page was read
             except Overloaded:
@@ -254,9 +255,20 @@ def _delete_in_parts(client: KVClient, prefix: str, lock: Fence | None) -> Delet
                     raise
                 limit = _SMALL_PART_SIZE
                 continue
-            deleted += part.deleted
             if page.next is None:
                 return DeletedRange(deleted=deleted, revision=part.revision)
+
+
+def _delete_page(client: KVClient, keys: Sequence[str], lock: Fence | None) -> Iterator[Deleted | DeletedRange]:
+    """Delete the range from the first to the last of these keys, and yield the result of each request."""
+    from raftkv.client import TooLarge
+
+    try:
+        yield client.delete_range(start=keys[0], end=f"{keys[-1]}\0", lock=lock)
+    except TooLarge:  # the last key may have the maximum size, which also applies to the end of a range
+        if len(keys) > 1:
+            yield client.delete_range(start=keys[0], end=keys[-1], lock=lock)
+        yield client.delete(keys[-1], lock=lock)
 
 
 @click.command(cls=DashedArguments)
