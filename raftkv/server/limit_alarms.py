@@ -43,6 +43,7 @@ class LimitAlarms:
     """
 
     _log = Logger()
+    only_reports = True
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Final, NamedTuple, Protocol
 
 from twisted.logger import Logger
@@ -60,6 +61,7 @@ _SURVEY_SECONDS: Final = 1.0
 _SURVEY_PAUSE_FACTOR: Final = 50  # a trim may take a fiftieth of the time
 _LIMIT_SECONDS: Final = 10.0  # a cgroup's limit can change while the node runs
 _REFUSAL_SECONDS: Final = 300.0  # for how long snapshots are judged by the size of one that did not fit
+_COMPACTION_WAIT_SECONDS: Final = 30.0  # of a commit; a leader that counts this node needs a few ticks
 _TIDIED_AT_ONCE: Final = 15_000  # compacted changes that are freed in a tick while memory is short
 
 
@@ -143,6 +145,7 @@ class MemoryMonitor:
         self._used_bytes = 0  # without freed memory, responses, and an engine's job
         self._other_bytes = 0  # the same without deleted records and the overlay, at the last survey
         self._freed_bytes = 0  # of the deleted records that were compacted
+        self._commit_deadline = inf  # of its wait for a compaction
         self._long_index = 0  # of the last entry that took several turns
         self._idle_children_bytes = 0  # while the engine had no job
         self._job_bytes = 0  # kept free for an engine's commit, which no refusal can stop
@@ -240,13 +243,21 @@ class MemoryMonitor:
 
         It would hold the deleted records, and its process may be more than is left, as after the start of a node that
         they have killed. A commit outlasts the replay of such a log, so it must not begin while there is still room.
+
+        The wait is limited, since only a commit frees the overlay, and the compaction may never come: the leader counts
+        no learner, its release may lack the reports, and an exhausted node may not get that entry.
         """
         if not self.may_compact or (room := self.delete_room()) is None:
             return False
         if is_replaying and self.deleted.size_bytes > room.slack_bytes:
             return True
         held_bytes = self.deleted.size_bytes + room.unfreed_bytes
-        return self._is_nearly_full and held_bytes > room.kept_bytes + room.slack_bytes
+        is_excess = self._is_nearly_full and held_bytes > room.kept_bytes + room.slack_bytes
+        if held_bytes <= room.kept_bytes or self._node.leader is None:
+            self._commit_deadline = inf
+        elif is_excess and self._state_machine.store.applied_index >= self._node.commit_index:
+            self._commit_deadline = min(self._commit_deadline, self._seconds() + _COMPACTION_WAIT_SECONDS)
+        return is_excess and self._seconds() < self._commit_deadline
 
     def _note_other_memory(self) -> None:
         """Measure what no compaction frees. Compacted records may or may not be gone, so they only give a bound."""

@@ -240,7 +240,8 @@ class LeaseExpiry(LeaderTask):
         super().__init__(node=node, store=store, submit=submit, deletes=deletes)
         self._now_ms = now_ms
         self._proposed_ms = 0
-        self._expiring_index = 0  # up to here, the log may have a command that ends leases
+        self._is_expiring = False  # whether the last proposal is an EXPIRE
+        self._expiring_index = 0  # up to here, the log may have one
         self._may_pass = True  # finding the small leases visits all, so it is done once in a tick
 
     def soft_state_changed(self, state: SoftState) -> None:
@@ -250,7 +251,7 @@ class LeaseExpiry(LeaderTask):
     def tick(self) -> None:
         """Check for expired leases."""
         self._may_pass = True
-        if self._under_way:
+        if self._under_way and self._is_expiring:
             self._expiring_index = self._node.last_index
         if self._under_way and self._node.role is Role.LEADER and self._store().is_applying:
             # The last command waits for a long entry. Without another one, leases would outlast the next long entry.
@@ -266,8 +267,9 @@ class LeaseExpiry(LeaderTask):
     def _expire(self) -> None:
         if not self._may_propose:
             return
+        self._is_expiring = False
         if self._deletes is None or self._deletes.rooms.least is None:
-            self._propose(expire(_ENDED_AT_ONCE), self._expired)
+            self._propose_expire(_ENDED_AT_ONCE)
             return
         with suppress(BaseUnreadable):  # the engine reports it
             self._expire_within_memory(self._deletes, self._store(), self._now_ms())
@@ -281,12 +283,21 @@ class LeaseExpiry(LeaderTask):
             fits = partial(deletes.admits_cleanup, is_urgent=True)
             if ends := ends_out_of_turn(store, now_ms, _ENDED_AT_ONCE, fits):
                 callers = [(caller, 1) for caller, _ in ends]
-                self._propose_all([command for _, command in ends], lambda result: self._expire(), callers=callers)
+                self._propose_all([command for _, command in ends], self._passed, callers=callers)
                 return
         if not is_unsure and (not large_bytes or deletes.admits_cleanup(large_bytes)):
-            self._propose(expire(limit), self._expired)
+            self._propose_expire(limit)
         elif now_ms >= store.cluster_time_ms + _TIME_MARK_MS:
             self._propose(TIME_MARK, lambda result: None)
+
+    def _passed(self, result: Result) -> None:
+        """Give the large lease its turn: if a commit outlasts a tick, further small ones may be due each time."""
+        self._may_pass = False
+        self._expire()
+
+    def _propose_expire(self, limit: int) -> None:
+        self._is_expiring = True
+        self._propose(expire(limit), self._expired)
 
     def _expired(self, result: Result) -> None:
         _, ended, more = result

@@ -103,6 +103,20 @@ MUTANTS = (
         hints=DELETES,
     ),
     Mutant(
+        name="small-leases-always-pass",
+        rule="A large lease gets its turn in a stream of small ones.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/state/leader_tasks.py", "self._passed,", "lambda result: self._expire(),"),),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="commit-waits-forever",
+        rule="A commit does not wait for a compaction that never comes.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/memory_monitor.py", " and self._seconds() < self._commit_deadline", ""),),
+        hints=DELETES,
+    ),
+    Mutant(
         name="commits-before-compacting",
         rule="A full node begins no commit while its deleted records wait for a compaction.",
         reference="docs/decisions/full-memory.md",

@@ -25,6 +25,7 @@ from raftkv.kvstore.commands import (
     revoke,
     transaction,
 )
+from raftkv.server.delete_room import DeleteRooms
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster, simulated_engine
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine, SimulatedTable
@@ -331,6 +332,25 @@ class SlowCommitTests(DeleteTestCase):
         self.assertEqual(self.memories["n2"].untrimmed_keys, 0)
         self.wait(lambda: snapshotter.taken > taken)
 
+    def test_no_compaction_comes(self):
+        """The leader may not count a node, as one of 0.5.0 does not. That node commits after a while all the same."""
+        self.patch(DeleteRooms, "_of_followers", lambda rooms: [])
+        self.fill(range(1500))
+        self.run_for(3)
+        self.call(delete_range(b"", b""))
+        self.run_for(3)
+        self.memories["n2"].buffer_bytes = int(0.55 * LIMIT_BYTES)
+        self.run_for(2)
+        snapshotter = self.replica("n2").snapshotter
+        taken = snapshotter.taken
+        self.fill(range(2000, 3000))
+        self.run_for(10)
+        self.assertEqual(snapshotter.taken, taken)
+        self.wait(lambda: snapshotter.taken > taken)
+        self.fill(range(3000, 4000))
+        self.wait(lambda: snapshotter.taken > taken + 1, seconds=3)
+        self.assertEqual(self.store.compact_revision, 0)
+
     def test_large_overlay(self):
         """Deleted records that fit beside the usual overlay give way to a larger one, and to its commit."""
         self.fill(range(1500))
@@ -406,6 +426,17 @@ class LeaseLimitTests(DeleteTestCase):
             self.cluster.nodes[name].life.clock.resume()
         self.run_for(2)
         self.assertEqual((renewed[0][0][0], self.store.lease(large), self.store.lease(small).keys), (OK, None, 1))
+
+    def test_stream_of_small_leases(self):
+        """A large lease gets its turn, although further small ones are due whenever a slow commit of the log ends."""
+        [large] = self.fill_leases(1, 100)
+        self.run_for(28)
+        for node in self.cluster.nodes.values():
+            node.disk_delay_seconds = 0.3
+        for number in range(300):
+            self.write("n1", put(b"s%d" % number, b"", ttl_ms=500))
+            self.run_for(0.02)
+        self.assertIsNone(self.store.lease(large))
 
     def test_logs_need(self):
         """A lease from a time with more memory cannot be revoked. At its expiry, each node logs what it needs."""

@@ -13,6 +13,7 @@ from raftkv.kvstore.commands import OK, delete, put, transaction
 from raftkv.kvstore.store import StateDiscarded
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
+from raftkv.server.limit_alarms import LimitAlarms
 from raftkv.server.memory_monitor import MemoryMonitor
 from raftkv.server.node import assemble
 from raftkv.server.process_pauses import ProcessPauses
@@ -185,7 +186,7 @@ class StopTests(CatchUpTestCase):
 
     def test_reports(self):
         """Reports that fail at each tick are logged once by each node, and the cluster keeps serving."""
-        reporters = (SlowRequests, ProcessPauses, ClockCheck, EncryptionCheck)
+        reporters = (SlowRequests, ProcessPauses, ClockCheck, EncryptionCheck, LimitAlarms)
         for reporter in reporters:
             self.patch(reporter, "tick", broken)
         self.run_for(2)
