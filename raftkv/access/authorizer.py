@@ -108,7 +108,7 @@ class Authorizer(Service):
         self.at_turn_end = key_value.at_turn_end
         self.configure(config)
         key_value.on_accounts_changed(self._accounts_changed)
-        key_value.report_token_uses(self._local.renewals.last_uses)
+        key_value.report_token_uses(self._local.last_token_uses)
 
     def configure(self, config: NodeConfig) -> None:
         """Use a reloaded configuration."""

@@ -147,12 +147,19 @@ class GuardedWatch:
         self._receiver.begun(revision)
 
     def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
+        if self._local.is_checking and not self._passes_check():
+            return False
         if self._prefix:
             events = [event.without_prefix(len(self._prefix)) for event in events]
         return self._receiver.changed(events, is_whole=is_whole)
 
     def progress(self, revision: int) -> None:
-        self._receiver.progress(revision)
+        if not self._local.is_checking or self._passes_check():
+            self._receiver.progress(revision)
+
+    def _passes_check(self) -> bool:
+        self._check()
+        return not self._is_over
 
     def ended(self, error: RaftKVError) -> None:
         # The events stop at once. Only the report may wait, since all watches of a node can end together.

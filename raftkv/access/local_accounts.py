@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from twisted.internet.interfaces import IReactorTime
@@ -49,6 +49,7 @@ class LocalAccounts:
     :ivar config: the configuration in force.
     :ivar guards: one function for each stream and wait, which ends it if it has lost its right.
     :ivar watch_guards: the same for the watches, by the rights of their client.
+    :ivar is_checking: whether some guards have yet to run after a change. A watch then checks before each event.
     :ivar namespace_turns: by the number of a namespace, for its reads.
     """
 
@@ -75,6 +76,8 @@ class LocalAccounts:
         self.overload = OverloadControl(lambda: self.config.limits, clock.seconds, self.scheduler)
         self.guards: dict[Callable[[], None], None] = {}
         self.watch_guards: dict[object, WatchGuards] = {}
+        self.is_checking = False
+        self._is_round_due = False  # of checks, after the present one
         self.renewals = TokenRenewals(
             key_value,
             clock=clock,
@@ -123,16 +126,42 @@ class LocalAccounts:
             if status["applied_index"] >= status["commit_index"]:  # a ready node may lag for some seconds
                 self._ready_at = self.clock.seconds()
 
-    def check_guards(self) -> None:
-        """End the watches and waits that have lost their right."""
-        self._check(self.guards)
-        for group in [*self.watch_guards.values()]:
-            before, group.checked = group.checked, group.basis()
-            if before is None or before != group.checked:
-                self._check(group.guards)
+    def last_token_uses(self) -> Mapping[str, float]:
+        """Return :meth:`TokenRenewals.last_uses`, with each open request as a present use.
 
-    def _check(self, guards: dict[Callable[[], None], None]) -> None:
+        Not in turns: the leader revokes the tokens that seem unused.
+        """
+        for _ in self._check(self.guards):
+            pass
+        for group in self.watch_guards.values():
+            group.basis()
+        return self.renewals.last_uses()
+
+    def check_guards(self) -> None:
+        """End the watches and waits that have lost their right; many of them in several turns."""
+        self._is_round_due = True
+        if not self.is_checking:
+            self.is_checking = True
+            self.scheduler.run_steps(self._rounds())
+
+    def _rounds(self) -> Iterator[None]:
+        """All changes during one round of checks share the next."""
+        try:
+            while self._is_round_due:
+                self._is_round_due = False
+                yield from self._check(self.guards)
+                for group in [*self.watch_guards.values()]:
+                    yield
+                    basis = group.basis()
+                    if basis is None or basis != group.checked:
+                        yield from self._check(group.guards)
+                        group.checked = None if self._is_round_due else basis  # they may have passed on another one
+        finally:
+            self.is_checking = False
+
+    def _check(self, guards: dict[Callable[[], None], None]) -> Iterator[None]:
         for guard in [*guards]:
+            yield
             with self._log.failuresHandled("the check of an open request failed"):  # it must not affect the others
                 if guard in guards:
                     guard()

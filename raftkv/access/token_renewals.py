@@ -85,8 +85,7 @@ class TokenRenewals:
             self._look_later()
 
     def last_uses(self) -> Mapping[str, float]:
-        """Return the Unix time in milliseconds at which each token was last used here. An open stream is a use."""
-        self._check_streams()
+        """Return the Unix time in milliseconds at which each token was last used here."""
         return self._used_ms
 
     @property

@@ -221,7 +221,9 @@ class Replica(Service):
         return ensureDeferred(self._stop())
 
     async def _stop(self) -> None:
-        self._parts.lock_waiters.refuse()
+        waiters = self._parts.lock_waiters
+        waiters.refuse()
+        await self._until(lambda: not waiters.has_waiters, self._config.limits.request_timeout_seconds)
         finished = self._parts.proposals.refuse()
         self._parts.reads.refuse()
         self._parts.watches.refuse()

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
 from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.tls_connection import TlsConnection, TlsRefusal
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ class NodeTls(Service):
     :raises ConfigurationError: the files cannot be used.
     :ivar contexts: the latest valid files; missing until TLS is first turned on.
     :ivar encrypted: the open TLS connections.
+    :ivar unchecked: those that have yet to pass :meth:`check` after a change.
     :ivar plain: the transports of connections without TLS, including some that are closed.
     :ivar on_change: called after each reload, of the configuration or only of the files.
     """
@@ -51,6 +53,7 @@ class NodeTls(Service):
     ) -> None:
         self.clock = clock
         self.encrypted: dict[TlsConnection, tuple[Chain, ConnectionFacts]] = {}
+        self.unchecked: set[TlsConnection] = set()
         self.plain: WeakSet[Any] = WeakSet()
         self.on_change: Callable[[], object] = lambda: None
         self._config = config
@@ -142,17 +145,25 @@ class NodeTls(Service):
                 self._set_problem(f"{error}; the previous files stay in use")
 
     def _close_forbidden(self) -> None:
-        judge = cache(self.contexts.facts)  # thousands of connections may have one certificate
-        for connection, (chain, facts) in list(self.encrypted.items()):
-            try:
-                if judge(chain, facts.host) != facts:
-                    connection.fail("tls.nodeName has changed what its certificate proves")
-            except TlsRefusal as refusal:
-                connection.fail(str(refusal))
+        scheduler = reactor_calls(self.clock).scheduler
+        self._judge = cache(self.contexts.facts)  # thousands of connections may have one certificate
+        self.unchecked.update(self.encrypted)
+        scheduler.run_each(self.check, self.encrypted)
         if self.is_required:
-            for transport in list(self.plain):
-                transport.abortConnection()
+            scheduler.run_each(lambda transport: transport.abortConnection(), self.plain)
             self.plain.clear()
+
+    def check(self, connection: TlsConnection) -> None:
+        """Close an unchecked connection if its certificate is not accepted any more."""
+        if connection not in self.unchecked:
+            return
+        self.unchecked.remove(connection)
+        chain, facts = self.encrypted[connection]
+        try:
+            if self._judge(chain, facts.host) != facts:
+                connection.fail("tls.nodeName has changed what its certificate proves")
+        except TlsRefusal as refusal:
+            connection.fail(str(refusal))
 
     def _set_problem(self, problem: str) -> None:
         if problem and problem != self._problem:

@@ -8,7 +8,7 @@ reasons.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
@@ -120,6 +120,13 @@ class Scheduler:
             step(remaining.popleft())
         if remaining:
             self.add(partial(self._run_next, step, remaining))
+
+    def run_steps(self, steps: Iterator[None]) -> None:
+        """Run a generator that yields before each of its steps."""
+        for _ in steps:
+            if self.must_wait():
+                self.add(partial(self.run_steps, steps))
+                return
 
     def _run_next(self, step: Callable[[_Item], object], remaining: deque[_Item]) -> None:
         item = remaining.popleft()

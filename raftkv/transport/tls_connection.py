@@ -8,7 +8,7 @@ certificate.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -41,6 +41,7 @@ class TlsConnection(Protocol):
     :ivar is_open: whether the handshake has succeeded.
     :ivar error: with which OpenSSL has ended the connection.
     :ivar batch: processes small reads and writes later in the turn; ``None`` for at once.
+    :ivar unchecked: while it contains this connection, :meth:`check` is called before data is passed on.
     :ivar disconnecting: whether further input and output is discarded.
     """
 
@@ -52,6 +53,7 @@ class TlsConnection(Protocol):
         self._decrypt: Any = None
         self._encrypt: Any = None
         self.batch: TlsBatch | None = None
+        self.unchecked: Container[TlsConnection] = ()
         self._held = b""
         self._has_ended = False
         self.is_open = False
@@ -91,6 +93,10 @@ class TlsConnection(Protocol):
         """Called before the connection is aborted, during the handshake or after it."""
         raise NotImplementedError
 
+    def check(self) -> None:
+        """Call :meth:`fail` if the certificate is not accepted any more."""
+        raise NotImplementedError
+
     def refuse(self, reason: str) -> None:
         """End a connection whose handshake has failed, or whose certificate :meth:`handshake_done` has refused."""
         self.fail(reason)
@@ -113,6 +119,8 @@ class TlsConnection(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Pass on all complete records in one call; called by Twisted."""
+        if self in self.unchecked:
+            self.check()
         if self.disconnecting:
             return
         if not self.is_open:
@@ -186,6 +194,8 @@ class TlsConnection(Protocol):
 
     def write(self, data: bytes) -> None:
         """Encrypt and send."""
+        if self in self.unchecked:
+            self.check()
         if self.disconnecting:
             return
         if not self.is_open:

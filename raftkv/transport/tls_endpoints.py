@@ -69,6 +69,7 @@ class _NodeConnection(TlsConnection):
     def __init__(self, tls: NodeTls, *, needs_member: bool) -> None:
         super().__init__()
         self.connection_facts: ConnectionFacts | None = None
+        self.unchecked = tls.unchecked
         self._tls = tls
         self._contexts = tls.contexts  # of the handshake; the files may change during it
         self._needs_member = needs_member
@@ -82,6 +83,7 @@ class _NodeConnection(TlsConnection):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._cancel_timer()
         self._tls.encrypted.pop(self, None)
+        self._tls.unchecked.discard(self)
         super().connectionLost(reason)
 
     def handshake_done(self) -> None:
@@ -93,6 +95,9 @@ class _NodeConnection(TlsConnection):
         self._cancel_timer()
         self.connection_facts = facts
         self._tls.encrypted[self] = chain, facts
+
+    def check(self) -> None:
+        self._tls.check(self)
 
     def tls_failed(self, reason: str) -> None:
         self._tls.log_refusal(self._host, reason)

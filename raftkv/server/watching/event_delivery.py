@@ -258,8 +258,8 @@ class LaggingWatches:
     def _look(self) -> int:
         """Read the history until there are enough events to send, and return the work."""
         store = self._store()
-        if self._revision < store.compact_revision:
-            self._drop_compacted(store.compact_revision)
+        if self._revision < store.compact_revision and not self._drop_compacted(store.compact_revision):
+            return _NAMESPACE_WORK
         if store.records.history.load_towards(self._revision):
             return _NAMESPACE_WORK
         self._found, self._held = self._held, {}
@@ -307,12 +307,17 @@ class LaggingWatches:
                         found[watch] = [event]
         return matches
 
-    def _drop_compacted(self, compact_revision: int) -> None:
-        for watch in [*self._members]:
-            if max(watch.revision, self._revision) < compact_revision and watch.state is State.CATCHING_UP:
+    def _drop_compacted(self, compact_revision: int) -> bool:
+        """End the watches whose next event is compacted, as many as fit into a turn; return whether that were all."""
+        lost = [*islice((watch for watch in self._members if watch.revision < compact_revision), TURN_CALLS + 1)]
+        for watch in lost[:TURN_CALLS]:
+            if watch.state is State.CATCHING_UP:
                 self._set_position(watch)
                 self._host.compacted(watch, compact_revision)
+        if len(lost) > TURN_CALLS:
+            return False
         self._revision, self._sub_revision = compact_revision, 0
+        return True
 
     def _send_found(self) -> int:
         """Send the events of one turn, and return the work."""

@@ -35,6 +35,7 @@ from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
 from raftkv.transport.limit_log import LimitLog
+from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.wrongport import SeldomLog
 from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 
@@ -107,6 +108,7 @@ class Watches:
         self._timers = WatchTimers(clock=clock, look=self._look)
         self._stalls = WatchTimers(clock=clock, look=self._end_if_stalled)
         self._refused: type[RaftKVError] | None = None
+        self._ending: type[RaftKVError] | None = None  # while all watches wait for this end; they get nothing else
 
     def counters(self) -> dict[str, float]:
         """Return counters for the metrics."""
@@ -160,7 +162,7 @@ class Watches:
         if revision == self._revision:
             return
         first, self._revision = self._revision + 1, revision
-        if not self._open:
+        if not self._open or self._ending:
             return
         if self._synced.count:
             try:
@@ -183,6 +185,9 @@ class Watches:
 
     def restored(self, index: int) -> None:
         """A snapshot replaced the state: find the position of each watch in its history."""
+        if self._ending:
+            self._revision = self._store().revision
+            return
         synced, self._synced = self._synced, WatchIndex()
         for watch in synced:
             self._set_position(watch)
@@ -254,7 +259,8 @@ class Watches:
         if watch.state is not State.NEW or watch in self._open:
             raise ValueError("a watch begins once")
         namespace = number_of(watch.request.start)
-        refusal = self._refused() if self._refused is not None else self._refusal() or self._limit_refusal(watch)
+        reason = self._refused or self._ending
+        refusal = reason() if reason else self._refusal() or self._limit_refusal(watch)
         if refusal is not None:
             watch.state = State.ENDED
             watch.receiver.ended(self._limit_log.noted(refusal))
@@ -289,7 +295,7 @@ class Watches:
         """A linearizable read could be served: so the state contains all revisions that any node has sent to this
         client.
         """
-        if watch.state is State.ENDED:
+        if watch.state is State.ENDED or self._ending:
             return
         revision = self._store().revision
         first = watch.request.from_revision
@@ -334,6 +340,7 @@ class Watches:
             if not self._counts[namespace]:
                 del self._counts[namespace]
         if not self._open:
+            self._ending = None
             self._stop_timers()
             return
         self._timers.one_ended()
@@ -408,6 +415,9 @@ class Watches:
         return min(MERGED_BYTES, self._limits.watch_buffer_bytes // 4)  # a receiver's buffer is checked after a call
 
     def send(self, watch: ServerWatch, events: list[WatchEvent], is_whole: bool) -> bool:
+        if self._ending:
+            self._end(watch, self._ending())
+            return False
         watch.quiet_since = self._clock.seconds()
         self.sent_events += len(events)
         self._receiving = watch
@@ -427,6 +437,8 @@ class Watches:
             self._report(watch)
 
     def _report(self, watch: ServerWatch) -> None:
+        if self._ending:
+            return
         watch.wants_progress = False
         watch.quiet_since = watch.reported_at = self._clock.seconds()
         sent = self.sent_revision(watch)
@@ -492,7 +504,7 @@ class Watches:
             self._turn = self._clock.callLater(0, self._run_turn)
 
     def _has_work(self) -> bool:
-        return self._new_events.count > 0 or self._near.is_busy or self._far.is_busy
+        return not self._ending and (self._new_events.count > 0 or self._near.is_busy or self._far.is_busy)
 
     def _run_turn(self) -> None:
         """Deliver more than the writes of this turn have added. With a fixed amount, watches would never catch up."""
@@ -532,7 +544,14 @@ class Watches:
         self.interrupt(reason)
 
     def interrupt(self, reason: type[RaftKVError]) -> None:
-        """End all watches, because their events may be wrong or no more will follow. New ones are accepted."""
-        for watch in [*self._open]:
-            if watch.state is not State.ENDED:
-                self._end(watch, reason())
+        """End all watches, because their events may be wrong or no more will follow.
+
+        The events stop at once, and the ends may take several turns. New watches are accepted after that.
+        """
+        if self._open and not self._ending:
+            self._ending = reason
+            reactor_calls(self._clock).scheduler.run_each(partial(self._end_if_open, reason), self._open)
+
+    def _end_if_open(self, reason: type[RaftKVError], watch: ServerWatch) -> None:
+        if watch.state is not State.ENDED:
+            self._end(watch, reason())

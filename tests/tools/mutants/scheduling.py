@@ -55,6 +55,40 @@ MUTANTS = (
         "tests.unit.access.test_revocation",
     ),
     _mutant(
+        "event-precedes-check-of-rights",
+        "A watch whose check waits for a turn is checked before its next event.",
+        Edit("raftkv/access/guarded_requests.py", "if self._local.is_checking and not", "if False and not"),
+        "tests.unit.access.test_revocation",
+    ),
+    _mutant(
+        "check-of-changing-rights-is-trusted",
+        "Watches are checked again if the accounts have changed during their checks.",
+        Edit("raftkv/access/local_accounts.py", "None if self._is_round_due else basis", "basis"),
+        "tests.unit.access.test_revocation",
+    ),
+    _mutant(
+        "grant-precedes-check-of-rights",
+        "A wait whose check waits for a turn is checked before it gets the lock.",
+        Edit("raftkv/server/requests/lock_waiters.py", "refusal_of(store, request.caller, request.command)", "None"),
+        "tests.unit.access.test_revocation",
+    ),
+    _mutant(
+        "stop-precedes-cancellations",
+        "A stopping node accepts commands until it has cancelled all waits for locks.",
+        Edit("raftkv/server/replica.py", "lambda: not waiters.has_waiters", "lambda: True"),
+        "tests.unit.access.test_revocation",
+    ),
+    _mutant(
+        "output-precedes-check-of-certificate",
+        "A connection whose check waits for a turn is checked before it gets data.",
+        Edit(
+            "raftkv/transport/tls_connection.py",
+            'send."""\n        if self in self.unchecked:',
+            'send."""\n        if False:',
+        ),
+        "tests.unit.transport.test_node_tls",
+    ),
+    _mutant(
         "grant-waits-after-its-check",
         "The grant of a lock is reported in the turn in which it is checked.",
         Edit(

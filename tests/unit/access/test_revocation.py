@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
+from itertools import pairwise
 from random import Random
+from typing import Any
 
 from raftkv.client_ports import PortEnvironment, client_ports
+from raftkv.errors import Fenced
 from raftkv.protocols.handshake import client_identity
 from raftkv.server.unavailable_node import UnavailableNode
+from raftkv.transport import scheduler
 from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash
 
 STALE = "GET /v1/kv?prefix=app/&consistency=stale"
@@ -73,6 +79,119 @@ class OpenRequestTests(ServedClusterTestCase):
             download.producer.resumeProducing()
             self.advance(0.5)
             self.assertEqual((download.aborted, download.value()), (True, b""))
+
+
+class CrowdTests(ServedClusterTestCase):
+    """Changes that concern more open requests than fit into a turn."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.node = self.leader
+        self.scheduler, self.ann = self.node.api.scheduler, self.user("ann")
+
+    def hold_checks(self) -> list[Iterator[None]]:
+        held: list[Iterator[None]] = []
+        self.patch(self.scheduler, "run_steps", held.append)
+        return held
+
+    def watch_crowd(self) -> list[Any]:
+        streams = [self.watch("GET /v1/watch?prefix=app/", self.ann) for _ in range(30)]
+        self.patch(scheduler, "UNTIMED_STEPS", 1)
+        self.patch(scheduler, "TURN_STEPS", 4)
+        return streams
+
+    def assert_end_in_turns(self, event: Callable[[], object]) -> None:
+        """All watches end, but few between two events of the simulated world."""
+        counts = [len(watches := self.node.replica._parts.watches)]
+        self.node.clock.callLater(0, event)
+        self.cluster.clock.run_while(lambda: not counts.append(len(watches)), limit_seconds=1)
+        self.assertEqual((counts[0], counts[-1]), (30, 0))
+        self.assertLessEqual(max(before - after for before, after in pairwise(counts)), 10)
+
+    def test_revocation_in_turns(self) -> None:
+        """The watches of a user that loses its role end in several turns."""
+        streams = self.watch_crowd()
+        self.assert_end_in_turns(lambda: self.begin("PUT /v1/auth/users/ann", body={"roles": []}, peer=CONTROL))
+        self.assertEqual({b"event: unauthorized" in self.finish(each).body for each in streams}, {True})
+
+    def test_wrong_state_in_turns(self) -> None:
+        """So do all watches of a node whose state is wrong. Then it accepts new ones."""
+        self.watch_crowd()
+        self.assert_end_in_turns(lambda: self.node.replica.interrupt(Fenced))
+        stream = self.watch("GET /v1/watch?prefix=app/", self.ann)
+        self.control("PUT /v1/kv/app/later", b"v")
+        self.wait(lambda: b"app/later" in stream.value())
+
+    def test_event_before_check(self) -> None:
+        """A watch whose check still waits gets no event without its right; other watches get theirs."""
+        lost, kept = (self.watch("GET /v1/watch?prefix=app/", header) for header in (self.ann, self.user("bob")))
+        held = self.hold_checks()
+        self.revoke("ann")
+        self.user("eve")
+        self.control("PUT /v1/kv/app/secret", b"v")
+        self.wait(lambda: b"app/secret" in kept.value())
+        self.assertIn(b"event: unauthorized", self.finish(lost).body)
+        self.assertNotIn(b"app/secret", lost.value())
+        self.assertEqual(len(held), 1)
+
+    def test_rights_change_back_during_check(self) -> None:
+        """A watch that has passed while its right was back for a moment is checked again."""
+        stream, held = self.watch("GET /v1/watch?prefix=app/", self.ann), self.hold_checks()
+        self.control("PUT /v1/auth/users/ann", {"roles": []})
+        next(held[0]), next(held[0])  # has found that the rights differ
+        self.control("PUT /v1/auth/users/ann", {"roles": ["ann"]})
+        next(held[0])
+        self.control("PUT /v1/auth/users/ann", {"roles": []})
+        list(held[0])
+        self.assertIn(b"event: unauthorized", self.finish(stream).body)
+
+    def test_grant_before_check(self) -> None:
+        """A wait whose check still waits does not get the lock without its right, and releases it."""
+        token = self.control("POST /v1/locks/app/l", {"ttl": 100})["token"]
+        wait = self.begin("POST /v1/locks/app/l", self.ann, body={"wait": 100, "ttl": 100})
+        self.advance(1)
+        self.hold_checks()
+        self.revoke("ann")
+        self.control(f"DELETE /v1/locks/app/l?token={token}")
+        self.assertEqual(self.finish(wait).status, 403)
+        self.advance(1)
+        self.control("POST /v1/locks/app/l", {"ttl": 100})
+
+    def test_event_before_end(self) -> None:
+        """A watch that waits for its end gets no event of a state that is wrong, also none that was pending."""
+        stream, watches, ends = self.watch("GET /v1/watch?prefix=app/", self.ann), self.node.replica._parts.watches, []
+        self.patch(self.scheduler, "run_each", lambda step, items: ends.extend(partial(step, each) for each in items))
+        self.node.replica.state_machine.on_applied(lambda entry, results: watches.interrupt(Fenced))
+        for _ in range(2):
+            self.control("PUT /v1/kv/app/wrong", b"v")
+        self.advance(1)
+        for end in ends:
+            end()
+        self.assertNotIn(b"app/wrong", self.finish(stream).body)
+
+    def test_stop_cancels_all_waits(self) -> None:
+        """A stopping node accepts commands until it has cancelled all waits for locks."""
+        self.control("POST /v1/locks/app/l", {"ttl": 100})
+        for _ in range(20):
+            self.begin("POST /v1/locks/app/l", self.ann, body={"wait": 100})
+        self.advance(1)
+        self.patch(scheduler, "TURN_STEPS", 4)
+        self.scheduler.add(lambda: None)
+        stopping, self.node = self.node, next(each for each in self.nodes.values() if each is not self.node)
+        stopping.clock.run(stopping.replica.stopService)
+        self.advance(5)
+        self.assertEqual(self.expect(200, "GET /v1/locks/app/l", peer=CONTROL)["waiting"], 0)
+
+    def test_uses_before_check(self) -> None:
+        """The token of an idle watch is reported as used now, since the leader revokes those that seem unused."""
+        login = self.expect(200, "POST /v1/auth/login", body={"user": "root", "password": PASSWORD})
+        self.watch("GET /v1/watch", bearer(login["token"]))
+        self.hold_checks()
+        self.advance(2)
+        uses = self.node.replica._parts.tokens.local_uses
+        before = max(uses().values())
+        self.advance(2)
+        self.assertGreater(max(uses().values()), before)
 
 
 class LaggingNodeTests(ServedClusterTestCase):

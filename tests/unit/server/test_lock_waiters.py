@@ -154,11 +154,10 @@ class TicketsTests(SynchronousTestCase):
         self.assert_in_turns(self.lock_waiters.tick, self.submitted)
 
     def test_crowd_at_a_stop(self) -> None:
-        """All cancellations are submitted at once, since the node accepts none later. The answers take turns."""
+        """The cancellations and their answers take turns."""
         answers = self.crowd()
-        self.scheduler.add(lambda: None)
-        self.lock_waiters.refuse()
-        self.assertEqual(len(self.submitted), 100)
+        self.assert_in_turns(self.lock_waiters.refuse, self.submitted)
+        self.assertFalse(self.lock_waiters.has_waiters)
         self.assert_in_turns(self.commit, answers)
         self.assertEqual({*map(type, answers)}, {ShuttingDown})
 

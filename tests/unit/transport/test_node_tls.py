@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 from raftkv.errors import ConfigurationError
-from raftkv.transport import certificate_authority
+from raftkv.transport import certificate_authority, scheduler
 from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.certificate_files import read_certificates, read_key
 from raftkv.transport.tls_connection import TlsRefusal
@@ -180,6 +180,25 @@ class ChangeTests(TlsTestCase):
             self.tls.prepare(self.config("n1"))()
             self.pump()
             self.assertEqual((server.facts.user_names, server.is_lost), (("uri:raftkv:user:alice",), False))
+
+    def test_revoked_crowd(self) -> None:
+        """Many connections are closed in turns. One whose check still waits passes nothing on, in either direction."""
+        port, context = Port(self, self.tls, "http"), self.user("alice")
+        clients = [*(Client(context) for _ in range(12)), Client(self.user("bob"))]
+        *servers, good = map(port.accept, clients)
+        self.certs.revoke("alice")
+        self.patch(scheduler, "TURN_STEPS", 4)
+        self.clock.get_scheduler().must_wait(scheduler.UNTIMED_STEPS)
+        self.tls.prepare(self.config("n1"))()
+        self.assertEqual(sum(each.transport.disconnecting for each in servers), 4)
+        for server in (servers[-1], good):
+            server.transport.write(b"event" * 1000)
+        clients[-2].send(b"request")
+        servers[-2].transport.dataReceived(clients[-2].transport.value())
+        self.assertTrue(servers[-2].transport.disconnecting)
+        self.pump()
+        self.assertEqual({(each.received, each.is_lost) for each in servers}, {(b"hello", True)})
+        self.assertEqual([len(each.received) for each in clients[-2:]], [0, 5000])
 
     def test_b84_revoked_listener(self) -> None:
         """A node closes its connections to a revoked member and opens no more; that member raises the alarm (B84)."""

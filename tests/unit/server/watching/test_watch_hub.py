@@ -154,6 +154,19 @@ class EventTests(WatchTestCase):
             world.write(compact(world.store.revision))
         self.assertEqual([revision for revision, _ in self.received(reader)], [1, 2, 3, 4, 5])
 
+    def test_many_are_compacted(self) -> None:
+        """The watches that a compaction has overtaken end in several turns; one that begins later continues."""
+        world = self.world
+        self.patch(event_delivery, "TURN_CALLS", 5)
+        world.write(*[put(b"a", b"")] * 3)
+        *readers, later = [world.watch(on_key(b"a", from_revision=first)) for first in [1] * 20 + [3]]
+        world.write(compact(3))
+        world.turn()
+        self.assertEqual(world.watches.compacted_watches, 5)
+        world.run_due_calls()
+        self.assertEqual({type(reader.error) for reader in readers}, {Compacted})
+        self.assertEqual(self.received(later), [(3, [b"a"])])
+
     def test_many_watch_the_same(self) -> None:
         """Events for a thousand watches are sent in several turns."""
         world = self.world
