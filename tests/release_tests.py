@@ -47,6 +47,7 @@ SWEEPS = (
     "tests.seeds.test_backup_simulation.BackupSimulationTests.test_same_story",
     "tests.seeds.test_corrupted_states.CorruptionTests.test_sound",
     "tests.seeds.test_fault_tolerance.EveryFaultTests",
+    "tests.seeds.test_full_memory.EarlyCompactionTests",
     "tests.seeds.test_reduced_runs.ReductionTests.test_changes_of_members_are_left_out",
     "tests.unit.ports.test_freed_requests.FollowerTests.test_cut_off_later",
     "tests.unit.ports.test_freed_requests.FollowerTests.test_forbidden",

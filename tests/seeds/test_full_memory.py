@@ -9,10 +9,28 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import digest
 from raftkv.kvstore.sessions import Sessions
 from raftkv.raft import follower
+from raftkv.server.requests.delete_memory import DeleteMemory
 from raftkv.server.requests.proposals import Proposals
 from raftkv.simulation.simulation import run_seed
 from raftkv.transport.memory_account import SHORTAGE
 from tests.seeds.seed_search import assert_caught
+
+
+class EarlyCompactionTests(SynchronousTestCase):
+    def test_under_faults(self) -> None:
+        """Several leaders compact early between crashes and partitions, and all checks pass."""
+        terms: set[int] = set()
+        self.patch(DeleteMemory, "note_compaction", lambda deletes, revision: terms.add(deletes._node.current_term))
+        outcome = run_seed(4, features=["deletes"])
+        self.assertEqual(outcome.details, "")
+        self.assertGreater(len(terms), 2)
+        self.assertLessEqual({"crash_leader", "split"}, outcome.faults.keys())
+        self.assertLessEqual({f"bulk_deletes_by_{way}" for way in ("range", "revoke", "expiry")}, {*outcome.operations})
+
+    def test_never_early(self) -> None:
+        """A leader that keeps more deleted records than fit is detected."""
+        self.patch(DeleteMemory, "due_compaction", lambda deletes: 0)
+        assert_caught(self, partial(run_seed, features=["deletes"]), "deleted records than fit", start=3)
 
 
 class BrokenRuleTests(SynchronousTestCase):

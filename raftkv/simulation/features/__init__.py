@@ -14,6 +14,7 @@ from raftkv.simulation.features.account_changes import Accounts
 from raftkv.simulation.features.address_changes import Moves
 from raftkv.simulation.features.backup_faults import Backups
 from raftkv.simulation.features.binary_keys import BinaryKeys
+from raftkv.simulation.features.bulk_deletes import BulkDeletes
 from raftkv.simulation.features.engine_faults import Engines
 from raftkv.simulation.features.feature import Feature
 from raftkv.simulation.features.kept_answers import KeptAnswers
@@ -47,6 +48,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "priorities": Priorities,
     "memory": MemoryLimits,
     "answers": KeptAnswers,
+    "deletes": BulkDeletes,
     "replacements": Replacements,
     "old-copies": OldCopies,
 }
@@ -57,7 +59,7 @@ def features_of(seed: int, added: Collection[str] = ()) -> list[str]:
 
     :raises ValueError: a name is unknown.
     """
-    names = {*added, *(("engines",) if FIRST_ENGINE_SEED <= seed < FIRST_MIXED_SEED else ())}
+    names = {*added, *(("engines",) if FIRST_ENGINE_SEED <= seed < FIRST_MIXED_SEED or "deletes" in added else ())}
     if unknown := names - FEATURES.keys():
         raise ValueError(f"unknown feature {min(unknown)!r}; expected some of {', '.join(FEATURES)}")
     if seed >= FIRST_MIXED_SEED:
