@@ -104,6 +104,7 @@ def _check_text(text: bytes | str, name: str) -> CheckedFile:
     settings: dict[str, Any] = {setting.field: values[setting.key] for setting in found if not setting.is_limit}
     if any(key.startswith("history.") for key in values):
         settings.setdefault("history_ceiling_bytes", 0)
+    settings["states_history_bytes"] = "history_max_bytes" in settings
     if limits.get("max_watchers") == Limits().max_watchers:  # Limits cannot know that this value was set
         limits.setdefault("max_http_watchers", limits["max_watchers"])
     if "max_body_bytes" in limits:

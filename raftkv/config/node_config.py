@@ -19,6 +19,7 @@ MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 DEFAULT_SEGMENT_BYTES: Final = 64 * MIB  #: of ``raft.logSegmentBytes``
 DEFAULT_LOG_CACHE_BYTES: Final = 32 * MIB  #: of ``raft.logCacheBytes``
+_HISTORY_BYTES: Final = 64 * MIB
 LogLevel = Literal["debug", "info", "warn", "error"]
 TlsMode = Literal["", "required", "migrating", "plaintext"]  #: empty: plain text, but not by choice
 MIN_PASSWORD_CHARACTERS: Final = 8  #: by default
@@ -174,7 +175,7 @@ class NodeConfig:
     archive_interval_seconds: float = 60.0
     archive_max_lag_bytes: int = GIB
     history_max_revisions: int = 100_000
-    history_max_bytes: int = -1  # not set: 64 MiB, or less with a small memory limit
+    history_max_bytes: int = _HISTORY_BYTES
     history_max_age_seconds: float = 0.0
     history_ceiling_bytes: int = GIB
     peers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
@@ -218,6 +219,7 @@ class NodeConfig:
     limits: Limits = field(default_factory=Limits)
     warnings: tuple[str, ...] = ()
     guessed_http_addr: str = field(default="", compare=False)  # the advertised one, if no setting names it
+    states_history_bytes: bool = field(default=False, compare=False)  # the file sets it, perhaps to the default
 
     def __post_init__(self) -> None:
         bind, is_guessed = self.raft_bind_addr, not (self.raft_advertised_addr or self.http_advertised_addr)
@@ -267,6 +269,11 @@ class NodeConfig:
     def replaces_members(self) -> bool:
         """Whether the node, as leader, takes the votes of replaced machines."""
         return bool(self.discovery_source) and self.discovery_replace_members
+
+    @property
+    def history_follows_memory(self) -> bool:
+        """Whether ``history.maxBytes`` is not set, so that a small memory limit lowers it."""
+        return self.history_max_bytes == _HISTORY_BYTES and not self.states_history_bytes
 
     @property
     def stated_voters(self) -> int:

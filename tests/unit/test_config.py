@@ -139,6 +139,13 @@ class DefaultTests(SynchronousTestCase):
             config = parse_config(minimal(top=f"history: {{{history}}}"), "node.yaml")
             self.assertEqual(config.history_ceiling_bytes, expected)
 
+    def test_history_size(self) -> None:
+        """Only a size that is not set follows the memory. Programs read the default as a size in either case."""
+        for history, follows in (("", True), ("maxAge: 60", True), ("maxBytes: 64MiB", False)):
+            config = parse_config(minimal(top=f"history: {{{history}}}"), "node.yaml")
+            self.assertEqual((config.history_max_bytes, config.history_follows_memory), (2**26, follows))
+        self.assertFalse(dataclasses.replace(parse_config(minimal(), "a"), history_max_bytes=1).history_follows_memory)
+
     def test_limits(self) -> None:
         """Every limit has a setting below limits."""
         config = parse_config(minimal(top="limits: {maxKeyBytes: 17, sessionTTL: 2.5}"), "node.yaml")
@@ -157,9 +164,8 @@ class TableTests(SynchronousTestCase):
     def test_every_field_has_a_setting(self) -> None:
         """Every field of the dataclasses can be set, once, and nothing else can."""
         fields = sorted(entry.name for owner in (NodeConfig, Limits) for entry in dataclasses.fields(owner))
-        self.assertEqual(
-            sorted([*(setting.field for setting in SETTINGS), "limits", "warnings", "guessed_http_addr"]), fields
-        )
+        others = ["limits", "warnings", "guessed_http_addr", "states_history_bytes"]
+        self.assertEqual(sorted([*(setting.field for setting in SETTINGS), *others]), fields)
 
     def test_every_setting_is_documented(self) -> None:
         """Every setting has a description, and fields with units have them in their names."""

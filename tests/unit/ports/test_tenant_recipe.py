@@ -95,7 +95,9 @@ class RecipeTests(PathsTestCase):
 
     def _compose(self, config, environment):
         size_bytes, revisions = history()
-        config = replace(config, history_max_bytes=size_bytes, history_max_revisions=revisions)
+        config = replace(
+            config, history_max_bytes=size_bytes, states_history_bytes=True, history_max_revisions=revisions
+        )
         return super()._compose(config, environment)
 
     def setUp(self):

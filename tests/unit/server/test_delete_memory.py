@@ -90,7 +90,7 @@ class DeleteTestCase(TrioTestCase):
         step_keys=500,
         step_seconds=0.02,
     )
-    history = {"history_max_bytes": 64 * MIB}  # noqa: RUF012
+    history = {"states_history_bytes": True}  # noqa: RUF012
     engines = dict.fromkeys(NAMES, "rocksdb")
     limits = dict.fromkeys(NAMES, LIMIT_BYTES)
 
