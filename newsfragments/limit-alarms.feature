@@ -1,1 +1,0 @@
-The alarms ``watchers_nearly_full`` and ``connections_nearly_full`` come before a node refuses watches or connections. The metrics ``raftkv_*_fill_ratio`` show how near it is to its limits on sessions, their memory, leases, locks, watches and connections.
