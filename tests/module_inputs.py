@@ -19,7 +19,10 @@ from pathlib import Path
 _PRODUCT = ("raftkv", "twisted", "setup.cfg", "setup.py", "pyproject.toml", "constraints.txt", "MANIFEST.in", "LICENSE")
 _CODE = ("tests", "benchmarks")
 #: Inputs of the tests whose code has their name in a string.
-_NAMED = ("docs", "conf", "deploy", ".github", "README.md", "NEWS.rst", "CONTRIBUTING.md", "Makefile", ".dockerignore")
+_NAMED = (
+    *("docs", "conf", "deploy", "newsfragments", ".github"),
+    *("README.md", "NEWS.rst", "CONTRIBUTING.md", "Makefile", ".dockerignore"),
+)
 _GENERATED = re.compile(r"__pycache__|_build|build|dist|dropin\.cache|.*\.egg-info|_trial_temp.*")
 _DOTTED = re.compile(r"\btests(?:\.\w+)+|\bbenchmarks\b")
 _COPIES_CHECKOUT = re.compile(r"copytree\(\s*ROOT,|symlink_to\(ROOT\)|Dockerfile")

@@ -7,7 +7,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from raftkv.client import sync
 from raftkv.config import SETTINGS
+from tests.functional.cluster_test_case import metrics_of
 from tests.functional.load import Load
 from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, section
 from tests.functional.processes import ROOT, Node, free_port
@@ -28,6 +30,10 @@ def members(node: Node) -> list[dict]:
     return node.request("GET", "/v1/cluster").json.get("members", [])
 
 
+def publish(names: NameServer, nodes: list[Node]) -> None:
+    names.publish(**{port: [getattr(node, f"{port}_port") for node in nodes] for port in ("http", "rpc", "raft")})
+
+
 def steps_back_to(version: str) -> list[str]:
     return re.split(r"\n\d\. ", release_notes(f"Going back to {version}"))[1:]
 
@@ -37,9 +43,30 @@ class DowngradeGuideTests(OperatorTestCase):
 
     def test_new_settings(self) -> None:
         """The other tests use every setting that a release lacks, so its guide has to name them all."""
-        for revision, lacking in (("d4a9355", set(NEW_SETTINGS)), ("b7feff2", set())):
+        for revision, lacking in (("d4a9355", set(NEW_SETTINGS)), ("b7feff2", set()), ("5b46097", set())):
             known = Path(released_program(revision), "raftkv/config/settings_table.py").read_text()
             self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, lacking)
+
+    async def test_back_to_0_5(self) -> None:
+        """A new cluster with standbys keeps level 7, its settings, its encrypted engines and its newer clients."""
+        async with self.going_back("0.5.0", "e2e4f22", level=7, has_standbys=True) as nodes:
+            first = nodes[0]
+            await self.type("raftkv feature-level 7 -a node1.example", "raftkv snapshot save backup -a node1.example")
+            self.assertEqual(first.request("PUT", "/v1/kv/old/k", b"v").status // 100, 2)
+            self.assertIn("_fill_ratio", metrics_of(first))
+            for step in steps_back_to("0.5.0"):
+                await self.type(*commands_in(step))
+            for node in nodes:
+                self.assertNotIn("_fill_ratio", metrics_of(node))
+                self.assertEqual((node.status()["feature_level"], node.status()["encryption"]["in_use"]), (7, ["k1"]))
+            with sync.KVClient(first.url, token=self.variables["RAFTKV_TOKEN"]) as client:
+                with client.cache("old/", start_within=60, fallback={}) as cache:
+                    self.assertEqual((cache.get("k"), cache.is_current), ("v", True))
+                await self.type("raftkv delete old/ --prefix --in-parts -a node1.example")
+                self.assertIsNone(client.get("old/k"))
+            restore = "raftkv snapshot restore backup --config node4.yaml"
+            await self.type(f"rm -r data/node4; PYTHONPATH=node1/installed {restore}")
+            await self.type("raftkv user set blue --etcd-namespace default -a node1.example")
 
     async def test_back_to_0_4(self) -> None:
         """The cluster leaves level 7, and keeps its settings, its encrypted engines and its tenant."""
@@ -85,11 +112,14 @@ class DowngradeGuideTests(OperatorTestCase):
         return nodes
 
     @asynccontextmanager
-    async def going_back(self, version: str, revision: str, *, level: int) -> AsyncIterator[list[Node]]:
+    async def going_back(
+        self, version: str, revision: str, *, level: int, has_standbys: bool = False
+    ) -> AsyncIterator[list[Node]]:
         """Build the wheel of a release, and yield a cluster under load; then check that the release has all data."""
         (self.folder / "raftkv").symlink_to(ROOT)
-        await self.type(commands_in(section("Releases"))[1].replace("0.4.0", version).replace("b7feff2", revision))
-        nodes = await self.start_with_former_member()
+        build = re.sub(r"-w raftkv-\S+", f"-w raftkv-{version}", commands_in(section("Releases"))[1])
+        await self.type(re.sub(r"@\w+", f"@{revision}", build))
+        nodes = await (self.start_with_standbys() if has_standbys else self.start_with_former_member())
         load = Load(nodes, writers=2, pause_seconds=0.1, token=self.add_tenant(nodes))
         try:
             await load.wait_for_writes(10)
@@ -105,22 +135,37 @@ class DowngradeGuideTests(OperatorTestCase):
             self.assertNotIn("Traceback", node.log())
         self.assert_same_state(nodes)
 
-    async def start_with_former_member(self) -> list[Node]:
-        """Start encrypted engines with the new settings, and let discovery drop ``node0``; return the others."""
-        names = NameServer(self)
-        peers = {f"node{number}": f"127.0.0.1:{free_port()}" for number in range(4)}
-        await self.type("raftkv keys create keys", *(f"install -D -m 600 keys {name}/raftkv.keys" for name in peers))
-        for name, engine in zip(peers, ("memory", "rocksdb", "lmdb", "rocksdb"), strict=True):
-            node = self.make_node(
-                name, peers=peers, engine=engine, foundingNeedsAllPeers=True, electionTimeout=2, heartbeatInterval=0.2
-            )
+    async def make_machines(self, names: NameServer, peers: dict[str, str], engines: dict[str, str]) -> None:
+        """Configure nodes with encrypted engines and the new settings. Those that are not among the peers join."""
+        await self.type("raftkv keys create keys", *(f"install -D -m 600 keys {name}/raftkv.keys" for name in engines))
+        for name, engine in engines.items():
+            place = {"peers": peers, "foundingNeedsAllPeers": True} if name in peers else {}
+            node = self.make_node(name, engine=engine, electionTimeout=2, heartbeatInterval=0.2, **place)
             keys = str(self.folder / name / "raftkv.keys")
             node.configure(**NEW_SETTINGS, **{"discovery.source": names.source, "encryption.keyFile": keys})
+
+    async def start_with_former_member(self) -> list[Node]:
+        """Start four nodes, and let discovery drop ``node0``; return the others."""
+        names = NameServer(self)
+        peers = {f"node{number}": f"127.0.0.1:{free_port()}" for number in range(4)}
+        await self.make_machines(names, peers, dict(zip(peers, ("memory", "rocksdb", "lmdb", "rocksdb"), strict=True)))
         gone, *nodes = self.nodes
-        names.publish(**{port: [getattr(node, f"{port}_port") for node in nodes] for port in ("http", "rpc", "raft")})
+        publish(names, nodes)
         self.start_machines(str(ROOT))
         self.assertEqual(gone.stop(), 0)
         self.wait_until(lambda: any(each.get("former") for each in members(nodes[0])), "a former member", 120)
+        return nodes
+
+    async def start_with_standbys(self) -> list[Node]:
+        """Let ``node1`` to ``node3`` replace the three founders, which keep running; return the new nodes."""
+        names = NameServer(self)
+        peers = {f"node{number}": f"127.0.0.1:{free_port()}" for number in (4, 5, 6)}
+        engines = {"node1": "rocksdb", "node2": "lmdb", "node3": "memory"} | dict.fromkeys(peers, "memory")
+        await self.make_machines(names, peers, engines)
+        publish(names, self.nodes)
+        self.start_machines(str(ROOT))
+        nodes = self.nodes[:3]
+        self.wait_until(lambda: sum("standby" in each for each in members(nodes[0])) == 3, "three standbys", 120)
         return nodes
 
     def add_tenant(self, nodes: list[Node]) -> str:

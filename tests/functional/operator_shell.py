@@ -25,6 +25,7 @@ sudo() {
         "/opt/raftkv/bin/pip uninstall -y raftkv") node_command uninstall; rm -r installed ;;
         "/opt/raftkv/bin/pip install "*) shift 2; python3 -m pip install --no-deps --target installed "$@" ;;
         "/opt/raftkv/bin/raftkv "*) shift; raftkv "${@#/etc/raftkv/}" ;;
+        "curl "*) shift; curl "${@/#"/var/lib/raftkv"/../data/$host}" ;;
         *) echo "unknown: sudo $*" >&2; return 1 ;;
     esac
 }
@@ -39,8 +40,12 @@ def section(heading: str) -> str:
 
 
 def release_notes(heading: str) -> str:
-    """Return a section of ``NEWS.rst``, with its code marked as in Markdown."""
-    text = (ROOT / "NEWS.rst").read_text().split(f"\n{heading}\n")[1]
+    """Return a section of ``NEWS.rst`` or of the next release's draft, with its code marked as in Markdown."""
+    text = (ROOT / "NEWS.rst").read_text()
+    if f"\n{heading}\n" not in text:
+        draft = [sys.executable, "-m", "towncrier", "build", "--draft", "--version", "next"]
+        text = subprocess.run(draft, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    text = text.split(f"\n{heading}\n")[1]
     text = re.split(r"\n.+\n[-=]{3,}\n", text)[0].replace("``", "`")
     return re.sub(r"\.\. code-block:: (\w+)\n\n((?: +.*\n)+)", r"```\1\n\2```\n", text)
 
