@@ -114,7 +114,7 @@ class _Trial:
         act()
         seconds = time.monotonic() - began
         _settle(servers)
-        used = max(each.cpu_seconds() - before[each] for each in servers)
+        used = max([0.0, *(each.cpu_seconds() - before[each] for each in servers)])  # an ended one reports none
         figures = {"pause_ms": 1000 * self.longest_turn(), "seconds": seconds, "cpu_seconds": used}
         self.report(name, figures | dict(crowd.errors))
         if crowd.errors:

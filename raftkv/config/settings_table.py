@@ -132,7 +132,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="http_hosts",
         kind=HostNames(),
         derived="none",
-        doc="Names by which [browsers](security.md#browsers) may reach an open cluster on a loopback address.",
+        doc="Names by which [browsers](security.md#browsers) may reach a loopback address without authentication.",
     ),
     Setting(
         key="controlSocket",
@@ -492,8 +492,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="auth.etcdOpenAccounts",
         field="etcd_open_accounts",
         kind=Boolean(),
-        doc="Whether any client of etcd's API can manage accounts, and so become an administrator, while the cluster "
-        "is open.",
+        doc="Whether any client of etcd's API can manage accounts, and so become an administrator, while "
+        "authentication is off.",
     ),
     Setting(
         key="auth.minPasswordLength",
