@@ -52,6 +52,7 @@ class _Period:
     seconds: float = 0.0  # once it has ended
     served: int = 0
     late_count: int = 0
+    waiting_connections: int = 0  # at its last late request; the one that ends it may belong to a later burst
     has_unread: bool = False  # whether a late request has waited in its connection for more than a period
     late_seconds: dict[int | None, float] = field(default_factory=lambda: defaultdict(float))  # sums, by connection
     fastest_seconds: list[float] = field(default_factory=lambda: [inf, inf])  # of a successful read, and write
@@ -112,6 +113,7 @@ class OverloadControl:
         if wait_seconds <= self._limit_seconds:
             return False
         self._period.late_count += count
+        self._period.waiting_connections = self._scheduler.waiting_requests
         self._period.has_unread |= waited_seconds > self._period_seconds
         self._period.late_seconds[connection] += count * wait_seconds
         if now >= self._overload_ends or passes():
@@ -197,7 +199,7 @@ class OverloadControl:
             return is_overloaded and is_shared
         if period.slowest_seconds <= self._usual_seconds + self._period_seconds and not period.has_unread:
             return False  # the store may be waiting for its leader
-        self._late.append((total_seconds / period.late_count, self._pending, self._scheduler.waiting_requests))
+        self._late.append((total_seconds / period.late_count, self._pending, period.waiting_connections))
         waits, counts, unread = zip(*self._late, strict=True)
         if len(waits) < _LATE_PERIODS or waits[-1] < waits[0] - _SHRINKING_SHARE * self._limit_seconds:
             return False

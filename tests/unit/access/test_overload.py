@@ -113,3 +113,11 @@ class UnreadRequestTests(OverloadTests):
         self.unread += [(self.now, connection) for connection in range(4 * CAPACITY)]
         self.assertGreater(max(self.offer(5, 100, 100)), 3.9)
         self.assertEqual(self.control.refused, 0)
+
+    def test_next_burst(self):
+        """A burst is not taken for the growth of the one before, whose last period it ends."""
+        self.has_many_connections = True
+        for size in range(CAPACITY, 3 * CAPACITY, CAPACITY // 5):
+            self.unread += [(self.now, connection) for connection in range(size)]
+            self.offer(4)
+        self.assertEqual(self.control.refused, 0)
