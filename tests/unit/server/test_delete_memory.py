@@ -25,7 +25,6 @@ from raftkv.kvstore.commands import (
     revoke,
     transaction,
 )
-from raftkv.server.delete_room import DeleteRooms
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster, simulated_engine
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine, SimulatedTable
@@ -90,7 +89,7 @@ class DeleteTestCase(TrioTestCase):
         step_keys=500,
         step_seconds=0.02,
     )
-    history = {"states_history_bytes": True}  # noqa: RUF012
+    history = {"history_max_bytes": 60 * MIB}  # noqa: RUF012
     engines = dict.fromkeys(NAMES, "rocksdb")
     limits = dict.fromkeys(NAMES, LIMIT_BYTES)
 
@@ -334,6 +333,8 @@ class SlowCommitTests(DeleteTestCase):
 
     def test_no_compaction_comes(self):
         """The leader may not count a node, as one of 0.5.0 does not. That node commits after a while all the same."""
+        from raftkv.server.delete_room import DeleteRooms  # the other tests can also be run with that release
+
         self.patch(DeleteRooms, "_of_followers", lambda rooms: [])
         self.fill(range(1500))
         self.run_for(3)
