@@ -73,6 +73,14 @@ class NewClusterTests(LabelTestCase):
             self.restart(name)
         self.assertEqual((self.lock("a", DEFAULT), self.level()), ("web-1:42", TENANCY_LEVEL))
 
+    def test_disk_error(self) -> None:
+        """A node stops if its disk fails while it removes the file that marks the cluster as new."""
+        name = next(name for name in self.nodes if name != self.cluster.leader())
+        self.cluster.nodes[name].disk.fail_next("remove", NEW_FILE)
+        self.expect(200, "POST /v1/locks/a", DEFAULT, body={"ttl": 600}, node=self.leader)
+        self.advance(1)
+        self.assertIsNone(self.cluster.nodes[name].life)
+
     def test_leader_that_has_joined(self) -> None:
         """A node that joins a new cluster knows that it is new."""
         self.replace_disk("n3")
