@@ -197,8 +197,9 @@ class Calls(KeyCalls):
         :param ttl: seconds after which the key is deleted if this program stops.
         :param timeout: seconds for each of the calls; ``None``: the client's.
         :param start_within: the longest wait of the start, in seconds. If the key is not set by then, or the client is
-            refused, the block begins, and the key is set in the background. The end of the block then waits only
-            briefly for the cluster, and does not fail. ``None``: both fail like a call.
+            refused, the block begins, and the key is set in the background. After a failed attempt, another
+            program's value stays until it is deleted or expires. The end of the block waits only briefly for the
+            cluster, and does not fail. ``None``: both fail like a call.
         """
         return RegistrationProgram(self._engine, key, value, ttl=ttl, timeout=timeout, start_within=start_within)
 

@@ -19,6 +19,7 @@ from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.grants import give_back, see_through, take
 from raftkv.client.programs.recovery import Recovery, Start
+from raftkv.client.remedies import Remedy, remedy_of
 from raftkv.client.results import NotReached, UnexpectedAnswer, key_bytes, value_bytes
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.runtime import Flag
@@ -356,6 +357,7 @@ class RegistrationProgram:
         self._what = f"the registration of {decode_key(self._key)!r}"
         self._lease = LeaseProgram(engine, ttl, timeout=timeout)
         self._was_set = False  # in this block
+        self._is_first_attempt = True  # only that replaces another registration; a later one could meet a newer one
         self._process = this_process()
         self._stop = Flag()
         self._stop.set()
@@ -367,7 +369,7 @@ class RegistrationProgram:
             raise Conflict("the key is registered already; make another registration")
         self._stop, self._over = Flag(), Flag()
         self._lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
-        self._was_set = False
+        self._was_set, self._is_first_attempt = False, True
         self._process = this_process()
         try:
             if self._start_within is None:
@@ -424,10 +426,14 @@ class RegistrationProgram:
                     if start is not None:
                         start.end()
                 except (RaftKVError, RuntimeError) as error:  # the latter if no thread can be started
+                    self._is_first_attempt = False
                     is_due = not isinstance(error, LeaseNotFound)
                     if not is_due:
                         is_missing = False  # wait until the keeper notices it too; the next check gets a new lease
                     elif start is not None and start.end(error):
+                        return
+                    elif not self._was_set and isinstance(error, RaftKVError) and remedy_of(error) is Remedy.PROGRAM:
+                        recovery.ended(error)  # the start would have raised it
                         return
                     if not stop.is_set:
                         await recovery.pause(error, stop)
@@ -451,8 +457,6 @@ class RegistrationProgram:
             else:
                 self._lease = lease
             return True
-        if not self._was_set:
-            return True
         # A stale read is enough, because the write has a condition.
         read = operations.get_record(self._key, Reading("stale"))
         return await self._engine.call(read, timeout_seconds=self._timeout, stop=stop) is None
@@ -463,10 +467,10 @@ class RegistrationProgram:
         return lease
 
     async def _set(self, stop: Flag | None = None) -> None:
-        """Set the key. Only the first write replaces another registration."""
+        """Set the key; after the first attempt, only if it does not exist."""
         await self._engine.call(
-            operations.put(self._key, self._value, 0 if self._was_set else None, self._lease.kept.id),
+            operations.put(self._key, self._value, None if self._is_first_attempt else 0, self._lease.kept.id),
             timeout_seconds=self._timeout,
             stop=stop,
         )
-        self._was_set = True
+        self._was_set, self._is_first_attempt = True, False

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client import StaleCache, results
+from raftkv.client.programs import lease_program
 from raftkv.client.remedies import REMEDIES, Remedy, remedy_of
 from raftkv.client.reporting import Reporter
 from raftkv.client.retry import Backoff, RetryPolicy
@@ -331,17 +332,40 @@ class RegisterStartTests(RefusalTestCase):
         self.assertEqual((self.value("services/s/i"), self.warnings), (None, []))
 
     def test_refused(self) -> None:
-        """The block begins despite any refusal, and the key then replaces an older registration."""
+        """The block begins despite any refusal, and the key is set after the repair."""
         for error in (*FULL, *NO_ACCESS):
-            self.put("k", "older")
             self.refuse(error)
             self.fails(type(error), self.entering(self.client.register("k", "v")))
             registration = self.client.register("k", "v", ttl=90, start_within=90)
             self.enter(registration)
             self.repair_after_attempts()
-            self.cluster.wait_for(lambda: b"v" in self.cluster.store.get(b"k"))
+            self.cluster.wait_for(lambda: self.cluster.store.get(b"k"))
             self.leave(registration)
             self.assert_logged_once(f"the registration of 'k' is refused, and is tried again: {error}")
+
+    def test_first_attempt_replaces(self) -> None:
+        """The first attempt replaces an older registration, also if the block has begun before it."""
+        self.put("k", "older")
+        registration = self.client.register("k", "v", ttl=90, start_within=0)
+        self.enter(registration)
+        self.cluster.wait_for(lambda: b"v" in self.cluster.store.get(b"k"))
+        self.leave(registration)
+
+    def test_newer_registration_stays(self) -> None:
+        """A later attempt leaves the key to an instance that has registered meanwhile, and sets it after its end."""
+        self.patch(lease_program, "_CHECK_SECONDS", 0.01)
+        self.refuse(errors.Unauthenticated())
+        registration = self.client.register("k", "v", ttl=90, start_within=90)
+        self.enter(registration)
+        self.put("k", "newer")
+        checks: list[Request] = []
+        self.cluster.before = {"GET /v1/kv/k": checks.append}
+        self.cluster.wait_for(lambda: checks)
+        self.assertEqual(self.value("k"), "newer")
+        self.cluster.apply(commands.delete(b"k"))
+        self.cluster.wait_for(lambda: self.cluster.store.get(b"k"))
+        self.assertEqual(self.value("k"), "v")
+        self.leave(registration)
 
     def test_no_leader(self) -> None:
         """The block begins without a leader, and can end before it had a lease."""
@@ -371,6 +395,20 @@ class RegisterStartTests(RefusalTestCase):
 
         self.cluster.before["PUT /v1/kv/k"] = too_large
         self.fails(errors.TooLarge, self.entering(self.client.register("k", "v", start_within=90)))
+        self.assertEqual(self.cluster.store.lease_count, 0)
+
+    def test_late_mistake(self) -> None:
+        """If the value turns out to be too large after the start, the registration ends with a warning."""
+
+        def too_large(_: Request) -> None:
+            raise errors.TooLarge("value")
+
+        self.refuse(errors.Unauthenticated())
+        registration = self.client.register("k", "v", start_within=90)
+        self.enter(registration)
+        self.cluster.before = {"PUT /v1/kv/k": too_large}
+        self.cluster.wait_for(lambda: "the registration of 'k' has ended with TooLarge: value" in self.warnings)
+        self.leave(registration)
         self.assertEqual(self.cluster.store.lease_count, 0)
 
 
