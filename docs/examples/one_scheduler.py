@@ -33,6 +33,7 @@ def start_scheduler(client, add_jobs):
                 scheduler.start()
                 while not (leadership.lost or stopping.wait(0.1)):
                     pass
+                scheduler.remove_all_jobs()  # shutdown() does not wait for a job that is being started
                 scheduler.shutdown(wait=not leadership.lost)
             if not leadership.lost:
                 leadership.resign()

@@ -126,6 +126,28 @@ class SchedulerTests(FunctionalTestCase):
             stop()
         self.assertEqual(([each for each in schedulers if each.running], errors), ([], []))
 
+    def test_stop_while_planning(self) -> None:
+        """A scheduler that is stopped while it starts a job for the last time ends without an error."""
+        self.start_node()
+        errors: list[object] = []
+        self.patch(threading, "excepthook", errors.append)
+        planning = threading.Event()
+
+        def add_jobs(scheduler: Any, leadership: Any) -> None:
+            class Slow(type(scheduler.add_job(list).trigger)):
+                def get_next_fire_time(self, previous_fire_time: Any, now: Any) -> Any:
+                    if previous_fire_time:
+                        planning.set()
+                        time.sleep(0.5)
+                    return super().get_next_fire_time(previous_fire_time, now)
+
+            scheduler.add_job(list, Slow(), misfire_grace_time=None)
+
+        stop = self.start_scheduler(add_jobs)
+        self.wait_until(planning.is_set, "the job")
+        stop()
+        self.assertEqual(errors, [])
+
     def test_rhythm(self) -> None:
         """Each leader plans a job with an interval for the same times. A job's own start date is kept."""
         self.start_node()
