@@ -99,12 +99,12 @@ class Scheduler:
             self._begin_timing()
         return False
 
-    def add(self, step: Step, lane: Lane = Lane.OUTPUT) -> None:
-        """Run a step in one of the next turns."""
+    def add(self, step: Step, lane: Lane = Lane.OUTPUT, *, times: int = 1) -> None:
+        """Run a step in one of the next turns, so many times."""
         if not self._is_timing:
             self._begin_timing()
         self._steps_left = 0
-        self._lanes[lane].append((self._seconds(), step))
+        self._lanes[lane] += [(self._seconds(), step)] * times
 
     def run(self, step: Step, lane: Lane = Lane.OUTPUT) -> None:
         """Run a step at once if this turn has time left, or else in one of the next."""

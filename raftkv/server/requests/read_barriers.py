@@ -9,9 +9,11 @@ No read sees a state older than one that this node has reported, see ``docs/deci
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from math import inf
 from typing import Final
 
@@ -129,7 +131,7 @@ class Reads:
         self._arrived: list[_Read] = []
         self._asked: dict[int, _Asked] = {}
         self._applying: dict[int, _Asked] = {}  # by the index that they wait for
-        self._postponed: dict[_Read, RaftKVError | None] = {}  # with their outcomes; they wait in the scheduler
+        self._postponed: deque[tuple[_Read, RaftKVError | None]] = deque()  # each has a step in the scheduler
         self._next_context = first_context
         self._reported = Position()  # which the state may not have reached
         # While it is unknown what was reported, as before this start: the first request whose index covers it.
@@ -280,8 +282,7 @@ class Reads:
             self._state_age.confirmed(waiting.asked_steady)
         if self._covering_context is not None and waiting.context >= self._covering_context:
             self._covering_context = None
-        for read in waiting.reads:
-            self._answer(read, None)
+        self._answer_in_turns(waiting.reads, None)
 
     def soft_state_changed(self, state: SoftState) -> None:
         """Repeat the pending requests with the new leader."""
@@ -347,14 +348,19 @@ class Reads:
             asked.reads = remaining(asked.reads, needs_leader=needs_leader, is_spared=is_spared)
         # Last, since a callback may start the next read of its connection.
         for read, error in expired:
+            self._answer_in_turns([read], error)
+
+    def _answer_in_turns(self, reads: list[_Read], error: RaftKVError | None) -> None:
+        """Answer as many reads as this turn has time for, and postpone the others together."""
+        for number, read in enumerate(reads):
+            if self._scheduler.must_wait():
+                self._postponed.extend(zip(reads[number:], repeat(error)))
+                self._scheduler.add(self._answer_postponed, times=len(reads) - number)
+                return
             self._answer(read, error)
 
-    def _answer(self, read: _Read, error: RaftKVError | None, has_waited: bool = False) -> None:
+    def _answer(self, read: _Read, error: RaftKVError | None) -> None:
         if read.answered:
-            return
-        if not has_waited and self._scheduler.must_wait():
-            self._postponed[read] = error
-            self._scheduler.add(partial(self._answer_postponed, read))
             return
         read.answered = True
         self._pending -= 1
@@ -364,14 +370,14 @@ class Reads:
             # A failing callback must not affect other callers.
             self._log.failure("the receiver of a read barrier failed")
 
-    def _answer_postponed(self, read: _Read) -> None:
+    def _answer_postponed(self) -> None:
         """A later state is as good as the confirmed one, unless it is half changed or being replaced."""
-        error = self._postponed.pop(read)
+        read, error = self._postponed.popleft()
         if error is None and not self._state_machine.is_readable:
             self._arrived.append(read)
             self._wake()
         else:
-            self._answer(read, error, has_waited=True)
+            self._answer(read, error)
 
     # -- stopping ------------------------------------------------------------------------------------------------
 
@@ -387,10 +393,10 @@ class Reads:
         """Fail all pending reads. Later ones are accepted."""
         # An older state may replace this one, whose revision may be wrong.
         self._reported = max(self._reported, Position(self._state_machine.store.applied_index))
-        self._postponed = {read: error or reason() for read, error in self._postponed.items()}
+        self._postponed = deque((read, error or reason()) for read, error in self._postponed)
         waiting = list(self._arrived)
         for asked in (*self._applying.values(), *self._asked.values()):
             waiting.extend(asked.reads)
         self._arrived, self._applying, self._asked = [], {}, {}
         for read in waiting:
-            self._answer(read, reason())
+            self._answer_in_turns([read], reason())
