@@ -336,6 +336,8 @@ def _change(
             size_bytes += len(value)
         if size_bytes >= _BATCH_BYTES:
             database.write(batch)
+            # A write that waits for a free buffer does not notice that the disk is full, and never returns.
+            _wait_while(database, partial(_property, database, "num-immutable-mem-table"))
             batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
     database.write(batch)
     database.flush(True)
@@ -400,13 +402,14 @@ def _property(database: Any, name: str) -> int:
     return int(database.property_value(f"rocksdb.{name}"))
 
 
+def _wait_while(database: Any, condition: Callable[[], object]) -> None:
+    """Wait for RocksDB's threads, unless one has failed; the next write raises that error."""
+    while condition() and not _property(database, "background-errors"):
+        time.sleep(_POLL_SECONDS)
+
+
 def _wait_for_compactions(database: Any) -> None:
-    number = partial(_property, database)
-
-    def wait_while(condition: Callable[[], object]) -> None:
-        while condition() and not number("background-errors"):
-            time.sleep(_POLL_SECONDS)
-
+    number, wait_while = partial(_property, database), partial(_wait_while, database)
     database.set_options({"disable_auto_compactions": "false"})
     end = time.monotonic() + _COMPACTION_SECONDS
     wait_while(lambda: time.monotonic() < end and (number("compaction-pending") or number("num-running-compactions")))

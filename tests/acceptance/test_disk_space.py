@@ -5,14 +5,26 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import subprocess
+import sys
 import time
 
 from tests.functional.etcdctl import EtcdctlTestCase
-from tests.functional.processes import Node
+from tests.functional.processes import FunctionalTestCase, Node, environment
 from tests.functional.smalldisk import SmallDisk
 
 MIB = 1024 * 1024
 VALUE_BYTES = 200_000
+
+# Fills RocksDB's buffers faster than it can write them.
+_LARGE_TABLE = """
+import os, sys
+from raftkv.engine.rocksdb_engine import RocksEngine
+
+os.makedirs(sys.argv[1] + "/engine", exist_ok=True)
+value = os.urandom(200_000)
+RocksEngine(sys.argv[1]).write("table", "", ((b"%08d" % number, value) for number in range(2000)))
+"""
 
 
 class MemorySpaceTests(EtcdctlTestCase):
@@ -106,3 +118,13 @@ class RocksSpaceTests(MemorySpaceTests):
 
 class LmdbSpaceTests(RocksSpaceTests):
     engine = "lmdb"
+
+
+class LargeTableTests(FunctionalTestCase):
+    def test_no_room(self) -> None:
+        """A table that fills the disk fails, also if RocksDB's next buffer is full before its first one is written."""
+        node = self.make_node()
+        self.addCleanup(SmallDisk(node, "60m").remove)
+        command = [sys.executable, "-c", _LARGE_TABLE, str(node.data_dir)]
+        done = subprocess.run(command, env=environment({}), capture_output=True, text=True, timeout=30, check=False)
+        self.assertIn("NoRoom", done.stderr)
