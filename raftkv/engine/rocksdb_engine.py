@@ -335,9 +335,10 @@ def _change(
             batch.put(key, value)
             size_bytes += len(value)
         if size_bytes >= _BATCH_BYTES:
+            past_errors = _property(database, "background-errors")  # a recovery does not reset this count
             database.write(batch)
             # A write that waits for a free buffer does not notice that the disk is full, and never returns.
-            _wait_while(database, partial(_property, database, "num-immutable-mem-table"))
+            _wait_while(database, partial(_property, database, "num-immutable-mem-table"), past_errors)
             batch, size_bytes = rocksdict.WriteBatch(raw_mode=True), 0
     database.write(batch)
     database.flush(True)
@@ -402,9 +403,9 @@ def _property(database: Any, name: str) -> int:
     return int(database.property_value(f"rocksdb.{name}"))
 
 
-def _wait_while(database: Any, condition: Callable[[], object]) -> None:
+def _wait_while(database: Any, condition: Callable[[], object], past_errors: int = 0) -> None:
     """Wait for RocksDB's threads, unless one has failed; the next write raises that error."""
-    while condition() and not _property(database, "background-errors"):
+    while condition() and _property(database, "background-errors") == past_errors:
         time.sleep(_POLL_SECONDS)
 
 

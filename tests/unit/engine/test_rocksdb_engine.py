@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -27,7 +27,7 @@ if find_spec("rocksdict") is None:
 else:
     import rocksdict
 
-    from raftkv.engine.rocksdb_engine import RocksEngine, engine_error
+    from raftkv.engine.rocksdb_engine import RocksEngine, _change, engine_error
 
 
 class TableTests(SynchronousTestCase):
@@ -184,3 +184,32 @@ class JobProcessTests(SynchronousTestCase):
     def test_cancelled(self) -> None:
         """The process of a cancelled job is killed."""
         self.assertIn("status -9", str(self.assertRaises(SnapshotFailed, self.engine.run, self.job, lambda: True)))
+
+
+class _RecoveredDatabase:
+    """Has recovered from a failed flush. Each write fills a buffer, which is flushed after two polls."""
+
+    def __init__(self) -> None:
+        self.stalled_writes = 0
+        self._polls_left = 0
+
+    def write(self, batch: object) -> None:
+        self.stalled_writes += bool(self._polls_left)
+        self._polls_left = 2
+
+    def property_value(self, name: str) -> str:
+        if name == "rocksdb.background-errors":
+            return "1"
+        self._polls_left = max(0, self._polls_left - 1)
+        return str(self._polls_left)
+
+    def __getattr__(self, name: str) -> Callable[..., None]:
+        return lambda *_: None
+
+
+class StallTests(SynchronousTestCase):
+    def test_after_recovery(self) -> None:
+        """Writes wait for a free buffer also after a recovery, which does not reset RocksDB's count of errors."""
+        database = _RecoveredDatabase()
+        _change(database, [(b"%d" % number, bytes(2**20)) for number in range(3)], bool)
+        self.assertEqual(database.stalled_writes, 0)
