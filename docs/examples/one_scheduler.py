@@ -33,7 +33,8 @@ def start_scheduler(client, add_jobs):
                 scheduler.start()
                 while not (leadership.lost or stopping.wait(0.1)):
                     pass
-                scheduler.remove_all_jobs()  # shutdown() does not wait for a job that is being started
+                scheduler.pause()
+                scheduler.get_jobs()  # waits for a job that is being started, unlike shutdown()
                 scheduler.shutdown(wait=not leadership.lost)
             if not leadership.lost:
                 leadership.resign()

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from datetime import UTC, datetime
+from importlib import import_module
 from typing import Any
 
 from raftkv.client.sync import KVClient
@@ -147,6 +148,23 @@ class SchedulerTests(FunctionalTestCase):
         self.wait_until(planning.is_set, "the job")
         stop()
         self.assertEqual(errors, [])
+
+    def test_stored_jobs_stay(self) -> None:
+        """A scheduler that stops leaves the jobs in a persistent store to the next leader."""
+        self.start_node()
+        stores: list[Any] = []
+
+        def add_jobs(scheduler: Any, leadership: Any) -> None:
+            store = import_module("apscheduler.jobstores.memory").MemoryJobStore()
+            store.shutdown = lambda: None  # like a database, it keeps its jobs
+            scheduler.add_jobstore(store)
+            scheduler.add_job(list, "interval", days=1, id="report")
+            stores.append(store)
+
+        stop = self.start_scheduler(add_jobs)
+        self.wait_until(lambda: stores, "the election")
+        stop()
+        self.assertEqual([job.id for job in stores[0].get_all_jobs()], ["report"])
 
     def test_rhythm(self) -> None:
         """Each leader plans a job with an interval for the same times. A job's own start date is kept."""
