@@ -41,7 +41,7 @@ MUTANTS = (
     _mutant(
         "postponed-read-outlasts-interruption",
         "A read that waits for a turn fails like other pending reads.",
-        Edit(READS, "{read: error or reason() for", "{read: error for"),
+        Edit(READS, "(read, error or reason()) for", "(read, error) for"),
         "tests.unit.server.test_reads",
     ),
     _mutant(
