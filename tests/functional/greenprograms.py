@@ -11,10 +11,13 @@ import resource
 import socket
 import sys
 import warnings
+from types import ModuleType
 from typing import Any
 
 LIBRARY, WHEN = sys.argv[1:]
 warnings.simplefilter("ignore")  # gevent warns of a late patch, and eventlet of its own end
+# eventlet imports this through dnspython if httpx2 is installed, and then prints an error about it when it patches.
+sys.modules["truststore"] = ModuleType("truststore")
 green: Any = importlib.import_module(LIBRARY)
 
 
