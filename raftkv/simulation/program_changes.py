@@ -9,11 +9,12 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from twisted.python.failure import Failure
 
-from raftkv.errors import RaftKVError
+from raftkv.errors import RaftKVError, RequestTimeout
 from raftkv.kvstore.commands import set_alarm
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.simulation.checked_cluster import CheckedCluster
@@ -144,11 +145,23 @@ class Downgrade:
     def _carry_out(self, step: Callable[[str, Callable[[Any], None]], None], names: list[str], what: str) -> None:
         """Require that a step succeeds on each of these nodes."""
         answers: list[Any] = []
+
+        def answered(name: str, answer: Any) -> None:
+            # Lowering the level scans the history, which with slow steps can outlast the request.
+            if isinstance(answer, RequestTimeout) and self._is_applying(name):
+                step(name, partial(answered, name))
+            else:
+                answers.append(answer)
+
         for name in names:
-            step(name, answers.append)
+            step(name, partial(answered, name))
         self._liveness.require(lambda: len(answers) == len(names), what)
         if errors := [answer for answer in answers if isinstance(answer, Exception)]:
             raise errors[0]
+
+    def _is_applying(self, name: str) -> bool:
+        life = self._cluster.nodes[name].life
+        return life is not None and life.replica is not None and life.replica.state().is_applying
 
     def _clear_alarms(self, name: str, done: Callable[[Any], None]) -> None:
         commands = [set_alarm(*alarm, active=False) for alarm in sorted(self._cluster.replay.reference.alarms)]

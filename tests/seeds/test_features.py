@@ -79,6 +79,10 @@ class RunTests(SynchronousTestCase):
         self.patch(DelayedKeepalives, "tick", lambda keepalives, now: None)
         assert_caught(self, partial(run_seed, features=["long-commands"]), "renewed lease lost")
 
+    def test_slow_downgrade(self) -> None:
+        """A downgrade succeeds although lowering the level takes longer than its request may."""
+        self.assertFalse(run_seed(2012313199).failure)
+
     def test_batched_keepalives(self) -> None:
         """Leases survive faults if keepalives wait for writes."""
         # The simulated load is light, and its leases are short.
