@@ -17,9 +17,9 @@ class ShortTurnTests(SynchronousTestCase):
         self.patch(scheduler, "TURN_STEPS", 0)  # each lane still gets one
         self.lanes, add = [], Scheduler.add
 
-        def counting(own, step, lane=scheduler.Lane.OUTPUT):
+        def counting(own, step, lane=scheduler.Lane.OUTPUT, **options):
             self.lanes.append(lane)
-            add(own, step, lane)
+            add(own, step, lane, **options)
 
         self.patch(Scheduler, "add", counting)
 
