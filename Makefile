@@ -61,7 +61,7 @@ $(VENV)/.docs: $(VENV)/.created
 	@touch $@
 
 $(VENV)/.installed: $(VENV)/.created
-	@$(call install,--editable '.[dev]')
+	@$(call install,--no-compile --editable '.[dev]')
 	@touch $@ $(VENV)/.product $(VENV)/.tests $(VENV)/.docs
 
 cluster: $(VENV)/.product ## Run a cluster of three nodes on this machine until Ctrl-C
