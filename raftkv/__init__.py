@@ -3,7 +3,7 @@
 import importlib
 import os
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 
 def _check_distributions(folder: str) -> None:

@@ -1,1 +1,0 @@
-Commands that people guess, such as ``raftkv backup``, ``auth enable`` and ``token revoke``, suggest the right one.

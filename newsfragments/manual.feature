@@ -1,1 +1,0 @@
-The manual shows how to copy backups to S3 with rclone, rotate a token, look up a Python exception, and turn on debug logs.
