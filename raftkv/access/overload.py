@@ -106,7 +106,7 @@ class OverloadControl:
         if (now := self._seconds()) >= self._cohort_ends:
             self._advance(now)
         if waited_seconds < self._scheduler.waited_seconds:
-            waited_seconds = self._scheduler.waited_seconds
+            waited_seconds = max(waited_seconds, self._scheduler.count_request())
         wait_seconds = waited_seconds
         if (queued := self._pending - self.few_requests) > 0:
             wait_seconds += max(0.0, max(self._age_seconds, queued * self._service_seconds) - self._usual_seconds)

@@ -150,13 +150,13 @@ class NodeReactor(EPollReactor):
             except Exception:
                 self._node_log.failure("error in a function passed to call_after_events")
 
-    def _postpone(self, selectable: Any, descriptor: int, event: int, place: Any) -> None:
+    def _postpone(self, selectable: Any, descriptor: int, event: int, place: Place) -> None:
         """Leave the input in its socket, which is not polled meanwhile: each poll would report all that wait."""
-        self._poller.modify(descriptor, select.EPOLLONESHOT)  # a hang-up cannot be masked, but is reported only once
+        if event & (_EPOLLIN | _EPOLLOUT):  # a hang-up cannot be masked; it is reported once after each such call
+            self._poller.modify(descriptor, select.EPOLLONESHOT)
         self._postponed[selectable] = self._postponed.get(selectable, 0) | event
         if not place.is_waiting:
-            place.is_waiting = True
-            self._scheduler.add(partial(self._resume, selectable, descriptor, place), place.lane)
+            self._scheduler.add_event(partial(self._resume, selectable, descriptor, place), place)
 
     def _resume(self, selectable: Any, descriptor: int, place: Place) -> None:
         """Handle a postponed event, as far as its transport still reads or writes."""

@@ -27,6 +27,7 @@ from raftkv.errors import ProtocolViolation, brief
 from raftkv.protocols.object_weight import ObjectWeight
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.silence import CHECK_SECONDS, Silence, seconds_to_next_check
+from raftkv.transport.scheduler import place_of
 from raftkv.transport.sending import receive_at_once, send_at_once, set_up_socket
 
 KIB: Final = 1024
@@ -494,6 +495,9 @@ class MessageLineReceiver(Protocol):
         """
         partial_bytes = self._received_bytes - self._complete_bytes
         beginning = len(data) - partial_bytes
+        # A message that begins in the last read of another one has yet to wait for its turn.
+        is_first = self._partial_since == _NEVER
+        place_of(self.transport).expects_remainder = partial_bytes > 0 and (is_first or not completed)
         if not partial_bytes:
             self._partial_since = _NEVER
         elif completed or self._partial_since == _NEVER:

@@ -18,6 +18,7 @@ from typing import Final, TypeVar
 UNTIMED_STEPS: Final = 32  #: between two turns that are timed, so that a quiet node does not read the clock
 TURN_STEPS: Final = 256  #: also bounds the work that steps leave to the end of their turn, such as sending
 TURN_SECONDS: Final = 0.02
+SPARED_REQUESTS: Final = 4  #: of one read in a lane with a strict order, whose wait is no reason to refuse them
 
 Step = Callable[[], object]
 _Item = TypeVar("_Item")
@@ -28,8 +29,9 @@ class Lane(IntEnum):
 
     OUTPUT = 0  #: responses, and other work that the node has begun
     RENEWALS = 1  #: events of connections that renew leases
-    ARRIVALS = 2  #: new connections, and their handshakes
-    REQUESTS = 3  #: events of all other connections
+    REMAINDERS = 2  #: further reads of a request or a handshake that has had its turn
+    ARRIVALS = 3  #: new connections, and their handshakes
+    REQUESTS = 4  #: events of all other connections
 
 
 @dataclass(slots=True)
@@ -38,10 +40,12 @@ class Place:
 
     :ivar lane: ``None`` if they never wait, like those of a socket without a place.
     :ivar is_waiting: whether an event waits, so that the connection only seems idle.
+    :ivar expects_remainder: whether the next event continues what the last read has left incomplete.
     """
 
     lane: Lane | None = Lane.REQUESTS
     is_waiting: bool = False
+    expects_remainder: bool = False
 
 
 def place_of(transport: object) -> Place:
@@ -79,11 +83,21 @@ class Scheduler:
         self._is_timing = False  # while a call of _end_turn or _take_turn is due
         self._turn_ends = 0.0
         self._steps_left = 0  # none while a step waits, so that later ones do not overtake it
+        self._spared_requests = 0  # that the running step has left
 
     @property
     def waiting_requests(self) -> int:
         """The number of connections whose input waits. Those that renew leases have other requests too."""
         return len(self._lanes[Lane.REQUESTS]) + len(self._lanes[Lane.RENEWALS])
+
+    def count_request(self) -> float:
+        """Count a request of the running step, and return the wait for which it may be refused.
+
+        In a strict order, a request waits for one read of each connection, whether those are served or refused. So
+        only the refusal of requests that pile up in a connection shortens the wait.
+        """
+        self._spared_requests -= 1
+        return self.waited_seconds if self._spared_requests < 0 else 0.0
 
     def must_wait(self, size: int = 1) -> bool:
         """Count a step, and return whether it has to be passed to :meth:`add`.
@@ -105,6 +119,15 @@ class Scheduler:
             self._begin_timing()
         self._steps_left = 0
         self._lanes[lane] += [(self._seconds(), step)] * times
+
+    def add_event(self, step: Step, place: Place) -> None:
+        """Let the event of a connection wait. The step has to reset ``is_waiting``."""
+        lane = place.lane or Lane.REQUESTS
+        # The shorter one, so that many large requests delay neither a handshake nor a keepalive.
+        if place.expects_remainder and len(self._lanes[Lane.REMAINDERS]) < len(self._lanes[lane]):
+            lane = Lane.REMAINDERS
+        place.is_waiting, place.expects_remainder = True, False
+        self.add(step, lane)
 
     def run(self, step: Step, lane: Lane = Lane.OUTPUT) -> None:
         """Run a step at once if this turn has time left, or else in one of the next."""
@@ -164,11 +187,13 @@ class Scheduler:
         """Run at least one step of a lane, and return how many have run."""
         queue, count, now = self._lanes[lane], 0, self._seconds()
         late_seconds = (lane is Lane.REQUESTS and self.max_wait_seconds()) or inf
+        spared_requests = 0 if lane is Lane.REQUESTS else SPARED_REQUESTS
         while queue and (not count or (count < max_steps and now <= ends)):
             # A refusal costs half as much as a small request. In strict order, there may be time for nothing else.
             takes_newest = count % 3 and now - queue[0][0] > late_seconds
             added, step = queue.pop() if takes_newest else queue.popleft()
             self.waited_seconds = now - added
+            self._spared_requests = spared_requests
             count += 1
             step()
             now = self._seconds()

@@ -73,6 +73,15 @@ def host_responds(transport: Any) -> bool:
     return bool(retransmits <= 1 and acknowledged_ms < _RECENT_MS) or (is_full and not retransmits)
 
 
+def has_peer_left(transport: Any) -> bool:
+    """Return whether the next read would find the end of a TCP connection."""
+    handle = _tcp_socket(transport)
+    try:
+        return handle is not None and not handle.recv(1, socket.MSG_PEEK)
+    except OSError as error:
+        return not isinstance(error, BlockingIOError)
+
+
 def _tcp_socket(transport: Any) -> socket.socket | None:
     handle = getattr(transport, "getHandle", lambda: None)()
     return handle if isinstance(handle, socket.socket) and handle.family != socket.AF_UNIX else None

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.tls import ssl_problem
-from raftkv.transport.scheduler import Scheduler
+from raftkv.transport.scheduler import Scheduler, place_of
 from raftkv.transport.sending import send_at_once
 
 _RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
@@ -149,6 +149,8 @@ class TlsConnection(Protocol):
         except ssl.SSLWantReadError:
             # Only the refusal of a renegotiation is written during a read. Nothing else would limit their number.
             self._has_ended = bool(self._outgoing.pending) and self.session.version() == "TLSv1.2"
+            if not parts:  # a part of a record, or the end of the handshake without the request that has waited for it
+                place_of(self.transport).expects_remainder = True
         except ssl.SSLError as error:
             self.error = error.with_traceback(None)
             self.fail(ssl_problem(error))
@@ -178,6 +180,7 @@ class TlsConnection(Protocol):
             self.handshake_done()
         except ssl.SSLWantReadError:
             self._flush()
+            place_of(self.transport).expects_remainder = True
         except ssl.SSLError as error:
             self.error = error.with_traceback(None)
             self.refuse(ssl_problem(error))

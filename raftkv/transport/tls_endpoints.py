@@ -30,7 +30,7 @@ from raftkv.transport.connection_facts import ConnectionFacts, host_of
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.scheduler import Lane, Place
-from raftkv.transport.sending import send_at_once, set_up_socket
+from raftkv.transport.sending import has_peer_left, send_at_once, set_up_socket
 from raftkv.transport.tls_connection import TlsBatch, TlsConnection, TlsRefusal
 
 PortKind = Literal["raft", "rpc", "http"]
@@ -153,15 +153,15 @@ class TlsListener:
 def pace_arrivals(port: Any) -> Any:
     """Let a listening port wait for the handshakes of its earlier connections, and return it.
 
-    Further clients then wait in the kernel's backlog, where their time limit has not begun.
+    Further clients then wait in the kernel's backlog, where the node's time limit has not begun.
     """
     if isinstance(port, FileDescriptor):
         port.place = Place(Lane.ARRIVALS)  # type: ignore[attr-defined]  # for the node's reactor
     return port
 
 
-def _new_place(kind: PortKind) -> Place:
-    return Place(None if kind == "raft" else Lane.REQUESTS)
+def _lane_on(kind: PortKind, lane: Lane) -> Lane | None:
+    return None if kind == "raft" else lane
 
 
 class _PlainConnection(Protocol):
@@ -175,7 +175,7 @@ class _PlainConnection(Protocol):
     def makeConnection(self, transport: Any) -> None:
         self._tls.plain.add(transport)
         transport.protocol = self._protocol
-        transport.place = _new_place(self._kind)
+        transport.place = Place(_lane_on(self._kind, Lane.REQUESTS))
         self._protocol.makeConnection(transport)
 
 
@@ -190,7 +190,7 @@ class _AcceptedConnection(_NodeConnection):
         self._kind = kind
         self._queue = queue
         self._is_plain = False
-        self.place = _new_place(kind)
+        self.place = Place(_lane_on(kind, Lane.ARRIVALS))
 
     def connectionMade(self) -> None:
         super().connectionMade()
@@ -209,9 +209,14 @@ class _AcceptedConnection(_NodeConnection):
             self._refuse_plain_text(data)
         else:
             self._is_plain = True
+            self.place.lane = _lane_on(self._kind, Lane.REQUESTS)
             self._cancel_timer()
             self._tls.plain.add(self.transport)
             self.protocol.dataReceived(data)
+
+    def handshake_done(self) -> None:
+        super().handshake_done()
+        self.place.lane = _lane_on(self._kind, Lane.REQUESTS)
 
     def write_before_open(self, data: bytes) -> None:
         if self._is_plain:
@@ -234,7 +239,11 @@ class _AcceptedConnection(_NodeConnection):
         self.loseWriteConnection()
 
     def _begin(self, data: bytes) -> None:
-        if not self.disconnecting:
+        if self.disconnecting:
+            return
+        if has_peer_left(self.transport):  # it has given up while it waited, and its next attempt is in the queue
+            self.abortConnection()
+        else:
             self.transport.resumeProducing()
             contexts = self._contexts
             self.begin_handshake(contexts.http if self._kind == "http" else contexts.listening, data, server_side=True)

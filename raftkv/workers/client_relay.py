@@ -27,6 +27,7 @@ from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, LinkEnd
 
 BODY_WAIT_SECONDS: Final = 0.02  #: many clients send headers and body separately; a slower request is relayed
 
+_LARGE_READ_BYTES: Final = 4096
 _MAX_BATCH_REQUESTS: Final = 256
 _MAX_BATCH_BYTES: Final = 256 * 1024
 _JSON_LINES: Final = header_lines(JSON)
@@ -75,8 +76,11 @@ class ClientRelay(Protocol):
         parser = self._link.parser
         request = parser is not None and not self._is_choked and parser.parse(self._input)
         if request is False:
+            if len(data) >= _LARGE_READ_BYTES:  # only the node knows where a request ends, and its window limits this
+                place_of(self.transport).expects_remainder = True
             self._relay()
         elif request is True:
+            place_of(self.transport).expects_remainder = True
             self._body_timer = self._body_timer or self._link.clock.callLater(BODY_WAIT_SECONDS, self._relay)
         else:
             if self._body_timer is not None:
@@ -234,7 +238,7 @@ class LinkToNode(LinkEnd[ClientRelay]):
         if self._batched_bytes + size_bytes > self._max_bytes:
             self._send_batches()
         self._batched_bytes += size_bytes
-        waited_seconds = self.scheduler.waited_seconds
+        waited_seconds = self.scheduler.waited_seconds and self.scheduler.count_request()
         key = peer, request.kind, waited_seconds and round(waited_seconds, 1)
         batch = self._batches.get(key)
         if batch is None:

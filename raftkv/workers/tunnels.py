@@ -89,8 +89,7 @@ class Tunnel:
             if not scheduler.must_wait():
                 self._pass_on(data)
                 return
-            self.place.is_waiting = True
-            scheduler.add(self._take_turn, self.place.lane or Lane.REQUESTS)
+            scheduler.add_event(self._take_turn, self.place)
         self._input.append(data)
         self._input_bytes += len(data)
         if self.site.count_buffered(self._input_bytes - len(data), self._input_bytes):

@@ -302,7 +302,10 @@ class GrpcConnection(Protocol):
 
     def _limit_input(self) -> None:
         before_bytes = self._counted_bytes
-        if not (limit := self._count_input()):
+        limit = self._count_input()
+        if self._counted_bytes != before_bytes:  # if it has shrunk, the next request has yet to wait for its turn
+            self.place.expects_remainder = self._counted_bytes > before_bytes and not self.session.is_paused
+        if not limit:
             return
         reason, kept_bytes = f"incomplete requests exceed {limit}", 0
         if limit == SHORTAGE:  # ordinary clients reach it, so their older calls continue

@@ -505,6 +505,7 @@ class HttpConnection(Protocol):
         """Count our buffered input in the total of all connections, and reject the request if that is too much."""
         buffered_bytes = len(self._buffer) + (len(self._body.data) if self._body is not None else 0)
         before_bytes, self._counted_bytes = self._counted_bytes, buffered_bytes
+        place_of(self._tcp).expects_remainder = buffered_bytes >= before_bytes and self._read != self._await_response
         if before_bytes == buffered_bytes or not (limit := self._site.count_buffered(before_bytes, buffered_bytes)):
             return
         if self._read == self._await_response:
@@ -574,8 +575,6 @@ class HttpConnection(Protocol):
 
     def _write_response(self, response: HttpResponse) -> None:
         status, headers, body = response
-        if status == 429:  # in a pool, every connection renews a lease some time; their lane could then only refuse
-            place_of(self._tcp).lane = Lane.REQUESTS
         size_bytes = len(body)
         self._write_head(status, headers, b"" if status in BODILESS else b"Content-Length: %d\r\n" % size_bytes)
         if self._method != b"HEAD":

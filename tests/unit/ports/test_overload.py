@@ -179,16 +179,6 @@ class ManyConnectionsTests(ServedClusterTestCase):
         self.assert_late_ones_refused([self.http(each.dataReceived) for each in protocols])
         self.assertEqual([int(each.value().split()[1]) for each in transports], [429] * 10 + [200] * 20)
 
-    def test_pooled_connection(self):
-        """A refusal ends the preference that a keepalive has given to a connection: its lane keeps a strict order."""
-        protocol = self.node.site.buildProtocol(None)
-        place = connect(protocol).place = Place()
-        self.patch(self.node.api.overload, "refuses", lambda _, count, waited_seconds, passes: not passes())
-        for target, lane in (("POST /v1/leases/1/keepalive", Lane.RENEWALS), ("GET /v1/kv/k", Lane.REQUESTS)) * 2:
-            protocol.dataReceived(request(*target.split()))
-            self.advance(0.1)
-            self.assertEqual(place.lane, lane)
-
     def test_grpc(self):
         """The same holds for gRPC."""
 
@@ -212,12 +202,11 @@ class ManyConnectionsTests(ServedClusterTestCase):
         self.assert_late_ones_refused([self.http(worker.accept(ClientSocket(peer=REMOTE)).send) for _ in range(30)])
 
     def test_lane_in_worker(self):
-        """A socket in a worker changes its lane like one in the node, by a keepalive and by a refusal."""
+        """A keepalive changes the lane of a socket in a worker, like that of one in the node."""
         client = MemoryWorker(self.node.site, self.node.clock).accept(ClientSocket(peer=REMOTE))
         client.place = Place()
         self.advance(0.1)
-        self.patch(self.node.api.overload, "refuses", lambda _, count, waited_seconds=0, passes=bool: not passes())
-        for target, lane in (("POST /v1/leases/1/keepalive", Lane.RENEWALS), ("GET /v1/kv/k", Lane.REQUESTS)) * 2:
+        for target, lane in (("GET /v1/kv/k", Lane.REQUESTS), ("POST /v1/leases/1/keepalive", Lane.RENEWALS)):
             client.send(request(*target.split()))
             self.advance(0.1)
             self.assertIs(client.place.lane, lane)
