@@ -25,6 +25,7 @@ from tests.support.released.programs import (
     FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
+    SIXTH_RELEASE,
     THIRD_RELEASE,
     released_program,
 )
@@ -182,6 +183,10 @@ class FifthReleaseTests(ReleasedTests):
     revision = FIFTH_RELEASE
 
 
+class SixthReleaseTests(ReleasedTests):
+    revision = SIXTH_RELEASE
+
+
 class NewestReleaseTests(ReleasedTests):
     revision = NEWEST_RELEASE
 
@@ -284,7 +289,11 @@ class FifthFeatureTests(ReleasedFeatureTests):
         self.check("lmdb-encrypted")
 
 
-class NewestFeatureTests(FifthFeatureTests):
+class SixthFeatureTests(FifthFeatureTests):
     """The same at feature level 7, with its quotas."""
 
+    revision = SIXTH_RELEASE
+
+
+class NewestFeatureTests(SixthFeatureTests):
     revision = NEWEST_RELEASE
