@@ -33,24 +33,6 @@ class ChunkSink(Protocol[S]):
         """Return the state after the last chunk."""
 
 
-def restore_now(
-    directory: SnapshotDirectory, info: SnapshotInfo, sink: ChunkSink[T], progress: Callable[[int, int], None]
-) -> T:
-    """Restore a snapshot at the start of the process. Blocks.
-
-    :param progress: called with the number of loaded chunks and the total.
-    :raises raftkv.errors.CorruptData: the file is damaged.
-    """
-    reader = directory.open(info)
-    try:
-        for number, chunk in enumerate(reader.chunks(), 1):
-            sink.feed(chunk)
-            progress(number, info.chunks)
-    finally:
-        reader.close()
-    return sink.finish()
-
-
 class SnapshotRestorer:
     """Restores snapshots without blocking the reactor.
 

@@ -13,7 +13,7 @@ from twisted.internet.task import Clock
 
 from raftkv.errors import CorruptData, InvariantViolation, SnapshotFailed, StorageError
 from raftkv.persistence.worker import BlockingCalls
-from raftkv.snapshot.snapshot_restorer import SnapshotRestorer, restore_now
+from raftkv.snapshot.snapshot_restorer import SnapshotRestorer
 from raftkv.snapshot.snapshot_taker import SliceSettings, SnapshotTaker
 from raftkv.testing.worker import ClockWorker
 from tests.unit.snapshot.snapshot_test_case import SnapshotTestCase, meta_at
@@ -349,20 +349,12 @@ class RestoringTests(SliceTestCase):
         self.assertEqual(self.successResultOf(restored), self.chunks_of(60))
         self.assertLess(self.longest_turn, 0.0065)
 
-    def test_at_once(self) -> None:
-        """At the start of a process a snapshot is restored in one go, with progress."""
-        progress: list[tuple[int, int]] = []
-        found = restore_now(self.directory, self.info, self.sink, lambda done, count: progress.append((done, count)))
-        self.assertEqual(found, self.chunks_of(60))
-        self.assertEqual(progress[-1], (60, 60))
-
     def test_damage(self) -> None:
         """A file that rots after it was verified is found out, and no state comes of it."""
         self.spoil(self.info, self.info.size_bytes // 2)
         restored = self.restorer.restore(self.info, self.sink)
         self.turns(400)
         self.failureResultOf(restored, CorruptData)
-        self.assertRaises(CorruptData, restore_now, self.directory, self.info, Sink(self.clock), lambda _a, _b: None)
 
     def test_refused_chunk(self) -> None:
         """An error of the sink ends the restore with this error."""
