@@ -57,6 +57,7 @@ class TierResult(NamedTuple):
 
     :ivar failures: the full text of each.
     :ivar skips: the reason of each skipped test, by its name.
+    :ivar cpu_seconds: of trial, and of the processes that it has waited for.
     """
 
     tier: str
@@ -64,6 +65,7 @@ class TierResult(NamedTuple):
     seconds: float
     failures: list[str]
     skips: dict[str, str]
+    cpu_seconds: float = 0.0
 
 
 class Progress:
@@ -125,6 +127,8 @@ def run_trial(name: str, command: list[str], take_line: Callable[[str], object])
     environment.pop("PYTHONDONTWRITEBYTECODE", None)  # else each of hundreds of nodes compiles the package again
     if name.endswith(("unit", "seeds")):  # real nodes keep their different orders of sets
         environment.setdefault("PYTHONHASHSEED", "1")  # so that a test that has passed once passes again
+    if name == "functional":  # the README's promises hold for nodes that start as a user's do
+        environment["RAFTKV_REAL_STARTS"] = "1"
     counts: Counter[str] | None = None
     lines = []
     began = time.monotonic()
@@ -138,12 +142,14 @@ def run_trial(name: str, command: list[str], take_line: Callable[[str], object])
             take_line(line)
             lines.append(line)
             counts = parse_verdict(line) or counts
+        _, status, usage = os.wait4(trial.pid, 0)
+        trial.returncode = os.waitstatus_to_exitcode(status)
     failures, skips = parse_problems("".join(lines))
     if counts is None or (trial.returncode != 0 and not any(counts[bad] for bad in _BAD)):
         counts = (counts or Counter()) + Counter(errors=1)
     if any(counts[bad] for bad in _BAD) and not failures:
         failures.append(f"{name}: trial ended with status {trial.returncode}:\n{''.join(lines[-_LAST_LINES:])}")
-    return TierResult(name, counts, time.monotonic() - began, failures, skips)
+    return TierResult(name, counts, time.monotonic() - began, failures, skips, usage.ru_utime + usage.ru_stime)
 
 
 def run_step(tiers: tuple[str, ...], jobs: int, *, verbose: bool) -> list[TierResult]:

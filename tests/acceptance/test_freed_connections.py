@@ -145,6 +145,8 @@ class TlsWorkerTests(PlainTests):
 class ResidentMemoryTests(WorkerTestCase):
     """One node with its usual collector."""
 
+    forks_nodes = False
+
     timeout = 900
 
     def test_clients_come_and_go(self) -> None:

@@ -32,6 +32,7 @@ from raftkv.config import SETTINGS
 from raftkv.persistence.disk_reserve import RESERVE_FILE
 from raftkv.transport.certificate_authority import CertificateFolder
 from tests.functional.canaries import secrets_in_file
+from tests.functional.forked_nodes import ForkedTwistd, can_fork
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TWISTD = [sys.executable, "-c", "import sys; from twisted.scripts.twistd import run; sys.argv[0] = 'twistd'; run()"]
@@ -98,7 +99,8 @@ def free_port() -> int:
 def environment(extra: Mapping[str, str] | None = None, first_path: str | None = None) -> dict[str, str]:
     """Return the environment for a child process that imports the same modules as this one."""
     path = [first_path] if first_path else []
-    return {**os.environ, "PYTHONPATH": os.pathsep.join([*path, str(ROOT)]), "PYTHONUNBUFFERED": "1", **(extra or {})}
+    inherited = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+    return {**inherited, "PYTHONPATH": os.pathsep.join([*path, str(ROOT)]), "PYTHONUNBUFFERED": "1", **(extra or {})}
 
 
 def files_in(folder: Path, pattern: str = "*") -> list[Path]:
@@ -150,6 +152,7 @@ class Node:
     :ivar tls: the context of its requests; ``None`` for plain HTTP.
     :ivar headers: of all its requests, such as credentials.
     :ivar wrapper: a command that starts the process given by its last arguments.
+    :ivar parent: the number of the process from which it may be forked; ``None`` if it needs a new interpreter.
     """
 
     def __init__(self, folder: Path, name: str, settings: Mapping[str, Any], http_port: int) -> None:
@@ -161,7 +164,8 @@ class Node:
         self.output = folder / f"{name}.out"
         self.settings = settings
         self.path.write_text(yaml.safe_dump(dict(settings)))
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | ForkedTwistd | None = None
+        self.parent: int | None = None
         self.tls: ssl.SSLContext | None = None
         self.headers: dict[str, str] = {}
         self.wrapper: tuple[str, ...] = ()
@@ -191,8 +195,16 @@ class Node:
     def start(self, *, first_path: str | None = None) -> None:
         """Start the process in the foreground."""
         require_engine(self.settings.get("raft", {}).get("engine", ""))
+        arguments = (*self.options, "raftkv", "--config", self.path.name)
+        is_plain = not (self.wrapper or self.command or first_path) and self.options == ("-n",)
+        limits_memory = "maxMemoryBytes" in repr(self.settings)  # a fork has another resident size
+        if self.parent is not None and is_plain and not limits_memory and can_fork():
+            self.process = ForkedTwistd(
+                arguments, parent=self.parent, folder=self.folder, output=self.output, variables=environment()
+            )
+            return
         self.process = subprocess.Popen(
-            [*self.wrapper, *(self.command or (*TWISTD, *self.options, "raftkv", "--config", self.path.name))],
+            [*self.wrapper, *(self.command or (*TWISTD, *arguments))],
             cwd=self.folder,
             env=environment(first_path=first_path),
             stdin=subprocess.DEVNULL,
@@ -280,6 +292,7 @@ class FunctionalTestCase(TestCase):
     """
 
     timeout = 300
+    forks_nodes = True  #: false if the start or the memory of a node is the subject
     etcd_version: str | None = None  #: of the etcd and etcdctl that the test starts, see :func:`etcd_program`
 
     def setUp(self) -> None:
@@ -318,6 +331,7 @@ class FunctionalTestCase(TestCase):
         for key, value in more.items():
             (settings if key in _TOP_LEVEL else raft)[key] = value
         node = Node(self.folder, name, settings, http_port)
+        node.parent = len(self.nodes) if self.forks_nodes else None
         self.nodes.append(node)
         if tls:
             self.use_tls(node)

@@ -71,6 +71,8 @@ def _is_set(node: Node, key: str, value: str) -> bool:
 class InvalidInputTests(FunctionalTestCase):
     """Malformed and oversized input, and a node of another cluster."""
 
+    forks_nodes = False
+
     def test_malformed_input_on_the_msgpack_ports(self) -> None:
         """Malformed input closes the connection, is logged at a limited rate, and does not affect the cluster."""
         nodes = self.make_cluster(limits={"headerTimeout": 3}, **STEADY)

@@ -15,6 +15,8 @@ WRITES = 400  # 100 MiB of log in all, of one key
 class MemoryTests(FunctionalTestCase):
     """Three nodes that keep 1 MiB of log and 1 MiB of past values in memory, and take no snapshots."""
 
+    forks_nodes = False
+
     def memory(self, node: Node, what: str) -> int:
         """Return the resident size of a process, or its maximum, in bytes."""
         assert node.process is not None

@@ -37,6 +37,8 @@ def stop_daemon(case: FunctionalTestCase, pidfile: Path) -> None:
 class StopTests(FunctionalTestCase):
     """Signals and errors that stop a node."""
 
+    forks_nodes = False
+
     def test_signals(self) -> None:
         """SIGTERM and SIGINT stop a node with status 0, and its data is kept."""
         node = self.make_node()
@@ -157,6 +159,8 @@ class RefusedStartTests(FunctionalTestCase):
 
 class ForegroundTests(FunctionalTestCase):
     """``twistd -n raftkv``."""
+
+    forks_nodes = False
 
     def test_unused_libraries(self) -> None:
         """A node without TLS and encryption does not load the library ``cryptography``, which is large."""

@@ -43,6 +43,8 @@ class MakesFile:
 class TlsTests(CommandTestCase):
     """Nodes that require TLS."""
 
+    forks_nodes = False
+
     def connect(self, port: int, certificate: Path | None = None, *, tls: bool = True) -> socket.socket:
         """Return a connection to a port."""
         connection = socket.create_connection(("127.0.0.1", port), timeout=30)

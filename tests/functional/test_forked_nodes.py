@@ -1,0 +1,27 @@
+"""The forks that stand in for new interpreters in the functional tests."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+from pathlib import Path
+
+from tests.functional.forked_nodes import can_fork
+from tests.functional.processes import FunctionalTestCase
+
+
+def parent_of(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+
+
+class ForkTests(FunctionalTestCase):
+    def test_cluster(self) -> None:
+        """The nodes come from different interpreters, and so have different hash seeds. Each reports its status."""
+        if not can_fork():
+            self.skipTest("nodes are not forked here")
+        stopped, killed, running = nodes = self.make_cluster()
+        self.assertEqual(len({parent_of(parent_of(node.process.pid)) for node in nodes}), 3)
+        self.assertEqual(stopped.stop(), 0)
+        killed.kill()
+        self.assertEqual(killed.wait(), -signal.SIGKILL)
+        self.assertRaises(subprocess.TimeoutExpired, running.wait, 0.01)
