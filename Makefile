@@ -30,7 +30,7 @@ SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
 
-.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls mutants bench docs screenshot lint format upgrade clean distclean
+.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls planted mutants bench docs screenshot lint format upgrade clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -131,7 +131,10 @@ rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under
 stalls: $(VENV)/.tests ## Find quick tests that fail if their process stops for two seconds (FLAGS="--rounds 5 tests.unit.client")
 	@$(BIN)/python -m tests.tools.stalls $(FLAGS)
 
-mutants: $(VENV)/.installed ## Check that the tests detect some 700 deliberate errors (takes hours; can be resumed)
+planted: $(VENV)/.installed ## Check that the simulator finds a seed for each planted bug
+	@$(BIN)/python tests/run.py -j $(JOBS) tests.tools.planted_bugs
+
+mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
 bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 45 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")

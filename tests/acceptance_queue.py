@@ -32,6 +32,7 @@ class Record(TypedDict):
     inputs: str
     passed: bool
     seconds: float
+    cpu_seconds: float
     counts: dict[str, int]
 
 
@@ -61,7 +62,13 @@ def run_queue(due: dict[str, str], records: dict[str, Record], jobs: int) -> Non
             line, status = run.summarize(counts, counts["skips"])
             is_unchanged = ModuleInputs(run.ROOT).digest(run.ROOT / f"tests/acceptance/{name}.py") == due[name]
             inputs = due[name] if is_unchanged else ""
-            records[name] = Record(inputs=inputs, passed=not status, seconds=result.seconds, counts=dict(counts))
+            records[name] = Record(
+                inputs=inputs,
+                passed=not status,
+                seconds=result.seconds,
+                cpu_seconds=result.cpu_seconds,
+                counts=dict(counts),
+            )
             written = run.ROOT / f"{RESULTS}.tmp"
             written.write_text(json.dumps(records, indent=1, sort_keys=True))
             written.replace(run.ROOT / RESULTS)
@@ -94,7 +101,8 @@ def main(arguments: list[str] | None = None) -> int:
     run_queue(due, records, options.jobs)
     print("the longest modules:")
     for name in sorted(names, key=lambda name: -records[name]["seconds"])[:_LONGEST]:
-        print(f"{records[name]['seconds']:6.0f} s  {name}")
+        print(f"{records[name]['seconds']:6.0f} s {records[name]['cpu_seconds']:6.0f} s of CPU  {name}")
+    print(f"all modules: {sum(records[name]['cpu_seconds'] for name in names) / 60:.0f} minutes of CPU")
     if failed := [name for name in names if not records[name]["passed"]]:
         print("failed:", *failed)
     counts = sum((Counter(records[name]["counts"]) for name in names), Counter[str]())

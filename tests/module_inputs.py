@@ -2,7 +2,7 @@
 
 That is the product, the installed packages, the variables ``RAFTKV_*``, the test code that the module imports or names,
 and the files and folders that this code names. In doubt a file counts: one too many repeats a test, and one too few
-would keep a wrong result. The system's own programs do not count.
+would keep a wrong result. The system's programs and those in ``.components`` do not count.
 """
 
 from __future__ import annotations
@@ -45,14 +45,12 @@ class ModuleInputs:
         digest = hashlib.sha256(repr(self._environment).encode())
         for path in sorted(self.files(module)):
             if path not in self._digests:
-                # A component is installed once, and has gigabytes.
-                content = path.read_bytes() if path.is_file() else str(path.stat().st_mtime_ns).encode()
-                self._digests[path] = hashlib.sha256(content).digest()
+                self._digests[path] = hashlib.sha256(path.read_bytes()).digest()
             digest.update(bytes(path.relative_to(self._root)) + self._digests[path])
         return digest.hexdigest()
 
     def files(self, module: Path) -> set[Path]:
-        """Return the files that are inputs of a module, and the folders of its components."""
+        """Return the files that are inputs of a module."""
         found = {path for name in _PRODUCT for path in _files_in(self._root / name)}
         unread = [module]
         while unread:
@@ -84,8 +82,6 @@ class ModuleInputs:
             is_code = beside.suffix == ".py" or (beside / "__init__.py").exists()
             if beside.name in words or not (is_code or path.parent == root / "tests"):
                 yield from _files_in(beside)
-        if ".components" in words:
-            yield from (root / ".components").glob("*")
 
     def _code_of(self, dotted: str, *, whole_package: bool) -> Iterator[Path]:
         """Yield the files of a module, or of the module in which a class or a test is."""

@@ -1,7 +1,7 @@
-"""Modules, classes and tests that stay beside their subject, but run in ``make acceptance`` instead of ``make long``.
+"""Modules, classes and tests that stay beside their subject, but take too long for ``make long``.
 
 ``make long`` keeps the main cases with real nodes, each feature's simulation, and every seed that has found a
-fault. Each list here is one module of ``tests/acceptance``.
+fault. The first list here is ``make planted``, and each other one a module of ``tests/acceptance``.
 """
 
 from __future__ import annotations
@@ -45,7 +45,6 @@ SWEEPS = (
     "tests.seeds.test_backup_simulation.BackupSimulationTests.test_same_story",
     "tests.seeds.test_corrupted_states.CorruptionTests.test_sound",
     "tests.seeds.test_fault_tolerance.EveryFaultTests",
-    "tests.seeds.test_full_memory.EarlyCompactionTests",
     "tests.seeds.test_missed_functions",
     "tests.seeds.test_reduced_runs.ReductionTests.test_changes_of_members_are_left_out",
     "tests.seeds.test_seeds.SeedTests.test_from_2000000010",
@@ -78,6 +77,8 @@ RELEASES = (
     "tests.functional.test_released.ReleasedFeatureTests.test_lmdb",
     "tests.functional.test_released.ReleasedTests.test_backup",
     "tests.functional.test_released.SecondReleaseTests",
+    "tests.functional.test_released.SixthFeatureTests",
+    "tests.functional.test_released.SixthReleaseTests",
     "tests.functional.test_released.ThirdFeatureTests",
     "tests.functional.test_released.ThirdReleaseTests",
     "tests.functional.test_replaced_package.ReplacedPackageTests.test_downgrade",

@@ -199,9 +199,9 @@ def _add_class(name: str, tests: type, **settings: Any) -> None:
     globals()[name] = type(name, (tests, PowerLossTestCase), {"__module__": __name__, **settings})
 
 
-for _system in ("ext4", "xfs"):
+# These six combinations contain every pair of file system, engine and encryption.
+for _system, _encrypted in (("ext4", {"rocksdb"}), ("xfs", {"memory", "lmdb"})):
     _add_class(f"{_system.title()}ControlTests", Control, file_system=_system)
     for _engine in ("memory", "rocksdb", "lmdb"):
-        _name = f"{_system.title()}{_engine.title()}"
-        _add_class(f"{_name}Tests", Survival, file_system=_system, engine=_engine)
-        _add_class(f"{_name}EncryptedTests", Survival, file_system=_system, engine=_engine, is_encrypted=True)
+        _name = f"{_system.title()}{_engine.title()}{'Encrypted' * (_engine in _encrypted)}Tests"
+        _add_class(_name, Survival, file_system=_system, engine=_engine, is_encrypted=_engine in _encrypted)

@@ -17,6 +17,7 @@ from twisted.trial.runner import TestLoader
 
 from tests.functional.processes import ROOT, environment
 from tests.functional.test_client_programs import ClientProgramTests
+from tests.tiers import long_names
 
 VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 
@@ -81,8 +82,11 @@ class PythonTestCase(ClientProgramTests):
         self.assertEqual(done.returncode, 0, done.stdout[-10_000:] + done.stderr[-10_000:])
 
     def test_unit_tests(self) -> None:
-        """The unit tests of the clients pass."""
-        self.call(self.python, "-m", "twisted.trial", f"--temp-directory={self.folder / 'trial'}", "tests.unit.client")
+        """The unit tests of the clients pass. With the newest Python, ``.ci/run`` has run the quick ones."""
+        names = ["tests.unit.client"]
+        if self.version == VERSIONS[-1]:
+            names = [name for name in long_names() if name.startswith("tests.unit.client.")]
+        self.call(self.python, "-m", "twisted.trial", f"--temp-directory={self.folder / 'trial'}", *names)
 
 
 def test_suite() -> TestSuite:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import re
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
@@ -70,6 +71,13 @@ class QueueTests(CheckoutTestCase):
         self.write("raftkv/node.py", "")
         self.assertEqual(self.accept(), (0, ["test_a"]))
 
+    def test_cpu_time(self) -> None:
+        """The record has the CPU time of a module, with that of the processes that it starts."""
+        busy = "if not os.fork():\n            while time.process_time() < 1: pass\n            os._exit(0)"
+        self.write("tests/acceptance/test_a.py", MODULE.format(f"{busy}\n        os.wait()"))
+        self.assertEqual(self.accept(), (0, ["test_a"]))
+        self.assertGreater(json.loads((self.root / acceptance_queue.RESULTS).read_text())["test_a"]["cpu_seconds"], 1)
+
     def test_unknown_module(self) -> None:
         """A mistyped name is an error, and no success without tests."""
         with redirect_stderr(io.StringIO()) as errors:
@@ -85,14 +93,15 @@ class QueueTests(CheckoutTestCase):
 
 class InputTests(CheckoutTestCase):
     def test_inputs(self) -> None:
-        """The digest follows imported and started code, data, named pages and components, and nothing else."""
+        """The digest follows imported and started code, data and named pages, and nothing else."""
         module = "tests/acceptance/test_a.py"
         inputs = [
-            *("raftkv/web/page.js", "constraints.txt", "docs/guide.md", ".components/etcd/etcd"),
+            *("raftkv/web/page.js", "constraints.txt", "docs/guide.md"),
             *("tests/support/__init__.py", "tests/support/indirect.py", "tests/support/data/stored.json"),
             *("tests/acceptance/program.py", "tests/acceptance/program.go", "tests/unit/client/test_started.py"),
         ]
         others = ["README.md", "docs/_build/a.html", "tests/acceptance/test_b.py", "tests/support/unused.py"]
+        others.append(".components/etcd/etcd")
         self.write("tests/support/helper.py", '"""See README.md."""\nimport tests.support.indirect')
         self.write(
             module,

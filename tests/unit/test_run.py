@@ -114,11 +114,13 @@ class TierTests(SynchronousTestCase):
             self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
 
     def test_release_names(self) -> None:
-        """Each test that ``make long`` leaves to ``make acceptance`` exists, and one module there loads it."""
+        """Each test that ``make long`` leaves out exists, and ``make acceptance`` or ``make planted`` runs it once."""
         for name in release_tests.ALL:
             self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
         paths = [path for path in TESTS.glob("acceptance/test_*.py") if "tests.release_tests" in path.read_text()]
-        loaded = TestLoader().loadByNames([f"tests.acceptance.{path.stem}" for path in paths])
+        loaded = TestLoader().loadByNames(
+            ["tests.tools.planted_bugs", *(f"tests.acceptance.{path.stem}" for path in paths)]
+        )
         expected = TestLoader().loadByNames(release_tests.ALL)
         self.assertCountEqual(*([test.id() for test in cases_in(suite)] for suite in (loaded, expected)))
 
