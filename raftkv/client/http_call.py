@@ -31,6 +31,8 @@ HISTORY_HEADER: Final = "X-Raft-History"
 #: it; it is a header because nothing else passes through treq.
 WAIT_HEADER: Final = "X-Raft-Wait"
 WAIT_REQUEST, WAIT_CHECK = "request", "check"
+#: Likewise for the pool: the limit of a TLS handshake as a multiple of ``connect_timeout``, unless that is 1.
+HANDSHAKE_HEADER: Final = "X-Raft-Handshake"
 _ATTEMPTS: Final = 3  # that have to fit into a short call
 # Such an attempt lasts at least this many times the usual response time of writes; on a slow network none would succeed
 # otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
@@ -132,6 +134,9 @@ class Core:
         """Return a request for a health check, which has no credentials."""
         headers: dict[str, str] = {}
         url = self.url_of(address, headers) + path
+        if (factor := self.route.late_handshakes.factor(address, self.random)) > 1:
+            headers[HANDSHAKE_HEADER] = str(factor)
+            timeout_seconds = self.policy.extended(timeout_seconds, factor)
         return HTTPRequest(method="GET", url=url, headers=headers, body=None, timeout_seconds=timeout_seconds)
 
     def call(self, operation: Operation[T], *, now: float, timeout_seconds: float | None = None) -> HTTPCall[T]:
@@ -219,6 +224,8 @@ class HTTPCall(Generic[T]):
         self._is_under_way, self._is_answered = True, False
         operation = self._operation
         headers = dict(operation.headers)
+        if attempt.handshake_factor != 1:
+            headers[HANDSHAKE_HEADER] = str(attempt.handshake_factor)
         if self._sequence is not None:
             headers["X-Client-Id"] = self._session.client_id
             headers["X-Request-Seq"] = str(self._sequence)

@@ -4,6 +4,7 @@
   that is harmless: a read, or a write with a sequence number (B63).
 - Another address is tried at once. The same address is tried again only after a random, growing back-off, and not
   before its ``Retry-After``. After a response that the cluster is overloaded, this applies to all addresses.
+- A handshake that is repeated after a time-out gets a longer limit; see :class:`LateHandshakes`.
 - A call ends at once when a certificate was refused at all addresses. A watch that has worked waits for new files.
 - The whole call has one deadline, far below the lifetime of a session on the servers.
 - A write that was refused is not sent again if the time is too short for another response. Otherwise the client would
@@ -20,7 +21,7 @@ from random import Random
 from typing import Final
 
 from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
-from raftkv.dialing.host_names import LOOKUP_PENDING
+from raftkv.dialing.host_names import LOOKUP_PENDING, NO_HANDSHAKE
 from raftkv.errors import (
     AnswerNotKept,
     BadRequest,
@@ -48,6 +49,28 @@ _RETRIED_STATUSES: Final = frozenset({502, 503, 504})  # from a proxy whose node
 AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it failed
 _UNPROVEN_SECONDS: Final = 30.0  # likewise for an advertised address that has never worked, as behind a tunnel
 NOT_VERIFIED: Final = "the server at this advertised address did not show that it belongs to the cluster"
+_MAX_HANDSHAKE_DOUBLINGS: Final = 3
+
+
+class LateHandshakes(dict[str, int]):
+    """For each address whose last handshake has timed out, how often the limit of the next one is doubled.
+
+    A frozen node looks like one that many clients connect to. A short limit leaves the former quickly. But with equal
+    limits, the latter reaches each client just before that leaves, and serves none; see ``docs/decisions/dialing.md``.
+    """
+
+    def factor(self, address: str, random: Random) -> float:
+        """Draw the limit of the next handshake, as a multiple of ``connect_timeout``."""
+        return 2.0 ** self[address] * (0.5 + 0.5 * random.random()) if address in self else 1.0
+
+    def timed_out(self, address: str) -> None:
+        """Double the limit at an address, up to the maximum."""
+        self[address] = min(self.get(address, 0) + 1, _MAX_HANDSHAKE_DOUBLINGS)
+
+    def reset(self, address: str) -> None:
+        """Note that an address has responded. The limits of the others become short again, but stay random."""
+        self.pop(address, None)
+        self.update(dict.fromkeys(self, 0))
 
 
 class Route:
@@ -64,6 +87,7 @@ class Route:
     :ivar history: the identity of the cluster's history; empty until a given address has reported one.
     :ivar replacements: how often another history has replaced it.
     :ivar warn: called with a message if the given addresses report several histories.
+    :ivar late_handshakes: with which a new call over HTTP begins.
     """
 
     refusal_seconds = 0.0  #: for how long all addresses have to refuse a certificate before a call ends
@@ -80,6 +104,7 @@ class Route:
         self._avoided_until: dict[str, float] = {}
         self.history = ""
         self.replacements = 0
+        self.late_handshakes = LateHandshakes()
         self.warn: Callable[[str], None] = lambda _: None
         self._history_source = ""  # the address that has introduced it
         self._seen_histories: set[str] = set()
@@ -168,6 +193,8 @@ class Route:
             return
         self._avoided_until.pop(address, None)
         self._proven.add(address)
+        if self.late_handshakes:
+            self.late_handshakes.reset(address)
         if term < self._leader_term and address != self._leader:
             return
         if leader is not None and not (self._follow_leader and history) and leader not in self.addresses:
@@ -246,12 +273,14 @@ class RetryPolicy:
     :ivar timeout_seconds: for a whole call, including retries.
     :ivar attempt_timeout_seconds: for one attempt, so that an unresponsive node does not use up the whole call. It is
         longer than a node waits for a leader (``limits.leaderWait``, 3 seconds).
+    :ivar connect_timeout_seconds: for a connection, and again for the first handshake at an address.
     :ivar first_backoff_seconds: the upper limit of the back-off before the second attempt at an address.
     :ivar max_backoff_seconds: the upper limit after many attempts.
     """
 
     timeout_seconds: float = 10.0
     attempt_timeout_seconds: float = 4.0
+    connect_timeout_seconds: float = 1.0
     first_backoff_seconds: float = 0.05
     max_backoff_seconds: float = 1.0
 
@@ -261,6 +290,10 @@ class RetryPolicy:
                 f"timeout: found {self.timeout_seconds!r}, expected at most {MAX_TIMEOUT_SECONDS:g} seconds (servers "
                 "forget a client's writes after an hour)"
             )
+
+    def extended(self, attempt_seconds: float, handshake_factor: float) -> float:
+        """Return the limit of an attempt with a longer handshake, so that its request has as much time as usual."""
+        return attempt_seconds + max(0.0, handshake_factor - 1) * min(self.connect_timeout_seconds, attempt_seconds)
 
     def backoff_seconds(self, failures: int, random: Random) -> float:
         """Return a random back-off after a number of failures (from 1) at an address: half the upper limit, or more."""
@@ -302,10 +335,14 @@ class Backoff:
 
 @dataclass(slots=True)
 class Attempt:
-    """The next attempt."""
+    """The next attempt.
+
+    :ivar handshake_factor: see :meth:`LateHandshakes.factor`.
+    """
 
     address: str
     timeout_seconds: float
+    handshake_factor: float = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -347,6 +384,9 @@ class RetryState:
     :param attempt_timeout_seconds: for one attempt; ``None``: the policy's.
     :ivar deadline: the end of the call, on the clock of ``started``.
     """
+
+    # A copy of the route's: responses on older connections must not shorten the limits of a watch that needs a new one.
+    _late: LateHandshakes | None = None
 
     def __init__(
         self,
@@ -397,7 +437,12 @@ class RetryState:
             return GiveUp(self.timed_out())
         address = self._route.choose(now, prefer_leader=self._prefer_leader, backoff_until=self._backoff_until)
         self.attempted(address, now)
-        return Attempt(address, min(self._attempt_timeout_seconds, self.deadline - now))
+        if address not in (late := self._late or self._route.late_handshakes):
+            return Attempt(address, min(self._attempt_timeout_seconds, self.deadline - now))
+        self._late = LateHandshakes(late)
+        factor = late.factor(address, self._random)
+        seconds = self._policy.extended(self._attempt_timeout_seconds, factor)
+        return Attempt(address, min(seconds, self.deadline - now), factor)
 
     def renew(self, now: float) -> None:
         """Reset the deadline and the failure counts after a success."""
@@ -407,7 +452,7 @@ class RetryState:
         self._failures.clear()
         self._backoff_until.clear()
         self._maybe_received = self._was_unauthenticated = False
-        self._answer = self._failure = None
+        self._answer = self._failure = self._late = None
 
     def attempted(self, address: str, started: float) -> None:
         """Note an attempt. The native client calls this itself, since its calls share a connection.
@@ -526,6 +571,11 @@ class RetryState:
         if str(error) == LOOKUP_PENDING:  # the attempt has waited already, and has cost no node anything
             self._route.failed(address, now)
             return
+        if str(error) == NO_HANDSHAKE:
+            # Concurrent calls that fail together double the limit only once.
+            self._late = self._late or LateHandshakes({**self._route.late_handshakes, address: 0})
+            self._late.timed_out(address)
+            self._route.late_handshakes[address] = self._late[address]
         self._failures[address] = failures = self._failures.get(address, 0) + 1
         wait = max(self._policy.backoff_seconds(failures, self._random), error.retry_after_seconds or 0.0)
         if isinstance(error, Overloaded):

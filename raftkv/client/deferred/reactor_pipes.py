@@ -71,7 +71,8 @@ class Dialer:
                 return pipe
             try:
                 encrypted = TlsPipe(pipe, self._tls.context(), certificate_name(origin.host, origin.port))
-                await Deferred.fromCoroutine(encrypted.handshake()).addTimeout(self._timeout_seconds, self._reactor)
+                seconds = self._timeout_seconds * progress.handshake_factor
+                await Deferred.fromCoroutine(encrypted.handshake()).addTimeout(seconds, self._reactor)
                 return encrypted
             except Exception as error:
                 pipe.close()

@@ -93,7 +93,8 @@ class NativeClient:
     :param timeout: seconds for a whole call, including retries; at most 600. ``None`` means 600.
     :param attempt_timeout: seconds for one attempt. It should be longer than the nodes' ``limits.leaderWait``,
         otherwise a call ends without a response while there is no leader.
-    :param connect_timeout: seconds to open a connection and complete the handshake.
+    :param connect_timeout: seconds to open a connection and complete the handshake. A handshake that is repeated after
+        a time-out gets up to eight times as long.
     :param max_outstanding: the maximum number of commands and keys in flight; others wait, within ``timeout``.
     :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.
     :param connect: makes an endpoint for a ``host:port``; ``None``: TCP.
@@ -140,6 +141,7 @@ class NativeClient:
         policy = RetryPolicy(
             timeout_seconds=time_limit("timeout", timeout),
             attempt_timeout_seconds=time_limit("attempt_timeout", attempt_timeout),
+            connect_timeout_seconds=time_limit("connect_timeout", connect_timeout),
         )
         credentials = ClientCredentials(user=user, password=password, token=token, namespace=namespace)
         make_pipeline = partial(
@@ -148,7 +150,6 @@ class NativeClient:
             source=source,
             reactor=without_global(reactor),
             policy=policy,
-            connect_timeout_seconds=time_limit("connect_timeout", connect_timeout),
             max_outstanding=max_outstanding,
             follow_leader=follow_leader,
             connect=connect,
@@ -298,7 +299,6 @@ def _make_pipeline(
     session: ClientSession,
     reactor: Any,
     policy: RetryPolicy,
-    connect_timeout_seconds: float,
     max_outstanding: int,
     follow_leader: bool,
     connect: Callable[[str], IStreamClientEndpoint] | None,
@@ -318,20 +318,20 @@ def _make_pipeline(
 
     hosts: dict[str, HostEndpoint] = {}
 
-    def endpoint(address: str) -> IStreamClientEndpoint:
+    def endpoint(address: str, handshake_seconds: float) -> IStreamClientEndpoint:
         expect_running(reactor)
         host, _, port = address.rpartition(":")
         host = host.strip("[]")
         if connect:
             plain = connect(address)
         else:
-            plain = own = HostEndpoint(reactor, host, int(port), connect_timeout_seconds)
+            plain = own = HostEndpoint(reactor, host, int(port), policy.connect_timeout_seconds)
             if own.dialing.is_name:
                 hosts[address] = own
         if tls is None:
             return plain
         name = certificate_name(host, int(port)) if port.isdigit() else host
-        return TLSEndpoint(plain, tls, name, timeout_seconds=connect_timeout_seconds, clock=reactor)
+        return TLSEndpoint(plain, tls, name, timeout_seconds=handshake_seconds, clock=reactor)
 
     def make_connector(
         ready: Callable[[RpcClientProtocol], None], unreachable: Callable[[RaftKVError], None]
@@ -342,7 +342,6 @@ def _make_pipeline(
             connect=endpoint,
             hosts=hosts,
             credentials=credentials,
-            connect_timeout_seconds=connect_timeout_seconds,
             reactor=reactor,
             now=now,
             random=drawn,

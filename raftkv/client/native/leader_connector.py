@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from random import Random
@@ -17,7 +18,7 @@ from raftkv.client.addresses import parse_rpc_address_or_none
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import CertificateRefused, NotReached
-from raftkv.client.retry import NOT_VERIFIED, Refusals, RetryPolicy, Route, worth_retrying
+from raftkv.client.retry import NOT_VERIFIED, LateHandshakes, Refusals, RetryPolicy, Route, worth_retrying
 from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.errors import RaftKVError, Unauthenticated
@@ -39,7 +40,7 @@ class LeaderConnector:
     """Keeps a connection, from the first call of :meth:`want` until :meth:`stop`.
 
     :param route: the addresses. It is updated with the leader that nodes report.
-    :param connect: makes an endpoint for a ``host:port``.
+    :param connect: makes an endpoint for a ``host:port``, given the seconds for its TLS handshake.
     :param hosts: the latest endpoint for each address with a host name.
     :param ready: called with each connection that can be used.
     :param unreachable: called with ``NotReached`` when all addresses have failed; the connector keeps trying. Or with
@@ -57,10 +58,9 @@ class LeaderConnector:
         *,
         route: Route,
         policy: RetryPolicy,
-        connect: Callable[[str], IStreamClientEndpoint],
+        connect: Callable[[str, float], IStreamClientEndpoint],
         hosts: Mapping[str, HostEndpoint],
         credentials: ClientCredentials,
-        connect_timeout_seconds: float,
         reactor: IReactorTime,
         now: Callable[[], float],
         random: Random,
@@ -78,8 +78,8 @@ class LeaderConnector:
         self._policy = policy
         self._connect = connect
         self._hosts = hosts
-        # The kernel of a suspended node still accepts connections; only the handshake shows that the node runs.
-        self._limits = replace(RPC_LIMITS, hello_seconds=connect_timeout_seconds)
+        self._late = LateHandshakes()
+        self._late_at = math.inf  # from then on, a failure of the current attempt counts as a time-out
         self._reactor = reactor
         self._now = now
         self._random = random
@@ -153,14 +153,17 @@ class LeaderConnector:
             self._timer = self._reactor.callLater(LOOKUP_CHECK_SECONDS, self._connect_next)
             return
         address = self._route.choose(self._now(), prefer_leader=True)
-        attempt = self._attempt = self._connect(address).connect(ProtocolFactory(lambda: self._build(address)))
+        seconds = self._policy.connect_timeout_seconds * self._late.factor(address, self._random)
+        self._late_at = self._reactor.seconds() + seconds
+        factory = ProtocolFactory(lambda: self._build(address, seconds))
+        attempt = self._attempt = self._connect(address, seconds).connect(factory)
         attempt.addCallbacks(self._connected, self._not_connected, callbackArgs=(address,), errbackArgs=(address,))
 
-    def _build(self, address: str) -> RpcClientProtocol:
-        self._connecting = self._protocol(lambda connection: self._handshake_done(connection, address))
+    def _build(self, address: str, hello_seconds: float) -> RpcClientProtocol:
+        self._connecting = self._protocol(lambda connection: self._handshake_done(connection, address), hello_seconds)
         return self._connecting
 
-    def _protocol(self, ready: Callable[[RpcClientProtocol], None]) -> RpcClientProtocol:
+    def _protocol(self, ready: Callable[[RpcClientProtocol], None], hello_seconds: float) -> RpcClientProtocol:
         return RpcClientProtocol(
             identity=replace(client_identity(), feature_level=TENANCY_LEVEL),  # it can decode binary keys
             purpose=Purpose.CLIENT,
@@ -168,7 +171,8 @@ class LeaderConnector:
             clock=self._reactor,
             warnings=self._warnings,
             request_timeout_seconds=self._policy.attempt_timeout_seconds,
-            limits=self._limits,
+            # The kernel of a suspended node still accepts connections; only the handshake shows that the node runs.
+            limits=replace(RPC_LIMITS, hello_seconds=hello_seconds),
         )
 
     def _compare(self, address: str) -> None:
@@ -178,7 +182,8 @@ class LeaderConnector:
             self._route.compare(address, _history_of(connection))
             connection.close()
 
-        attempt = self._connect(address).connect(ProtocolFactory(lambda: self._protocol(greeted)))
+        seconds = self._policy.connect_timeout_seconds
+        attempt = self._connect(address, seconds).connect(ProtocolFactory(lambda: self._protocol(greeted, seconds)))
         self._comparisons.append(attempt)
         attempt.addCallbacks(self._track, lambda _: None, callbackArgs=(address,))
 
@@ -205,7 +210,13 @@ class LeaderConnector:
         self._route.failed(address, self._now())
         self._avoid(address)
         self._hops = 0
+        choices = host.dialing.address_count if (host := self._hosts.get(address)) else 1
+        has_tried_all = self._failures // len(self._route.addresses) + 1 >= choices  # IP addresses of its name
+        if self._reactor.seconds() >= self._late_at and has_tried_all:
+            self._late.timed_out(address)
+        self._late_at = math.inf
         if self.connection is not None:
+            self._late.reset(self.address)
             return  # the current connection stays in use
         if not self._route.is_given(address):
             self._connect_next()  # a given node forwards the requests
@@ -213,7 +224,6 @@ class LeaderConnector:
         if REFUSED in reason:
             refusal = self._refusal = f"{address}: {reason[reason.index(REFUSED) :]}"
             self._refused += 1
-            choices = host.dialing.address_count if (host := self._hosts.get(address)) else 1
             if self._refused >= choices and self._refusals.is_final(address, self._now()):
                 self._forget_failures()
                 self._unreachable(CertificateRefused(refusal))
@@ -297,7 +307,8 @@ class LeaderConnector:
         """Handle the response of a node that was asked for the leader."""
         if self._stopped or connection.closing or connection in self._retired:
             return
-        elsewhere = self._learn(address, answer)
+        # If the leader has not completed a handshake, this connection is too costly to close before another attempt.
+        elsewhere = self._learn(address, answer) and not self._late.get(self._route.preferred)
         if elsewhere and self._hops < _MAX_HOPS:
             if connection is not self.connection:
                 self._connecting = None
@@ -309,6 +320,8 @@ class LeaderConnector:
             self._retire()
             self._hops = 0
             self._forget_failures()
+            self._late.reset(address)
+            self._late_at = math.inf
             self._connecting = None
             self.connection = connection
             self.address = address
