@@ -19,7 +19,9 @@ jobs:
               git clone --depth 1 --branch v4.1.0 https://github.com/patroni/patroni /tmp/patroni &&
               RAFTKV_PATRONI_SOURCE=/tmp/patroni make acceptance
           - name: new seeds # each run has its own; a failure prints the command that repeats it
-            command: make simulate SEEDS=1000 FLAGS="--mixed --start $((2100000000 + 1000 * GITHUB_RUN_NUMBER))"
+            command: make simulate SEEDS=2000 FLAGS="--all --start $((2100000000 + 2000 * GITHUB_RUN_NUMBER))"
+          - name: planted bugs
+            command: make planted
     container:
       image: debian:12 # the tests use its packages
       options: --privileged --init # they mount small disks, and create networks

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
+from dataclasses import replace
 from functools import partial
 
 from raftkv.simulation.discovery_simulation import run_discovery_seed
@@ -33,6 +34,22 @@ _SCENARIOS: dict[str, tuple[Run, str]] = {
 }
 
 
+def _run_any_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
+    """Simulate a mixed seed. Every second one is instead a scenario, or gets a feature that no mixed seed draws."""
+    others = [*_SCENARIOS, *(name for name, feature in FEATURES.items() if not feature.SHARE)]
+    name = others[seed // 2 % len(others)] if seed % 2 else ""
+    if name in _SCENARIOS:
+        run, _ = _SCENARIOS[name]
+        return replace(run(seed, keep_trace=keep_trace, reduction=reduction), features=(name,))
+    return run_seed(seed, features=[name] if name else [], keep_trace=keep_trace, reduction=reduction)
+
+
+_KINDS: dict[str, tuple[Run, str]] = {
+    **_SCENARIOS,
+    "all": (_run_any_seed, "give every feature and each of these simulations a share of the seeds"),
+}
+
+
 def main(arguments: list[str] | None = None) -> int:
     """Run the command line.
 
@@ -41,7 +58,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parse(arguments)
     seeds = range(options.start, options.start + options.seeds)
     reduction = Reduction(without=options.without, clients=options.clients, seconds=options.until)
-    run: Run = _SCENARIOS[options.scenario][0] if options.scenario else partial(run_seed, features=options.features)
+    run: Run = _KINDS[options.scenario][0] if options.scenario else partial(run_seed, features=options.features)
     flags = [f"--{name}" for name in (*options.features, options.scenario) if name]
     if options.trace:
         return _print_traces(seeds, reduction, run)
@@ -66,7 +83,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
         summary = (feature.__doc__ or "").partition("\n")[0]
         added.add_argument(f"--{name}", dest="features", action="append_const", const=name, default=[], help=summary)
     scenarios = parser.add_mutually_exclusive_group()
-    for name, (_, summary) in _SCENARIOS.items():
+    for name, (_, summary) in _KINDS.items():
         scenarios.add_argument(f"--{name}", dest="scenario", action="store_const", const=name, help=summary)
     parser.add_argument("--shrink", type=int, default=5, help="number of failing seeds to reduce (default: 5)")
     parser.add_argument("--without", type=_numbers, default=frozenset(), help="faults to leave out, such as 2,5,1006")
@@ -75,7 +92,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.scenario and (options.features or options.mixed):
         parser.error(f"--{options.scenario} is a simulation of its own, and cannot be combined with features")
-    if options.mixed and options.start < FIRST_MIXED_SEED:
+    if (options.mixed or options.scenario == "all") and options.start < FIRST_MIXED_SEED:
         options.start += FIRST_MIXED_SEED
     if "engines" in options.features and options.start < FIRST_ENGINE_SEED:
         options.start += FIRST_ENGINE_SEED

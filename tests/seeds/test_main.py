@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import io
 import json
+import re
 from contextlib import redirect_stderr, redirect_stdout
+from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.election import ElectionState
+from raftkv.simulation import __main__ as command_line
 from raftkv.simulation.__main__ import main
-from raftkv.simulation.features import Backups
+from raftkv.simulation.features import FEATURES, Backups, features_of
+from raftkv.simulation.shrinking import Reduction
+from tests.functional.processes import ROOT
 
 
 class CommandLineTests(SynchronousTestCase):
@@ -60,6 +65,21 @@ class CommandLineTests(SynchronousTestCase):
         self.assertEqual(
             (again["failure"], again["digest"]), ("ZeroDivisionError: division by zero", failure["digest"])
         )
+
+    def test_weekly_seeds(self) -> None:
+        """With the flag of the weekly workflow, each feature and each scenario gets at least 5 % of the seeds."""
+        (flag,) = re.findall(r'make simulate .*FLAGS="(\S+)', (ROOT / ".github/workflows/scheduled.yml").read_text())
+        outcome = command_line.run_seed(7, reduction=Reduction(seconds=0))
+
+        def runner(*names: str):
+            return lambda seed, features=(), **_: replace(
+                outcome, operations=dict.fromkeys(names or features_of(seed, features), 1)
+            )
+
+        self.patch(command_line, "run_seed", runner())
+        self.patch(command_line, "_SCENARIOS", {name: (runner(name), "") for name in command_line._SCENARIOS})
+        counts = json.loads(self.run_main(flag, "--seeds", "1000", "--json")[1])["operations"]
+        self.assertEqual([name for name in (*FEATURES, *command_line._SCENARIOS) if counts.get(name, 0) < 50], [])
 
     def test_impossible_features(self) -> None:
         """Flags that exclude each other are refused."""
