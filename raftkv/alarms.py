@@ -169,9 +169,11 @@ ALARMS: Final = (
     ),
     Alarm(
         name="join_incomplete",
-        meaning="a new node reports ready after two minutes of waiting, although it has no vote or a voter is silent",
+        meaning="a new node reports ready after two minutes, although it has no vote, a voter is silent, or at least "
+        "twice as many nodes vote as discovery.voters states",
         advice="stop no other voter; raftkv member list shows the learners and the silent voters. Check "
-        "discovery.source, and start or remove those voters",
+        "discovery.source, and start or remove those voters. If too many vote, remove the old ones or raise "
+        "discovery.voters",
         page="membership.md#replacing-machines",
     ),
     Alarm(

@@ -116,6 +116,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
         yield problem("leader", "there is none, so writes fail", "choose one history" if histories else advice)
     else:
         yield ok("leader", f"{cluster['leader']} leads in term {cluster['term']}")
+    yield from _surplus(cluster, answers)
     yield _versions(cluster, answers)
     yield from _ports(answers, silent)
     yield from _alarms(answers)
@@ -165,6 +166,22 @@ def _growth_bytes(namespace: Counter[str]) -> int:
 
 def _voters(cluster: Mapping[str, Any]) -> list[str]:
     return [member["id"] for member in cluster.get("members", ()) if member.get("role") == "voter"]
+
+
+def _surplus(cluster: Mapping[str, Any], answers: Statuses) -> Iterator[Finding]:
+    """Any node may lead, so the lowest ``discovery.voters`` counts. Nodes up to version 0.6.0 do not report it."""
+    sizes = {name: status["discovery_voters"] for name, status in answers.items() if "discovery_voters" in status}
+    standbys = (member["id"] for member in cluster.get("members", ()) if member.get("standby"))
+    count = len(answers.keys() & {*_voters(cluster), *standbys})
+    if sizes and count > (size := min(sizes.values())):
+        names = _and([name for name in sizes if sizes[name] == size])
+        yield warning(
+            "voters",
+            f"{count} voters and standbys run, but discovery.voters is {size} on {names}; a replacement leaves only "
+            f"{size} with a vote, so {(size + 1) // 2} failures can stop the cluster",
+            "this is normal during a replacement: finish it promptly. Otherwise raise discovery.voters on all nodes, "
+            "and restart them one at a time",
+        )
 
 
 def _advice_without_leader(cluster: Mapping[str, Any], answers: Statuses) -> str:

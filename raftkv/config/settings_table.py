@@ -207,7 +207,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="discovery.voters",
         field="discovery_voters",
         kind=Integer(3, 15),
-        derived="the odd number that last ran together",
+        derived="inferred from the cluster's recent size",
         doc="Number of voters that such replacements leave; needed to replace all machines at once.",
     ),
     Setting(

@@ -30,6 +30,8 @@ class FirstReadiness:
         yet. Then it also waits until no silent member has a vote.
     :param can_serve: returns whether nothing else keeps the node from being ready.
     :param problems: returns why members are not connected, by their names.
+    :param size: this node's ``discovery.voters``; 0 for none. With the file, it also waits until so many voters are a
+        majority, since the leader may have another setting or release.
     """
 
     _log = Logger()
@@ -43,8 +45,10 @@ class FirstReadiness:
         can_serve: Callable[[], bool],
         problems: Callable[[], Mapping[str, str]],
         tick_seconds: float,
+        size: int = 0,
     ) -> None:
         self._node = node
+        self._size = size
         self._remove_file = remove_file
         self._can_serve = can_serve
         self._problems = problems
@@ -89,6 +93,9 @@ class FirstReadiness:
             return "its vote" if committed.is_joint and node_id not in committed.outgoing_voters else ""
         if silent := sorted(name for name in self._problems() if committed.is_voter(name) or in_force.is_voter(name)):
             return f"these voters to answer or to lose their votes: {', '.join(silent)}"
+        count = max(len(committed.voters), len(in_force.voters))
+        if self._size and count >= 2 * self._size:
+            return f"fewer voters: discovery.voters is {self._size}, which is no majority of the {count} that vote"
         return "the end of a change of the members" if committed.is_joint else ""
 
     def _end_wait(self) -> None:

@@ -50,15 +50,23 @@ class VoteReturn:
     async def wait(self) -> None:
         """Wait until the leader agrees, or :data:`RETURN_SECONDS` have passed."""
         deadline = self._clock.seconds() + RETURN_SECONDS
+        own = self._node.node_id
+        had_vote = self._node.configuration.is_voter(own)
         while self._may_votes_move() and not await self._leader_agrees():
             if self._clock.seconds() >= deadline:
                 self._log.warn(
                     "{node_id} stops, although no leader has confirmed that it can be spared; if the cluster has no "
                     "majority now, start this node again",
-                    node_id=self._node.node_id,
+                    node_id=own,
                 )
                 return
             await deferLater(self._clock, self._config.tick_interval_seconds)
+        if had_vote and own not in (voters := self._node.configuration.voters):
+            self._log.info(
+                "{node_id} has given up its vote before its stop; the cluster needs a majority of {peer}",
+                node_id=own,
+                peer=", ".join(sorted(voters)),
+            )
 
     def _may_votes_move(self) -> bool:
         """Future voters and standbys ask too: the leader may be about to give them votes that the cluster needs."""

@@ -478,6 +478,7 @@ class Replica(Service):
             "unreachable": [*self._parts.reachability.problems(), *self._parts.successors.problems().values()],
             "engine": {"name": self._config.engine, **self.snapshotter.states.status(self.state_machine.store)},
             **self.snapshotter.status(),
+            **({"discovery_voters": size} if (size := self._config.stated_voters) else {}),
             "slow_requests": self._parts.slow_requests.listed(),
             **({"pauses": pauses} if (pauses := self._parts.pauses.listed()) else {}),
             "machine": self._parts.machine(),

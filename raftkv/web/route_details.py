@@ -100,12 +100,14 @@ to handle these cases too:
 A node has caught up when it has applied everything that the leader had committed when the node first asked it. It stays
 ready under load, unless it lacks an entry that the leader applied more than `limits.requestTimeout` ago. A follower
 must also reach the leader's RPC port, since it forwards writes there. A future voter is ready when it votes, or after
-two minutes with the alarm `join_incomplete`. After joining with discovery, it also waits until no voter is silent.
+two minutes with the alarm `join_incomplete`. After joining with discovery, it also waits until no voter is silent,
+and fewer than twice its `discovery.voters` vote.
 """,
     "GET /v1/status": """\
 `role` is `leader`, `follower` or `candidate` for a voter; otherwise `learner`, `joining` (waits to found a cluster or
 to be admitted), `repairing` (fetches entries for its damaged log) or `removed`. `unreachable` lists the connections
 that the node cannot open. `machine` has its wall clock, the recent time of a log write, its open files and its disk.
+`discovery_voters` is its setting `discovery.voters`, if that applies.
 """,
     "GET /v1/cluster": """\
 A learner whose machine has been replaced has `standby` if a whole set has replaced it, and `former` once it is gone.

@@ -20,8 +20,31 @@ PROMOTER_TESTS = ("tests.unit.membership.test_learner_promotion",)
 REMOVAL_TESTS = ("tests.unit.membership.test_removal_watch",)
 REPLACEMENT_TESTS = ("tests.unit.starts.test_replacements",)
 WHOLE_SET_TESTS = ("tests.unit.starts.test_whole_sets",)
+CHOICE_TESTS = ("tests.unit.membership.test_voter_choice",)
+RETURN_TESTS = ("tests.unit.membership.test_vote_return",)
 
 MUTANTS = (
+    Mutant(
+        name="ready-among-too-many-voters",
+        rule="A node is first ready when the voters that it states are a majority, whatever the leader states.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(FIRST_READINESS, "count >= 2 * self._size", "count > 2 * self._size"),),
+        hints=WHOLE_SET_TESTS,
+    ),
+    Mutant(
+        name="half-of-the-voters-stop-with-votes",
+        rule="Half of the voters are no majority, so the absent half loses votes.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(VOTERS, "absent) <= len(voters)", "absent) < len(voters)"),),
+        hints=CHOICE_TESTS,
+    ),
+    Mutant(
+        name="older-leader-delays-a-stop",
+        rule="A node stops at once if its leader does not know the question.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit("raftkv/membership/vote_return.py", "return True  # a leader", "return False  # a leader"),),
+        hints=RETURN_TESTS,
+    ),
     Mutant(
         name="ready-without-vote",
         rule="A future voter is ready when it votes.",

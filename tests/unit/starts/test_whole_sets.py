@@ -6,7 +6,8 @@ from dataclasses import replace
 
 from twisted.logger import capturedLogs, formatEvent
 
-from raftkv.membership import member_replacement
+from raftkv.cli.cluster_checks import check_cluster
+from raftkv.membership import first_readiness, member_replacement
 from tests.unit.starts.machines import NAMES, config_of
 from tests.unit.starts.replacement_test_case import ReplacementTestCase
 
@@ -74,7 +75,9 @@ class WholeSetTests(ReplacementTestCase):
     def test_given_up(self) -> None:
         """New nodes that stop together return their votes, and do not get them again while their processes end."""
         self.start(*NEW)
-        self.assertLess(self.machines.shut_down(*NEW, linger_seconds=5), 5 + 5)
+        with capturedLogs() as events:
+            self.assertLess(self.machines.shut_down(*NEW, linger_seconds=5), 5 + 5)
+        self.assertCountEqual([each["node_id"] for each in events if "given up its vote" in formatEvent(each)], NEW)
         self.assert_works()
         self.assertEqual(self.voters(), set(NAMES))
 
@@ -112,7 +115,9 @@ class WholeSetTests(ReplacementTestCase):
             [(each["id"], each["promoting"]) for each in members if each.get("standby")],
             [(name, False) for name in NAMES],
         )
-        self.assertEqual((self.machines.are_ready(*NAMES), self.doctor()), (True, []))
+        self.assertTrue(self.machines.are_ready(*NAMES))
+        (remark,) = self.doctor()
+        self.assertIn("6 voters and standbys run", remark)
         self.machines.stop(*NAMES)
         self.machines.settle()
 
@@ -179,6 +184,24 @@ class WholeSetTests(ReplacementTestCase):
         self.start("n6")
         self.assert_voters_stay(6)
 
+    def test_outgrown_setting(self) -> None:
+        """Doctor warns of a forgotten setting before and after it costs votes, and its advice brings them back."""
+        self.assertEqual(self.doctor(), [])
+        self.start("n4", "n5")
+        expected = "^5 voters and standbys run, but discovery.voters is 3 .* 2 failures .* normal during a replacement"
+        self.assertRegex("".join(self.doctor()), expected)
+        self.start("n6")
+        self.machines.listed = lambda: self.machines.running
+        self.machines.stop("n1")
+        self.wait(lambda: self.members()["n1"] == "former")
+        self.assertRegex("".join(self.doctor()), expected)
+        self.settings = {"discovery_voters": 5}
+        for name in list(self.machines.running):
+            self.machines.shut_down(name)
+            self.start(name)
+        self.wait_until_replaced()
+        self.assertEqual(self.doctor(), [])
+
     def test_stop_is_bounded(self) -> None:
         """A voter that finds no leader to take its vote stops after the stated time, with a warning."""
         self.start(*NEW)
@@ -196,3 +219,50 @@ class WholeSetTests(ReplacementTestCase):
         self.assertEqual(configuration, replace(configuration, arrivals=(), standbys=frozenset()))
         self.assertEqual(set(configuration.arrivals), {"n4", "n5"})
         self.wait(lambda: self.voters() == {"n3", "n4", "n5"})
+
+
+class NewSettingTests(ReplacementTestCase):
+    """Only the new machines have ``discovery.voters``, so the leader lets all six vote."""
+
+    def setUp(self) -> None:
+        self.patch(first_readiness, "WAIT_SECONDS", 8)
+        self.begin()
+        self.join("n4", "n5", discovery_voters=3)
+        self.assertTrue(self.machines.run(3, lambda: self.machines.are_ready("n4", "n5")))
+
+    def test_last_node_waits(self) -> None:
+        """It permits no third stop. Its wait ends with an alarm that names the setting, and whose advice ends it."""
+        self.join("n6", discovery_voters=3)
+        node = self.machines.node("n6")
+        self.assertFalse(self.machines.run(4, lambda: self.machines.are_ready("n6")))
+        self.assertIn("discovery.voters is 3, which is no majority of the 6", node.is_ready()[1])
+        with capturedLogs() as events:
+            self.assertTrue(self.machines.run(5, lambda: self.machines.are_ready("n6")))
+        (line,) = (formatEvent(event) for event in events if event.get("alarm") == "join_incomplete")
+        self.assertIn("discovery.voters", line)
+        self.assertRegex(self.doctor()[-1], "n6: join_incomplete.*discovery.voters")
+        self.assertEqual([self.machines.node(name).status()["alarms"] for name in ("n4", "n5")], [[], []])
+        self.machines.call("n4", lambda node: node.change_members({"remove": ["n1"]}))
+        self.wait(lambda: not node.status()["alarms"])
+
+    def test_others_do_not_wait(self) -> None:
+        """Neither a node without the setting waits, nor one with it that starts again."""
+        self.join("n6")
+        self.machines.stop("n4")
+        self.join("n4", discovery_voters=3)
+        self.assertTrue(self.machines.run(4, lambda: self.machines.are_ready(*NEW)))
+
+    def test_doctor(self) -> None:
+        """The lowest setting counts, and only running voters and standbys. The finding is no problem."""
+
+        def results() -> list[tuple[str, bool]]:
+            found = [each for each in check_cluster(cluster, statuses) if each.check == "voters"]
+            return [(each.result, "is 3 on n4;" in each.message) for each in found]
+
+        cluster = self.leader().local_cluster()
+        statuses = {name: each.node.status() for name, each in self.machines.running.items()}
+        statuses["n5"]["discovery_voters"] = 5
+        statuses["n2"] = None
+        self.assertEqual(results(), [("warning", True)])
+        cluster["members"][0]["role"] = "learner"
+        self.assertEqual(results(), [])
