@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 @dataclass(frozen=True)
 class Settings:
     page_size: int = 20
-    is_open: bool = True
+    shows_tips: bool = True
 
 
 def parse(texts) -> Settings:
@@ -26,7 +26,7 @@ def parse(texts) -> Settings:
 @contextmanager
 def follow_settings(client) -> Iterator[Callable[[], Settings]]:
     """Provide a function that returns the latest valid settings, without a request."""
-    cache = client.cache("shop/settings/", start_within=2)  # empty if no node answers, so the defaults apply
+    cache = client.cache("shop/settings/", start_within=2)  # empty until it is read, so the defaults apply
     latest: dict[str, Settings] = {}
     cache.on_change(lambda events: latest.update(settings=parse(cache.snapshot())))  # the client logs its errors
     with cache:

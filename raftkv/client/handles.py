@@ -15,7 +15,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, V
 from functools import partial, update_wrapper
 from random import Random
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from raftkv.client.call_hook import OnCall
 from raftkv.client.calls import Calls
@@ -44,7 +44,10 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 Closable = TypeVar("Closable", WatchProgram, ObserveProgram)
 
 #: Of the clients that ``from_env()`` has made. The fixture ``raftkv_env`` does not run a test beside an older one.
-ENGINES_FROM_ENV: Final[WeakSet[Engine]] = WeakSet()
+#: The value is whether the addresses are those of the variables.
+ENGINES_FROM_ENV: Final[WeakKeyDictionary[Engine, bool]] = WeakKeyDictionary()
+#: For the fixtures: called for each new HTTP client.
+ENGINE_OBSERVERS: Final[list[Callable[[Engine], None]]] = []
 
 
 def returns(
@@ -301,7 +304,7 @@ class CallsHandle(Handle[Calls]):
         :param keywords: of the constructor. They have priority over the variables.
         """
         client = cls(**client_keywords(os.environ, keywords))
-        ENGINES_FROM_ENV.add(client._engine)
+        ENGINES_FROM_ENV[client._engine] = keywords.keys().isdisjoint(("addresses", "discover"))
         return client
 
     @property
@@ -403,7 +406,7 @@ def make_engine(
         random=random,
     )
     connect_timeout_seconds = time_limit("connect_timeout", connect_timeout)
-    return Engine(
+    engine = Engine(
         make_core,
         partial(make_runtime, max_connections=max_connections, connect_timeout_seconds=connect_timeout_seconds),
         max_running=max_connections,
@@ -411,3 +414,6 @@ def make_engine(
         write=write,
         on_call=on_call,
     )
+    for observer in ENGINE_OBSERVERS:
+        observer(engine)
+    return engine

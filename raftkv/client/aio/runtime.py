@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
+from raftkv.client.aio.timeouts import timeout
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
@@ -68,7 +69,7 @@ class AsyncioRuntime:
 
         forget = signal.on_set(partial(_call_in, loop, wake))
         try:
-            async with asyncio.timeout(None if timeout_seconds == math.inf else max(0.0, timeout_seconds)):
+            async with timeout(None if timeout_seconds == math.inf else max(0.0, timeout_seconds)):
                 await woken
         except TimeoutError:
             pass
@@ -133,7 +134,7 @@ class AsyncioRuntime:
         if origin.scheme == UNIX_SCHEME:
             if sys.platform == "win32":
                 raise OSError("this system has no UNIX sockets")
-            async with asyncio.timeout(self._connect_timeout_seconds):
+            async with timeout(self._connect_timeout_seconds):
                 return _StreamPipe(*await asyncio.open_unix_connection(origin.host, limit=_READ_BYTES))
         dialing = progress.dialing = Dialing(origin.host, origin.port)
         resolved = Flag()
@@ -146,7 +147,7 @@ class AsyncioRuntime:
             connected = await race(dialing, self._connect_timeout_seconds, this_process().owns)
             set_tcp_options(connected)
             try:
-                async with asyncio.timeout(self._connect_timeout_seconds if tls else None):
+                async with timeout(self._connect_timeout_seconds if tls else None):
                     ends = await asyncio.open_connection(
                         sock=connected, ssl=tls, server_hostname=name, limit=_READ_BYTES
                     )
@@ -216,7 +217,7 @@ async def _bounded(work: Coroutine[Any, Any, T], timeout_seconds: float, stop: F
         work.close()
         raise Stopped
     try:
-        async with asyncio.timeout(max(0.0, timeout_seconds)) as scope:
+        async with timeout(max(0.0, timeout_seconds)) as scope:
             forget = stop.on_set(partial(_call_in, asyncio.get_running_loop(), partial(_expire, scope)))
             try:
                 return await work

@@ -10,7 +10,6 @@ import inspect
 import math
 import socket
 import sys
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
@@ -23,7 +22,7 @@ from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, 
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
-from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, set_tcp_options
+from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, monotonic_clock, set_tcp_options
 from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
 from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
@@ -322,8 +321,9 @@ def leave(
                 _thread.start_new_thread(run_later, ())
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 run_later()
-            until = time.monotonic() + SECONDS_TO_END
-            while not ended and time.monotonic() < until:
+            now = monotonic_clock()
+            until = now() + SECONDS_TO_END
+            while not ended and now() < until:
                 sleep(0.001)
         raise
 

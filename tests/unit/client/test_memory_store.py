@@ -154,9 +154,9 @@ class ExampleTests(MemoryTestCase):
     def test_typed_settings(self) -> None:
         """Settings have their types and defaults, and a wrong type is refused."""
         example = self.load("typed_settings.py")
-        self.client.set("shop/settings/is_open", "false")
+        self.client.set("shop/settings/shows_tips", "false")
         with example.follow_settings(self.client) as settings:
-            self.assertEqual(settings(), example.Settings(page_size=20, is_open=False))
+            self.assertEqual(settings(), example.Settings(page_size=20, shows_tips=False))
         for wrong in ("False", "1", "null", ""):
-            error = self.assertRaises(ValueError, example.parse, {"is_open": wrong})
-            self.assertEqual(str(error), f"is_open: found {wrong}, expected JSON such as true")
+            error = self.assertRaises(ValueError, example.parse, {"shows_tips": wrong})
+            self.assertEqual(str(error), f"shows_tips: found {wrong}, expected JSON such as true")
