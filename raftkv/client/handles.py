@@ -392,12 +392,14 @@ def make_engine(
     :param write: as for :class:`Engine`.
     """
     first = [addresses] if isinstance(addresses, str) else addresses
+    connect_timeout_seconds = time_limit("connect_timeout", connect_timeout)
     make_core = partial(
         Core,
         [*first, *more_addresses],
         policy=RetryPolicy(
             timeout_seconds=time_limit("timeout", timeout),
             attempt_timeout_seconds=time_limit("attempt_timeout", attempt_timeout),
+            connect_timeout_seconds=connect_timeout_seconds,
         ),
         follow_leader=follow_leader,
         credentials=credentials,
@@ -405,7 +407,6 @@ def make_engine(
         transport=transport,
         random=random,
     )
-    connect_timeout_seconds = time_limit("connect_timeout", connect_timeout)
     engine = Engine(
         make_core,
         partial(make_runtime, max_connections=max_connections, connect_timeout_seconds=connect_timeout_seconds),

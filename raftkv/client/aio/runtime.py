@@ -147,7 +147,7 @@ class AsyncioRuntime:
             connected = await race(dialing, self._connect_timeout_seconds, this_process().owns)
             set_tcp_options(connected)
             try:
-                async with timeout(self._connect_timeout_seconds if tls else None):
+                async with timeout(self._connect_timeout_seconds * progress.handshake_factor if tls else None):
                     ends = await asyncio.open_connection(
                         sock=connected, ssl=tls, server_hostname=name, limit=_READ_BYTES
                     )

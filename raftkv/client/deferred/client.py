@@ -215,7 +215,8 @@ class KVClient(CallsHandle):
     :param timeout: seconds for a whole call, including retries; at most 600. ``None`` means 600.
     :param attempt_timeout: seconds for one attempt. It should be longer than the nodes' ``limits.leaderWait``,
         otherwise a call ends without a response while there is no leader.
-    :param connect_timeout: seconds to open a connection.
+    :param connect_timeout: seconds to open a connection, and again for its TLS handshake. A handshake that is repeated
+        after a time-out gets up to eight times as long, which extends its attempt, but not ``timeout``.
     :param max_connections: the maximum number of concurrent calls; others wait, within ``timeout``. Watches and
         requests for locks have additional connections.
     :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.

@@ -235,7 +235,7 @@ class BlockingRuntime:
                 return pipe
             try:
                 encrypted = TlsPipe(pipe, self._tls.context(), certificate_name(origin.host, origin.port))
-                pipe.deadline = self.now() + self._connect_timeout_seconds
+                pipe.deadline = self.now() + self._connect_timeout_seconds * progress.handshake_factor
                 await encrypted.handshake()
                 pipe.deadline = math.inf
                 return encrypted
