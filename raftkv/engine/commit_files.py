@@ -148,7 +148,8 @@ def write_commit(
                 changes[key], leases[key] = record and pack(record), record[4] if record else 0
     large = large_records(changes)
     earlier_value = _values_of(previous, engine) if previous else EmptyBase().value  # before LMDB's file changes
-    ordered = ((key, changes.pop(key)) for key in sorted(changes))
+    # RocksDB may never compact the tombstone of a key that the table did not have.
+    ordered = ((key, value) for key in sorted(changes) if (value := changes.pop(key)) is not None or key in signs)
     engine.write(name, previous.table if previous else "", ordered, defragment=defragment)
     blocks = _read_blocks(_before_sums(previous, engine)) if previous else BlockMaker().blocks
     table = engine.open(name)

@@ -214,6 +214,9 @@ class RocksEngine(TableFolders):
                     with self._writable(copy) as database:
                         compact(database)
                         database.write(rocksdict.WriteBatch(raw_mode=True))  # raises the error of a compaction
+                        # A lack of space stops no write. An optional compaction keeps what it has freed until then.
+                        if not is_optional and _property(database, "background-errors"):
+                            raise NoRoom("compact", self._path(name), "No space left on device")
                 except NoRoom:
                     if is_optional:
                         return

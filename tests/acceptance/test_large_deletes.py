@@ -6,9 +6,11 @@ import random
 import socket
 from typing import Any
 
+from raftkv.errors import NoRoom
 from tests.functional.processes import Node, free_port
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
 from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.unit.engine.engine_stores import real_engine
 
 MIB = 1024 * 1024
 
@@ -92,6 +94,20 @@ class FullDiskTests(LargeValuesTestCase):
     def test_lmdb(self) -> None:
         """Likewise with LMDB."""
         self.remedy("lmdb")
+
+    def test_defragment_without_space(self) -> None:
+        """RocksDB's compaction fails if the disk cannot hold its output, and succeeds once it can."""
+        node = self.make_node()
+        disk = SmallDisk(node, "12m")
+        self.addCleanup(disk.remove)
+        engine = real_engine("rocksdb", str(node.data_dir))
+        engine.disk.make_folder("engine")
+        items = [(b"%03d" % number, value_of(number, 50_000)) for number in range(200)]
+        engine.write("a", "", items)
+        self.assertRaises(NoRoom, engine.write, "b", "a", items[:1], defragment=True)
+        disk.resize("256m")
+        engine.write("c", "a", items[:1], defragment=True)
+        self.assertTrue([*engine.open("c").items(b"", None)] == items)
 
 
 class ReleasedTests(LargeValuesTestCase):

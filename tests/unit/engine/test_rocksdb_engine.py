@@ -16,7 +16,7 @@ from raftkv.engine.commit_files import export_snapshot, open_store, write_commit
 from raftkv.engine.job_process import run_in_child
 from raftkv.errors import CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import in_session, pack_batch, put
+from raftkv.kvstore.commands import delete, in_session, pack_batch, put
 from raftkv.kvstore.commit_chunks import SUMS, CommitView, OverlayRecords, chunk_kind, overlay_of
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from tests.unit.engine.engine_stores import Commits, head_of
@@ -48,6 +48,18 @@ class TableTests(SynchronousTestCase):
             self.engine.remove(name)
         self.assertEqual(list(self.engine.open("g").items(b"", None)), [(b"0001", b"g"), *self.items[2:]])
         self.assertLess(len(list(Path(self.root).glob("engine/g/*.sst"))), 5)
+
+    def test_queue_leaves_no_files(self) -> None:
+        """Keys that come and go between two commits leave no tombstones, and a key of the table is still deleted."""
+        store, commits = Store(OverlayRecords), Commits(self.engine)
+        apply(store, put(b"a", b""), put(b"b", b""))
+        for number in range(8):
+            apply(store, put(b"q%d" % number, b""), delete(b"q%d" % number))
+            commits.commit(store)
+        self.assertEqual(len([*Path(self.root).glob(f"engine/{commits.newest.table}/*.sst")]), 1)
+        apply(store, delete(b"a"), put(b"a", b""), delete(b"a"), put(b"b", b"2"))
+        commits.commit(store)
+        self.assertEqual((commits.open().get(b"a"), commits.open().get(b"b")[0]), (None, b"2"))
 
     def test_damage(self) -> None:
         """B113: with a flipped bit in any file, or a truncated or missing file, a read fails or is right."""
