@@ -6,11 +6,12 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.kvstore import digest
+from raftkv.kvstore import commands, digest
 from raftkv.kvstore.sessions import Sessions
 from raftkv.raft import follower
 from raftkv.server.requests.delete_memory import DeleteMemory
 from raftkv.server.requests.proposals import Proposals
+from raftkv.server.state import due_leases
 from raftkv.simulation.simulation import run_seed
 from raftkv.transport.memory_account import SHORTAGE
 from tests.seeds.seed_search import assert_caught
@@ -26,6 +27,7 @@ class EarlyCompactionTests(SynchronousTestCase):
         self.assertGreater(len(terms), 2)
         self.assertLessEqual({"crash_leader", "split"}, outcome.faults.keys())
         self.assertLessEqual({f"bulk_deletes_by_{way}" for way in ("range", "revoke", "expiry")}, {*outcome.operations})
+        self.assertIn("rewritten_lease_keys", outcome.operations)
 
     def test_never_early(self) -> None:
         """A leader that keeps more deleted records than fit is detected."""
@@ -34,6 +36,11 @@ class EarlyCompactionTests(SynchronousTestCase):
 
 
 class BrokenRuleTests(SynchronousTestCase):
+    def test_deletes_rewritten_key(self) -> None:
+        """A leader that deletes the keys of a small lease without comparing them is detected."""
+        self.patch(due_leases, "transaction", lambda compares, deletes: commands.transaction([], deletes))
+        assert_caught(self, partial(run_seed, features=["deletes"]), "rewritten key deleted", start=8)
+
     def test_acknowledges_refused_entries(self) -> None:
         """A follower that acknowledges the entries for which it has no memory is detected."""
         honest = follower._within_memory

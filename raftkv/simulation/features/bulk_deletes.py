@@ -12,6 +12,7 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.deleted_records import DeletedRecords
 from raftkv.kvstore.leases import FEW_KEYS
+from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.simulation.program_changes import run_in
@@ -22,6 +23,8 @@ _KEPT_BYTES: Final = _LIMIT_BYTES // 16  # more than that room
 _HISTORY_REVISIONS: Final = 100_000
 _TTL_MS: Final = 2000
 _RETRY_SECONDS: Final = 0.3
+_SMALL_KEYS: Final = 12
+_REWRITE_SECONDS: Final = 0.15  # after the deadline of a small lease
 
 
 class BulkDeletes(Feature):
@@ -35,6 +38,7 @@ class BulkDeletes(Feature):
         self._memories: dict[str, SimulatedMemory] = {}
         self._sequence = 0
         self._has_ended = False
+        self._lost: list[bytes] = []
 
     def prepare(self) -> None:
         if self.simulation.features.keys() & {"memory", "answers"}:
@@ -60,6 +64,10 @@ class BulkDeletes(Feature):
         if self._memories:
             self.simulation.liveness.require(self._fits, "the history has no more deleted records than fit")
 
+    def check(self) -> None:
+        if self._lost:
+            raise Violation("rewritten key deleted", f"{self._lost} ended with a lease that they had left")
+
     def _fits(self) -> bool:
         leader = self.cluster.leader()
         if leader is None or (replica := self._memories[leader].replica) is None:
@@ -77,6 +85,33 @@ class BulkDeletes(Feature):
             self._fill(way, commands.NO_LEASE)
         else:
             self._send(commands.grant(_TTL_MS), lambda granted: self._fill(way, granted[1]))
+        if way == "expiry":
+            self._send(commands.grant(_TTL_MS), lambda granted: self._fill_small(granted[1]))
+
+    def _fill_small(self, lease: int) -> None:
+        """Take keys off a small lease just while the leader ends it ahead of a large one."""
+        keys, clock = [b"j%d/%d" % (lease, number) for number in range(_SMALL_KEYS)], self.cluster.clock
+        deadline = clock.seconds() + _TTL_MS / 1000
+
+        def filled(result: Result) -> None:
+            for key in keys:
+                seconds = max(deadline - clock.seconds(), 0.0) + self._rng.uniform(0.0, _REWRITE_SECONDS)
+                clock.callLater(seconds, self._rewrite, key)
+
+        # A delayed attempt must not attach the keys again.
+        absent = [commands.compare(commands.TARGET_MOD_REVISION, commands.EQUAL, key, 0) for key in keys]
+        self._send(commands.transaction(absent, [commands.put(key, b"", lease=lease) for key in keys]), filled)
+
+    def _rewrite(self, key: bytes) -> None:
+        def compared(result: Result) -> None:
+            _, _, exists, _ = result
+            self.counts["rewritten_lease_keys"] += 1
+            if not exists:
+                self._lost.append(key)
+            self._send(commands.delete(key), lambda _: None)
+
+        look = commands.transaction([commands.compare(commands.TARGET_MOD_REVISION, commands.GREATER, key, 0)], [])
+        self._send(commands.put(key, b""), lambda _: self._send(look, compared))
 
     def _fill(self, way: str, lease: int) -> None:
         def filled(result: Result) -> None:
