@@ -38,9 +38,14 @@ class DeletedRecords:
 
     def first_within(self, size_bytes: int) -> int:
         """Return the oldest revision from which on they take at most so much; it may be the next one. 0 for all."""
+        revision, _ = self.last_beyond(size_bytes)
+        return revision and revision + 1
+
+    def last_beyond(self, size_bytes: int) -> tuple[int, int]:
+        """Return the newest revision from which on they take more than this, and its own memory; zeros for none."""
         self._follow()
         excess = bisect_left(self._totals, self._totals[-1] - size_bytes)
-        return self._revisions[excess - 1] + 1 if excess else 0
+        return (self._revisions[excess - 1], self._totals[excess] - self._totals[excess - 1]) if excess else (0, 0)
 
     def _follow(self) -> None:
         history, counted = self._store().records.history, self._counted

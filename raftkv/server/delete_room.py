@@ -28,6 +28,7 @@ class DeleteRoom(NamedTuple):
     :ivar most_bytes: beyond this, the node would be exhausted.
     :ivar lease_bytes: for the end of one lease.
     :ivar unfreed_bytes: of compacted records that it still holds, as during a commit.
+    :ivar lasting_bytes: ``kept_bytes`` after the commit of a large overlay; 0 during an alarm, and from 0.6.0.
     """
 
     node_id: str
@@ -36,6 +37,7 @@ class DeleteRoom(NamedTuple):
     most_bytes: int
     lease_bytes: int
     unfreed_bytes: int
+    lasting_bytes: int = 0
 
 
 class DeleteRooms:
@@ -47,6 +49,7 @@ class DeleteRooms:
     :param seconds: the monotonic clock.
     :ivar least: the least of each figure, with the name of the voter that keeps least; ``None`` if there is no bound.
         On a follower, its own room.
+    :ivar own: the room of this node at the last tick.
     """
 
     def __init__(
@@ -58,7 +61,7 @@ class DeleteRooms:
         call: Callable[[str, str, Mapping[str, Any]], Deferred[Any]],
         seconds: Callable[[], float],
     ) -> None:
-        self.least = own()
+        self.own = self.least = own()
         self._node = node
         self._own = own
         self._leader_rpc_addr = leader_rpc_addr
@@ -74,25 +77,30 @@ class DeleteRooms:
 
     def tick(self) -> None:
         """Report or combine the rooms."""
-        own = self.least = self._own()
+        own = self.own = self.least = self._own()
         if self._node.role is not Role.LEADER:
             if own is not None:
                 self._report(own)
         elif self._reports and (rooms := self._of_followers() + ([own] if own else [])):
             self.least = DeleteRoom(
-                node_id=min(rooms, key=lambda room: room.kept_bytes).node_id,
+                node_id=min(rooms, key=lambda room: (room.kept_bytes, room.most_bytes)).node_id,
                 kept_bytes=min(room.kept_bytes for room in rooms),
                 slack_bytes=min(room.slack_bytes for room in rooms),
                 most_bytes=min(room.most_bytes for room in rooms),
                 lease_bytes=min(room.lease_bytes for room in rooms),
                 unfreed_bytes=max(room.unfreed_bytes for room in rooms),
+                lasting_bytes=min(max(room.lasting_bytes, room.kept_bytes) for room in rooms),
             )
+
+    def is_down(self, name: str) -> bool:
+        """Return whether a member has stopped reporting its room."""
+        return name in self._reports and self._seconds() >= self._reports[name][1] + _OUTDATED_SECONDS
 
     def _of_followers(self) -> list[DeleteRoom]:
         """A voter that is down keeps its room, since it will apply the log later. But no delete waits for it."""
         configuration, rooms = self._node.configuration, []
-        for name, (room, arrived) in [*self._reports.items()]:
-            if self._seconds() >= arrived + _OUTDATED_SECONDS:
+        for name, (room, _) in [*self._reports.items()]:
+            if self.is_down(name):
                 room = room._replace(unfreed_bytes=0)
                 if (peer := self._node.progress().get(name)) is None or peer.recent_active:
                     del self._reports[name]  # it was removed, or has returned without an engine
@@ -109,7 +117,7 @@ class DeleteRooms:
             sent.addErrback(Failure.trap, RaftKVError)  # the leader is down, or its release does not know the call
 
     def _reported(self, document: Mapping[str, Any]) -> None:
-        fields: list[Any] = [document.get(field) for field in DeleteRoom._fields]
+        fields: list[Any] = [document.get(field, DeleteRoom._field_defaults.get(field)) for field in DeleteRoom._fields]
         name, *sizes = fields
         if type(name) is not str or not all(type(size) is int and size >= 0 for size in sizes):
             raise BadRequest(

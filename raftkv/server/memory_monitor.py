@@ -62,6 +62,7 @@ _SURVEY_PAUSE_FACTOR: Final = 50  # a trim may take a fiftieth of the time
 _LIMIT_SECONDS: Final = 10.0  # a cgroup's limit can change while the node runs
 _REFUSAL_SECONDS: Final = 300.0  # for how long snapshots are judged by the size of one that did not fit
 _COMPACTION_WAIT_SECONDS: Final = 30.0  # of a commit; a leader that counts this node needs a few ticks
+_SHORT_WAIT_SECONDS: Final = 3.0  # the same on a node that is not full, for which a leader keeps the last delete
 _TIDIED_AT_ONCE: Final = 15_000  # compacted changes that are freed in a tick while memory is short
 
 
@@ -145,7 +146,7 @@ class MemoryMonitor:
         self._used_bytes = 0  # without freed memory, responses, and an engine's job
         self._other_bytes = 0  # the same without deleted records and the overlay, at the last survey
         self._freed_bytes = 0  # of the deleted records that were compacted
-        self._commit_deadline = inf  # of its wait for a compaction
+        self._commit_due_seconds = inf  # since when a commit waits for a compaction
         self._long_index = 0  # of the last entry that took several turns
         self._idle_children_bytes = 0  # while the engine had no job
         self._job_bytes = 0  # kept free for an engine's commit, which no refusal can stop
@@ -214,9 +215,9 @@ class MemoryMonitor:
         slack_bytes = int(_DELETE_SLACK_SHARE * limit)
         changed_bytes = self._state_machine.store.records.memory_bytes(may_count=False) or 0
         # What exceeds the overlay's limit counts twice, since the room for a commit's process does not cover it.
-        overlay_bytes = self.overlay_bytes() + 2 * max(changed_bytes - self.overlay_bytes(), 0)
-        below_alarm_bytes = int(_ALARM_SHARE * limit) - overlay_bytes - self._other_bytes
-        kept_bytes = max(below_alarm_bytes, slack_bytes)
+        passing_bytes = 2 * max(changed_bytes - self.overlay_bytes(), 0)
+        below_alarm_bytes = int(_ALARM_SHARE * limit) - self.overlay_bytes() - self._other_bytes
+        kept_bytes = max(below_alarm_bytes - passing_bytes, slack_bytes)
         most_bytes = self._exhausted_bytes - int(_END_SHARE * limit) - self._job_bytes - self._other_bytes
         return DeleteRoom(
             node_id=self._node.node_id,
@@ -225,6 +226,7 @@ class MemoryMonitor:
             most_bytes=max(most_bytes, kept_bytes + slack_bytes),
             lease_bytes=self._limit_bytes - self._full_bytes,
             unfreed_bytes=self._unfreed_bytes(),
+            lasting_bytes=0 if self._is_nearly_full else max(below_alarm_bytes, 0),
         )
 
     def _unfreed_bytes(self) -> int:
@@ -254,10 +256,11 @@ class MemoryMonitor:
         held_bytes = self.deleted.size_bytes + room.unfreed_bytes
         is_excess = self._is_nearly_full and held_bytes > room.kept_bytes + room.slack_bytes
         if held_bytes <= room.kept_bytes or self._node.leader is None:
-            self._commit_deadline = inf
+            self._commit_due_seconds = inf
         elif is_excess and self._state_machine.store.applied_index >= self._node.commit_index:
-            self._commit_deadline = min(self._commit_deadline, self._seconds() + _COMPACTION_WAIT_SECONDS)
-        return is_excess and self._seconds() < self._commit_deadline
+            self._commit_due_seconds = min(self._commit_due_seconds, self._seconds())
+        wait_seconds = _COMPACTION_WAIT_SECONDS if self._node.memory or room.unfreed_bytes else _SHORT_WAIT_SECONDS
+        return is_excess and self._seconds() < self._commit_due_seconds + wait_seconds
 
     def _note_other_memory(self) -> None:
         """Measure what no compaction frees. Compacted records may or may not be gone, so they only give a bound."""
@@ -271,8 +274,9 @@ class MemoryMonitor:
         if entry.index == self._long_index or not (self._has_engine and self._limit_bytes):
             return
         self._long_index = entry.index
-        _, _, commands, _ = unpack_payload(entry.payload)
-        with suppress(BaseUnreadable):  # the entry meets it too
+        # An exception would stop all nodes at this entry. If the engine cannot read, the entry meets that too.
+        with self._log.failuresHandled("a report failed: {what}", what="an entry's memory"), suppress(BaseUnreadable):
+            _, _, commands, _ = unpack_payload(entry.payload)
             keys, size_bytes = delete_cost(self._state_machine.store, commands)
             needed_bytes = self._used_bytes + self._job_bytes + size_bytes
             if keys > FEW_KEYS and needed_bytes > self._limit_bytes:  # a few keys are never the cause

@@ -99,6 +99,7 @@ _TABLE: Final = (
     Metric("raftkv_keys", "gauge", "Keys in the store."),
     Metric("raftkv_revision", "gauge", "Revision of the store."),
     Metric("raftkv_compact_revision", "gauge", "Revisions below this one cannot be read."),
+    Metric("raftkv_early_compactions_total", "counter", "Compactions that this node began to free deleted keys."),
     Metric("raftkv_sessions", "gauge", "Clients with exactly-once writes."),
     Metric("raftkv_leases", "gauge", "Leases, including those of single keys and of locks."),
     Metric("raftkv_largest_lease_keys", "gauge", "Keys of the largest lease, if above 64; 0 without an engine."),

@@ -44,8 +44,8 @@ DETAILS: Final[Mapping[str, str]] = {
     "DELETE /v1/kv/{key}": _CONDITIONS,
     "GET /v1/kv": """\
 `count` is that of the whole range. A later page needs the same parameters, except `limit` and `consistency`. For a
-minute after each page, the cluster lets the history grow to four times its limits to keep that revision. If the
-revision is compacted during a large response, the connection is reset.
+minute after each page, the history may grow to four times its limits to keep that revision, unless memory is short. If
+the revision is compacted during a large response, the connection is reset.
 """,
     "DELETE /v1/kv": """\
 Needs `prefix`, `start` or `end`; an empty prefix means every key. Other writes and linearizable reads wait for it.

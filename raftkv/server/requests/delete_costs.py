@@ -14,6 +14,8 @@ from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.kvstore.leases import FEW_KEYS
 from raftkv.kvstore.revision_slots import LARGE_VALUE_BYTES
 
+BULK_BYTES: Final = 1024 * 1024  #: a delete of up to this cost is small: at least 500 short keys
+
 _KEY_BYTES: Final = 900  # of the objects for a deleted key, in the node and in the process of its commit
 _KEY_COPIES: Final = 3
 _SAMPLE_KEYS: Final = 16
@@ -34,7 +36,9 @@ def key_bytes(key: bytes, value_bytes: int = LARGE_VALUE_BYTES) -> int:
 def lease_cost(store: Store, lease: int) -> DeleteCost:
     """Return the cost of a lease's end. It does not depend on the values, which can be overwritten at any time."""
     keys = store.lease_table.key_count(lease)
-    return DeleteCost(keys, keys and keys * lease_key_bytes(store, lease))
+    if keys * key_bytes(b"") <= BULK_BYTES:  # a sample could let a lease with long keys pass as a small one
+        return DeleteCost(keys, sum(map(key_bytes, store.lease_table.unordered_keys(lease))))
+    return DeleteCost(keys, keys * lease_key_bytes(store, lease))
 
 
 def lease_key_bytes(store: Store, lease: int) -> int:

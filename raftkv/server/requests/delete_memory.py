@@ -22,7 +22,7 @@ from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.delete_room import DeleteRoom, DeleteRooms
-from raftkv.server.requests.delete_costs import DeleteCost, delete_cost, key_bytes, lease_key_bytes
+from raftkv.server.requests.delete_costs import BULK_BYTES, DeleteCost, delete_cost, key_bytes, lease_key_bytes
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.server.requests.write_costs import is_repeat
 from raftkv.transport.limit_log import LimitLog
@@ -67,6 +67,8 @@ class DeleteMemory:
         self.rooms = rooms
         self.may_compact = may_compact
         self._limit_log = LimitLog(seconds)
+        self._compaction_log = LimitLog(seconds)  # a repeated refusal must not hide what cannot be undone
+        self._early_compactions = self._early_revision = 0
         self._node = node
         self._store = store
         self._deleted = deleted
@@ -91,12 +93,24 @@ class DeleteMemory:
         """Return the oldest revision that the voters have room for; it may be the next one. 0 if all fit."""
         if (room := self.rooms.least) is None:
             return 0
-        kept_bytes = room.kept_bytes
-        if wanted_bytes := max(self._wanted_bytes):
-            kept_bytes = min(kept_bytes, room.most_bytes - wanted_bytes)
+        wanted_bytes = max(self._wanted_bytes)
+        kept_bytes = min(room.kept_bytes, room.most_bytes - wanted_bytes)
         if self._deleted.size_bytes <= kept_bytes:
             return 0
-        return self._deleted.first_within(max(kept_bytes - room.slack_bytes // 2, 0))  # not again for each key
+        spared = 0
+        if not (wanted_bytes or self._node.short_of_memory):
+            spared, spared_bytes = self._spared(room)
+            kept_bytes = max(kept_bytes, room.lasting_bytes, spared_bytes + room.slack_bytes)
+            if self._deleted.size_bytes <= kept_bytes:
+                return 0
+        needed = self._deleted.first_within(max(kept_bytes - room.slack_bytes // 2, 0))  # not again for each key
+        return needed - 1 if needed == spared else needed  # undoing a delete reads the revision before it
+
+    def _spared(self, room: DeleteRoom) -> tuple[int, int]:
+        """Return the revision and the memory of the last large delete, which may exceed ``kept_bytes``; or zeros."""
+        revision, size_bytes = self._deleted.last_beyond(room.slack_bytes // 2)
+        is_spared = revision > self._store().compact_revision and size_bytes <= _largest(room)
+        return (revision, size_bytes) if is_spared else (0, 0)
 
     def due_compaction(self) -> int:
         """Return the same if the leader may compact by itself. A history without limits gives way only in danger.
@@ -109,14 +123,32 @@ class DeleteMemory:
         return self.needed_compaction()
 
     def note_compaction(self, revision: int) -> None:
-        """Log that the history gives way."""
-        if (room := self.rooms.least) is not None:
-            self._limit_log.noted(
+        """Count and log that the history gives way, unless a failed proposal is repeated."""
+        if (room := self.rooms.least) is not None and revision != self._early_revision:
+            self._early_revision = revision
+            self._early_compactions += 1
+            self._compaction_log.noted(
                 f"deleted keys would fill the memory of {room.node_id} (limits.maxMemoryBytes), so the revisions below "
-                f"{revision} are compacted early"
+                f"{revision} are compacted early{self._if_down(room)}"
             )
 
+    def _if_down(self, room: DeleteRoom) -> str:
+        advice = f"; {room.node_id} is down, and its last measurement counts until you start it or remove it"
+        return advice if self.rooms.is_down(room.node_id) else ""
+
     # -- deletes -------------------------------------------------------------------------------------------------
+
+    def is_bulk(self, cost: DeleteCost) -> bool:
+        """Return whether a delete or the end of a lease has to wait for the commits of all voters."""
+        room, own = self.rooms.least, self.rooms.own
+        if room is None or cost.keys <= FEW_KEYS:
+            return False
+        if own is not None and own.unfreed_bytes:
+            # A slow follower only lags. But if small deletes outran the leader's commit, it would refuse all puts.
+            almost_full_bytes = (own.kept_bytes + own.slack_bytes + own.most_bytes) // 2
+            if self._deleted.size_bytes + own.unfreed_bytes > almost_full_bytes:
+                return True
+        return cost.size_bytes > min(BULK_BYTES, room.slack_bytes // 2)
 
     def admits_cleanup(self, size_bytes: int, *, is_urgent: bool = False) -> bool:
         """Return whether the leader may propose a bulk delete of its own now; if so, it counts as proposed.
@@ -127,15 +159,21 @@ class DeleteMemory:
         """
         if (room := self.rooms.least) is None:
             return True
-        if (is_urgent or self._may_begin_bulk(room)) and self._takes(room, min(size_bytes, _largest(room))):
+        size_bytes = min(size_bytes, _largest(room))
+        if (is_urgent or self._may_begin_bulk(room, size_bytes)) and self._takes(room, size_bytes):
             return True
         if not self.may_compact:
-            self._limit_log.noted(f"large leases and removed namespaces wait: {_uncompacted(room)}")
+            self._limit_log.noted(
+                f"large leases and removed namespaces wait: {_uncompacted(room)}{self._if_down(room)}"
+            )
         return False
 
-    def _may_begin_bulk(self, room: DeleteRoom) -> bool:
-        is_counted = self._store().applied_index >= self._inherited_index
-        return is_counted and self._held_bytes() + room.unfreed_bytes <= room.kept_bytes + room.slack_bytes
+    def _may_begin_bulk(self, room: DeleteRoom, size_bytes: int) -> bool:
+        _, spared_bytes = self._spared(room)  # the slack beside it takes only a delete that fits as a whole
+        left_bytes = max(room.kept_bytes, spared_bytes - size_bytes) + room.slack_bytes - self._held_bytes()
+        if left_bytes < 0 and size_bytes <= _largest(room):
+            self._wanted_bytes[-1] = max(self._wanted_bytes[-1], 1)  # asks for a compaction, and reserves no room
+        return self._store().applied_index >= self._inherited_index and room.unfreed_bytes <= left_bytes
 
     def _takes(self, room: DeleteRoom, size_bytes: int, *, is_bulk: bool = True) -> bool:
         """Count a delete if it fits. Otherwise ask for a compaction. A slow commit must not delay small deletes."""
@@ -190,22 +228,23 @@ class DeleteMemory:
 
     def _delete_refusal(self, room: DeleteRoom, commands: list[Command], costs: list[DeleteCost]) -> Overloaded | None:
         keys, size_bytes = map(sum, zip(*costs, strict=True))
-        is_bulk = max(costs).keys > FEW_KEYS
+        is_bulk = any(map(self.is_bulk, costs))
         if [command[0] for command in commands] == [REVOKE] and size_bytes <= room.lease_bytes:
             size_bytes = min(size_bytes, _largest(room))  # like its expiry
         is_paced = is_bulk and self.may_compact
-        if (not is_paced or self._may_begin_bulk(room)) and self._takes(room, size_bytes, is_bulk=is_bulk):
+        if (not is_paced or self._may_begin_bulk(room, size_bytes)) and self._takes(room, size_bytes, is_bulk=is_bulk):
             return None
         if size_bytes > _largest(room):
             return LimitReached(
                 f"with a storage engine, deleting {keys} keys at once exceeds {SHORTAGE} on {room.node_id}; delete at "
                 f"most {keys * _largest(room) // size_bytes} at a time, as 'raftkv delete --prefix --in-parts' does"
+                f"{self._if_down(room)}"
             )
         if not self.may_compact:
-            return LimitReached(_uncompacted(room))
+            return LimitReached(_uncompacted(room) + self._if_down(room))
         # The sender of several commands repeats each one alone, so that the others need not wait.
         return (LimitReached if len(commands) > 1 else Overloaded)(
-            f"with a storage engine, recent deletes exceed {SHORTAGE} on {room.node_id}; try again"
+            f"with a storage engine, recent deletes exceed {SHORTAGE} on {room.node_id}; try again{self._if_down(room)}"
         )
 
     # -- leases --------------------------------------------------------------------------------------------------
@@ -216,7 +255,7 @@ class DeleteMemory:
             return None
         return LimitReached(
             f"with a storage engine, lease {lease} can have at most {limit} keys, since its end would exceed "
-            f"limits.maxMemoryBytes on {room.node_id}; use several leases"
+            f"limits.maxMemoryBytes on {room.node_id}; use several leases{self._if_down(room)}"
         )
 
     def largest_lease(self) -> tuple[int, int]:
@@ -230,7 +269,7 @@ class DeleteMemory:
     def counters(self) -> dict[str, float]:
         """Return the figures for the metrics."""
         keys, limit = self.largest_lease()
-        return {"largest_lease_keys": keys, "lease_keys_limit": limit}
+        return {"largest_lease_keys": keys, "lease_keys_limit": limit, "early_compactions": self._early_compactions}
 
 
 def _largest(room: DeleteRoom) -> int:

@@ -275,13 +275,13 @@ class LeaseExpiry(LeaderTask):
             self._expire_within_memory(self._deletes, self._store(), self._now_ms())
 
     def _expire_within_memory(self, deletes: DeleteMemory, store: Store, now_ms: int) -> None:
-        limit, large_bytes = next_portion(store, now_ms, _ENDED_AT_ONCE)
+        limit, large_bytes = next_portion(store, now_ms, _ENDED_AT_ONCE, deletes.is_bulk)
         # If an earlier command ends the same portion, this one would end as many of the leases after it.
         is_unsure = store.applied_index < self._expiring_index and store.lease_table.has_large_due(now_ms)
         if (large_bytes or is_unsure) and self._may_pass:
             self._may_pass = False
             fits = partial(deletes.admits_cleanup, is_urgent=True)
-            if ends := ends_out_of_turn(store, now_ms, _ENDED_AT_ONCE, fits):
+            if ends := ends_out_of_turn(store, now_ms, _ENDED_AT_ONCE, deletes.is_bulk, fits):
                 callers = [(caller, 1) for caller, _ in ends]
                 self._propose_all([command for _, command in ends], self._passed, callers=callers)
                 return
@@ -341,6 +341,8 @@ class LastRevisionCleanup(LeaderTask):
             is_next = store.compact_revision == revision < store.revision
             # If a client's delete came first, it must remain possible to undo it.
             if is_next and not store.changes_of(revision + 1, 0, 1, with_values=False):
+                if self._deletes is not None:
+                    self._deletes.note_compaction(revision + 1)
                 self._propose(compact(revision + 1), lambda result: None)
 
         if is_excess or (self._node.short_of_memory and store.retained_bytes > FEW_KEYS * key_bytes(b"")):
@@ -351,8 +353,8 @@ class Compaction(LeaderTask):
     """Compacts old revisions.
 
     A range that is read page by page needs the revision of its first page until the end. So the leader keeps a revision
-    for a while after it has sent one of its pages, unless that was the last page. Followers report their pages:
-    :mod:`raftkv.server.state.reader_reports`.
+    for a while after it has sent one of its pages, unless that was the last page or memory is short. Followers report
+    their pages: :mod:`raftkv.server.state.reader_reports`.
 
     A client that compacts regularly through etcd's API relies on the revisions since its last call. Meanwhile, only the
     ceiling applies, unless a full memory stops writes: Kubernetes needs a put before each compaction.
@@ -365,6 +367,7 @@ class Compaction(LeaderTask):
     :param max_age_seconds: how long they are kept, in cluster time.
     :param ceiling_bytes: replaces these three while a client compacts; 0 if they apply regardless.
     :param default_bytes: returns the value for a negative ``max_bytes``; it follows the memory limit.
+    :param memory_alarms: returns those of this node.
     :param now_ms: returns the current cluster time of this leader.
     """
 
@@ -382,11 +385,13 @@ class Compaction(LeaderTask):
         max_age_seconds: float,
         ceiling_bytes: int = 0,
         default_bytes: Callable[[], int] = int,
+        memory_alarms: Callable[[], list[str]] = list,
         deletes: DeleteMemory | None = None,
         tick_interval_seconds: float,
     ) -> None:
         super().__init__(node=node, store=store, submit=submit, deletes=deletes)
         self._default_bytes = default_bytes
+        self._memory_alarms = memory_alarms
         self._now_ms = now_ms
         self._usual_limits = (max_revisions, max_bytes, int(max_age_seconds * 1000))
         self._max_revisions, self._max_bytes, self._max_age_ms = self._usual_limits
@@ -436,7 +441,7 @@ class Compaction(LeaderTask):
         oldest = max(store.compact_revision, 1)
         replaced = self._replaced_target(store) if is_time else 0
         target = max(self._target(store, 1), replaced)
-        if self._continued and not is_left_to_client:
+        if self._continued and not (is_left_to_client or self._memory_alarms() or self._node.short_of_memory):
             needed = min(revision for _, revision in self._continued)
             target = min(target, max(needed, self._target(store, _READING_FACTOR)))
         # A few revisions may have most of the bytes.

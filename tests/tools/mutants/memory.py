@@ -22,6 +22,7 @@ READBACK = ("tests.unit.raft.test_readback",)
 READERS = ("tests.unit.persistence.test_log_index",)
 
 DELETES = ("tests.unit.server.test_delete_memory",)
+DELETE_RULES = tuple(f"tests.unit.server.test_{name}" for name in ("delete_admission", "delete_room", "due_leases"))
 FULL_NODE = ("tests.unit.ports.test_full_node",)
 
 MUTANTS = (
@@ -113,7 +114,11 @@ MUTANTS = (
         name="commit-waits-forever",
         rule="A commit does not wait for a compaction that never comes.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/memory_monitor.py", " and self._seconds() < self._commit_deadline", ""),),
+        edits=(
+            Edit(
+                "raftkv/server/memory_monitor.py", " and self._seconds() < self._commit_due_seconds + wait_seconds", ""
+            ),
+        ),
         hints=DELETES,
     ),
     Mutant(
@@ -134,7 +139,7 @@ MUTANTS = (
         name="large-overlay-takes-no-room",
         rule="Deleted records give way to an overlay beyond its limit.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/memory_monitor.py", " + 2 * max(changed_bytes - self.overlay_bytes(), 0)", ""),),
+        edits=(Edit("raftkv/server/memory_monitor.py", " - passing_bytes", ""),),
         hints=DELETES,
     ),
     Mutant(
@@ -151,6 +156,51 @@ MUTANTS = (
         edits=(
             Edit("raftkv/server/state/due_leases.py", "if leases.is_alive(lease, store.cluster_time_ms):", "if False:"),
         ),
+        hints=DELETES,
+    ),
+    Mutant(
+        name="rewritten-key-ends-with-lease",
+        rule="A key that a client has taken off an expired lease is not deleted with it.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/state/due_leases.py", "transaction(unchanged,", "transaction([],"),),
+        hints=DELETE_RULES,
+    ),
+    *(
+        Mutant(
+            name=f"largest-{figure}-room",
+            rule="Each figure of the room is that of the voter with the least.",
+            reference="docs/decisions/full-memory.md",
+            edits=(Edit("raftkv/server/delete_room.py", f"{figure}_bytes=min(", f"{figure}_bytes=max("),),
+            hints=DELETE_RULES,
+        )
+        for figure in ("kept", "slack", "most", "lease", "lasting")
+    ),
+    Mutant(
+        name="inherited-deletes-uncounted",
+        rule="A new leader begins no bulk delete before it has applied those of its log.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(DELETE_MEMORY, "self._node.last_index if state.role is Role.LEADER else 0", "0"),),
+        hints=DELETE_RULES,
+    ),
+    Mutant(
+        name="last-delete-outranks-full-voter",
+        rule="The last large delete gives way to a full member.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(DELETE_MEMORY, " or self._node.short_of_memory", ""),),
+        hints=DELETE_RULES,
+    ),
+    Mutant(
+        name="small-deletes-fill-the-leader",
+        rule="Small deletes wait for the commit of a leader that is almost full.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(DELETE_MEMORY, "if own is not None and own.unfreed_bytes:", "if False:"),),
+        hints=DELETE_RULES,
+    ),
+    Mutant(
+        name="pages-outrank-writes",
+        rule="The history for further pages gives way at the first alarm.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/state/leader_tasks.py", " or self._memory_alarms()", ""),),
         hints=DELETES,
     ),
     Mutant(

@@ -25,6 +25,7 @@ from raftkv.kvstore.commands import (
     revoke,
     transaction,
 )
+from raftkv.server import memory_monitor
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster, simulated_engine
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine, SimulatedTable
@@ -49,6 +50,7 @@ class EngineMemory(SimulatedMemory):
 
     peak_bytes: int = 0
     untrimmed_keys: int = 0
+    counts_history: bool = False
 
     def trim(self):
         if self.untrimmed_keys:
@@ -58,6 +60,7 @@ class EngineMemory(SimulatedMemory):
     def own_bytes(self):
         deleted = self.replica.state().records.tombstones.size if self.replica else 0
         size_bytes = self.buffer_bytes + DELETED_BYTES * max(deleted, self.untrimmed_keys)
+        size_bytes += self.replica.state().history_bytes if self.counts_history else 0
         self.peak_bytes = max(self.peak_bytes, size_bytes)
         return size_bytes
 
@@ -229,6 +232,27 @@ class WaysTests(DeleteTestCase):
         [found] = (each for each in check_cluster({}, {"n1": status}) if each.check == "memory")
         self.assertIn("deleted keys 2,", found.message)
 
+    def test_keeps_accepted_delete(self):
+        """The largest delete can be undone, also after smaller ones, and is committed. A full voter ends that."""
+        self.fill(range(2900))
+        self.run_for(3)
+        revision = self.call(delete_range(b"", key(2700)))[1]
+        self.assertEqual(self.call(delete_range(b"", key(2850)))[2], 150)
+        self.run_for(6)
+        self.assertEqual(self.store.get(key(0), revision - 1)[0], VALUE)
+        self.assertLess(self.store.records.memory_bytes(may_count=False), MIB // 2)
+        self.memories["n2"].buffer_bytes += 2 * MIB + MIB // 4
+        self.wait(lambda: self.store.compact_revision > revision, seconds=3)
+        self.assertEqual(self.replica("n1").counters()["early_compactions"], 1)
+
+    def test_failing_estimate(self):
+        """An exception in the estimate for a log line is logged, and each node applies the entry."""
+        self.fill(range(750))
+        self.patch(memory_monitor, "delete_cost", lambda store, commands: 1 / 0)
+        self.assertEqual(self.call(delete_range(b"", b""))[2], 750)
+        self.assert_survived()
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 3)
+
     def test_large_range(self):
         """The refusal names the way out, and a size that passes, although earlier deletes take its room."""
         self.fill(range(MANY))
@@ -291,8 +315,8 @@ class SlowCommitTests(DeleteTestCase):
         self.call(set_namespace("shop"), NODE)
         self.fill_leases(8, 1000)
         small, renewed = (self.call(grant(33_000), SHOP)[1] for _ in range(2))
-        self.fill(range(10), SHOP, small)
-        self.fill(range(10, 20), SHOP, renewed)
+        self.fill(range(130), SHOP, small)  # more than a client's transaction may have
+        self.fill(range(130, 140), SHOP, renewed)
         self.call(lock(b"lock", ttl_ms=33_000), SHOP)
         waiter, impatient = (self.call(lock(b"lock", ttl_ms=60_000, wait_ms=ms), SHOP)[3] for ms in (60_000, 32_000))
         worker = self.stall_commit("n2")
@@ -303,7 +327,8 @@ class SlowCommitTests(DeleteTestCase):
         self.assertGreaterEqual(store.count(b"0", b"1"), 2000)
         self.assertEqual((bool(store.ticket(waiter).token), store.ticket(impatient)), (True, None))
         self.assertEqual(store.usage(store.accounts.namespace("shop"))[0], 10)
-        self.assertIsInstance(self.call(delete_range(key(7000), key(7100))), Overloaded)
+        self.assertIsInstance(self.call(delete_range(key(7000), key(7200))), Overloaded)
+        self.assertEqual(self.call(delete_range(key(7100), key(7200)))[2], 100)
         self.assertEqual(self.call(delete(key(7000)))[0], OK)
         worker.resume()
         self.assert_survived(10)
@@ -340,7 +365,7 @@ class SlowCommitTests(DeleteTestCase):
         self.run_for(3)
         self.call(delete_range(b"", b""))
         self.run_for(3)
-        self.memories["n2"].buffer_bytes = int(0.55 * LIMIT_BYTES)
+        self.memories["n2"].buffer_bytes = int(0.61 * LIMIT_BYTES)  # makes it full
         self.run_for(2)
         snapshotter = self.replica("n2").snapshotter
         taken = snapshotter.taken
@@ -353,16 +378,19 @@ class SlowCommitTests(DeleteTestCase):
         self.assertEqual(self.store.compact_revision, 0)
 
     def test_large_overlay(self):
-        """Deleted records that fit beside the usual overlay give way to a larger one, and to its commit."""
+        """Deleted records that fit beside the usual overlay give way to a larger one only if it raises the alarm."""
         self.fill(range(1500))
         self.run_for(3)
-        self.call(delete_range(b"", b""))
+        self.repeat([delete_range(key(start), key(start + 500)) for start in range(0, 1500, 500)])
         self.run_for(3)
         self.stall_commit("n2")
         self.assertEqual(self.store.compact_revision, 0)
         self.fill(range(2000, 3000))
         self.run_for(3)
         self.memories["n2"].buffer_bytes += self.replica("n2").state().records.memory_bytes(may_count=False)
+        self.run_for(3)
+        self.assertEqual((self.replica("n2").status()["alarms"], self.store.compact_revision), ([], 0))
+        self.memories["n2"].buffer_bytes += int(0.6 * LIMIT_BYTES) + 1 - self.memories["n2"].own_bytes()
         self.wait(lambda: self.store.compact_revision, seconds=5)
 
     def test_entries_wait(self):
@@ -415,7 +443,7 @@ class LeaseLimitTests(DeleteTestCase):
 
     def test_keepalive_in_log(self):
         """A small lease is not ended out of turn while a keepalive may still renew it."""
-        [large] = self.fill_leases(1, 100)
+        [large] = self.fill_leases(1, 200)
         small = self.call(grant(30_000))[1]
         self.fill([999], lease=small)
         self.run_for(29.8)
@@ -430,7 +458,7 @@ class LeaseLimitTests(DeleteTestCase):
 
     def test_stream_of_small_leases(self):
         """A large lease gets its turn, although further small ones are due whenever a slow commit of the log ends."""
-        [large] = self.fill_leases(1, 100)
+        [large] = self.fill_leases(1, 200)
         self.run_for(28)
         for node in self.cluster.nodes.values():
             node.disk_delay_seconds = 0.3
@@ -471,13 +499,16 @@ class SmallFollowerTests(DeleteTestCase):
         self.assertIn("would fill the memory of n3", "".join(map(formatEvent, events)))
 
     def test_while_down(self):
-        """The log stays within its room while it is down."""
+        """The log stays within its room while it is down. A refusal and the log say what helps."""
         self.fill_shop()
         self.run_for(3)
         self.cluster.crash("n3", power_loss=False)
         self.run_for(15)
-        self.call(remove_namespace("shop", force=True), NODE)
-        self.wait(lambda: not self.store.key_count)
+        self.assertRegex(str(self.call(delete_range(b"", b""), SHOP)), "n3 is down.* start it or remove it")
+        with capturedLogs() as events:
+            self.call(remove_namespace("shop", force=True), NODE)
+            self.wait(lambda: not self.store.key_count)
+        self.assertIn("compacted early; n3 is down", "".join(map(formatEvent, events)))
         self.cluster.start("n3")
         self.assert_survived()
 
@@ -522,6 +553,16 @@ class UnlimitedHistoryTests(DeleteTestCase):
         self.fill_leases(160, 50)
         self.assert_survived(peak_share=0.93)  # it begins only at the level of an exhausted node
         self.assertGreater(self.store.compact_revision, 0)
+
+    def test_logged_beside_waiting_cleanup(self):
+        """The line about a waiting cleanup does not hide that of the compaction for small leases."""
+        self.call(set_namespace("shop"), NODE)
+        self.fill(range(4000), SHOP)
+        self.fill_leases(50, 60)
+        with capturedLogs() as events:
+            self.call(remove_namespace("shop", force=True), NODE)
+            self.wait(lambda: self.store.compact_revision)
+        self.assertRegex("".join(map(formatEvent, events)), "removed namespaces wait.*compacted early")
 
 
 class SmallLimitTests(DeleteTestCase):

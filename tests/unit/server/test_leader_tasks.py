@@ -408,6 +408,16 @@ class CompactionTests(HousekeepingTestCase):
                 self.look_and_carry_out(compaction)
             self.assertTrue(3 < size() < 5, size())
 
+    def test_range_under_way_with_full_member(self) -> None:
+        """Nor is it kept while the memory of a member is full."""
+        compaction = self.compaction(revisions=100)
+        self.put_many(200)
+        self.store.will_continue(1)
+        self.node.short_of_memory = ["b"]
+        for _ in range(2):
+            self.look_and_carry_out(compaction)
+        self.assertEqual(self.store.compact_revision, 100)
+
     def test_first_election(self) -> None:
         """The first leader of an empty store has no readers to wait for."""
         compaction = self.compaction(revisions=100)
