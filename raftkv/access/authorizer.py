@@ -22,7 +22,7 @@ from raftkv.access.caller_access import Access
 from raftkv.access.caller_rights import CallerRights, tls_refusal
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials, proof_of
 from raftkv.access.local_accounts import LocalAccounts
-from raftkv.access.passwords import LoginAttempt, PasswordChecks, RunBlocking, remember
+from raftkv.access.passwords import CLIENT_LEFT, LoginAttempt, PasswordChecks, RunBlocking, remember
 from raftkv.config import NodeConfig
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
 from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError, Unauthenticated
@@ -68,6 +68,7 @@ class _Admission:
     namespace: str | None
     action: str
     is_local: bool
+    has_left: Callable[[], bool]
     has_waited: bool
     barrier_error: RaftKVError | None = None
     password_hash: str | None = None
@@ -202,6 +203,7 @@ class Authorizer(Service):
         action: str = "",
         is_stale: bool = False,
         is_local: bool = False,
+        has_left: Callable[[], bool] = bool,
     ) -> None:
         """Identify a client and check a right. A refusal follows a barrier, so that new rights work on all nodes.
 
@@ -211,6 +213,7 @@ class Authorizer(Service):
         :param is_stale: whether the client has asked for a stale read, which needs no barrier.
         :param is_local: whether a request for ``operate`` or ``admin`` only concerns this node, and so works without
             a leader. Those for ``login``, ``monitor`` and ``backup`` always do.
+        :param has_left: returns whether the client has stopped waiting, so that its password need not be hashed.
         """
         if right == "public":
             done(self.access_of(peer, credentials, namespace))
@@ -228,6 +231,7 @@ class Authorizer(Service):
                 namespace=namespace,
                 action=action or right,
                 is_local=is_local,
+                has_left=has_left,
                 has_waited=is_stale and (is_local or right == "keys") and not self._local.are_loading,
             )
         )
@@ -327,6 +331,7 @@ class Authorizer(Service):
             address=peer.host,
             password=credentials.password,
             password_hash="" if user is None or user.disabled else user.password_hash,
+            has_left=request.has_left,
         )
         if not self._passwords.is_remembered(attempt):
             return attempt
@@ -354,11 +359,18 @@ class Authorizer(Service):
         return fail(refusal) if refusal else self._passwords.hash(password, self._local.config.min_password_characters)
 
     def login(
-        self, peer: ConnectionFacts, user: str, password: str, *, is_etcd: bool = False
+        self,
+        peer: ConnectionFacts,
+        user: str,
+        password: str,
+        *,
+        is_etcd: bool = False,
+        has_left: Callable[[], bool] = bool,
     ) -> Deferred[dict[str, Any]]:
         """Check a password, and fire with the JSON of a token that lasts for ``auth.sessionTTL``.
 
         :param is_etcd: whether that time counts from the token's last use, as in etcd.
+        :param has_left: see :meth:`admit`; such a client gets no token either.
         """
         if max(len(user), len(password)) > MAX_PASSWORD_CHARACTERS:  # megabytes must not wait in the queue
             return fail(Unauthenticated())
@@ -374,11 +386,17 @@ class Authorizer(Service):
                 namespace=DEFAULT_NAMESPACE,
                 action="login",
                 is_local=False,
+                has_left=has_left,
                 has_waited=False,
             )
         )
-        start = self.management.start_session
-        return admitted.addCallback(lambda access: Deferred.fromCoroutine(start(access, is_etcd=is_etcd)))
+
+        async def start(access: Access) -> dict[str, Any]:
+            if has_left():
+                raise Overloaded(CLIENT_LEFT)
+            return await self.management.start_session(access, is_etcd=is_etcd)
+
+        return admitted.addCallback(lambda access: Deferred.fromCoroutine(start(access)))
 
     # -- members -----------------------------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ from raftkv.errors import BadRequest, Overloaded
 RunBlocking = Callable[[Callable[[], Any]], Deferred[Any]]
 
 MAX_QUEUED: Final = 64  #: passwords that wait for the one that is being hashed
+CLIENT_LEFT: Final = "the client has left while its login waited"
 
 _HASHER: Final = PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
 #: Checked for users who cannot log in, so that their refusal takes the same time.
@@ -70,12 +71,14 @@ class LoginAttempt:
     """A password that a client has sent.
 
     :ivar password_hash: of the user; empty if there is no such user, or the user cannot log in with a password.
+    :ivar has_left: returns whether the client has stopped waiting.
     """
 
     user: str
     address: str
     password: str = field(repr=False)
     password_hash: str = field(repr=False)
+    has_left: Callable[[], bool] = field(default=bool, compare=False)
 
     @property
     def source(self) -> tuple[str, str]:
@@ -164,6 +167,8 @@ class PasswordChecks:
     def _verify(self, attempt: LoginAttempt) -> Deferred[bool]:
         if self.is_remembered(attempt):  # checked in its turn, so that parallel guesses meet the limit too
             return succeed(True)
+        if attempt.has_left() and all(each.has_left() for each, _ in self._pending.get(self._digest(attempt), ())):
+            return fail(Overloaded(CLIENT_LEFT))
         return self._run(lambda: _matches(attempt.password_hash, attempt.password)).addCallback(self._count, attempt)
 
     def _count(self, is_correct: bool, attempt: LoginAttempt) -> bool:

@@ -26,7 +26,11 @@ async def authenticate(call: EtcdCall, request: Request) -> Response:
     if authorizer.is_open:
         raise Conflict("authentication is not enabled")
     try:
-        login = await result_of(authorizer.login(call.context.peer, request.name, request.password, is_etcd=True))
+        login = await result_of(
+            authorizer.login(
+                call.context.peer, request.name, request.password, is_etcd=True, has_left=call.is_cancelled
+            )
+        )
     except Unauthenticated:
         raise BadRequest("authentication failed, invalid user ID or password") from None
     return {"header": call.header(max(call.store.revision(), 1)), "token": login["token"]}

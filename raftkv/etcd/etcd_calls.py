@@ -250,6 +250,10 @@ class EtcdCall:
 
     # -- for handlers ---------------------------------------------------------------------------------------------
 
+    def is_cancelled(self) -> bool:
+        """Return whether the caller has stopped waiting."""
+        return self._is_cancelled
+
     def translated(self, error: RaftKVError) -> EtcdError:
         """Return an error as this caller receives it."""
         if isinstance(error, Unauthenticated) and not self.context.token:

@@ -84,7 +84,8 @@ class AccountRoutes:
     @_operation("Log in", right="public", response="NewToken", document="Login", is_direct=True)
     async def login(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document | HttpResponse:
         wants_cookie = flag_field(body, "cookie")
-        session = await self._authorizer.login(exchange.peer, text_field(body, "user"), text_field(body, "password"))
+        user, password = text_field(body, "user"), text_field(body, "password")
+        session = await self._authorizer.login(exchange.peer, user, password, has_left=exchange.has_left)
         return _with_cookie(exchange, session, session["token"]) if wants_cookie else session
 
     @app.route("/v1/auth/logout", methods=["POST"])

@@ -208,6 +208,7 @@ class Api:
                     action=f"{exchange.method.decode('ascii')} {exchange.route}",
                     is_stale="consistency" in method.query and b"consistency=stale" in exchange.query.split(b"&"),
                     is_local=method.is_local or (method.is_store_write and right != "keys"),  # the leader checks it
+                    has_left=exchange.has_left,
                 )
                 return
             exchange.access = access

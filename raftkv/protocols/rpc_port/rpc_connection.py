@@ -516,7 +516,8 @@ class RpcServerProtocol(HandshakeProtocol):
             check_weight(arguments, nested=False)
             self._start_writes()  # with the previous credentials
             is_idle = not self._outstanding
-            self._start_call(request_id, name, lambda: self._login.log_in(arguments, is_idle=is_idle))
+            log_in = partial(self._login.log_in, arguments, is_idle=is_idle, has_left=lambda: self.closing)
+            self._start_call(request_id, name, log_in)
         elif name in self._reads:
             self._login.access.count_requests()
             if self._is_refused(1):

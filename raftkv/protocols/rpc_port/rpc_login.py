@@ -73,7 +73,9 @@ class RpcLogin:
             raise Forbidden(f"clients may not use the call {name!r}")
         return call(arguments)
 
-    def log_in(self, found: Mapping[str, Any], *, is_idle: bool) -> Deferred[dict[str, Any]]:
+    def log_in(
+        self, found: Mapping[str, Any], *, is_idle: bool, has_left: Callable[[], bool] = bool
+    ) -> Deferred[dict[str, Any]]:
         """Use other credentials for all later requests. Wrong ones stay in force too, and do not become ``anonymous``.
 
         :param is_idle: whether no other request is pending.
@@ -93,12 +95,18 @@ class RpcLogin:
                 self.access = access
             return {"user": access.rights.tally.user}
 
-        return self._admit("login", LOGIN).addCallback(admitted)
+        return self._admit("login", LOGIN, has_left).addCallback(admitted)
 
-    def _admit(self, right: RouteRight, action: str) -> Deferred[Access]:
+    def _admit(self, right: RouteRight, action: str, has_left: Callable[[], bool] = bool) -> Deferred[Access]:
         admitted: Deferred[Access] = Deferred()
         namespace = self.access.rights.namespace_name
         self._authorizer.admit(
-            self._peer, self._credentials, right, firing(admitted), namespace=namespace, action=action
+            self._peer,
+            self._credentials,
+            right,
+            firing(admitted),
+            namespace=namespace,
+            action=action,
+            has_left=has_left,
         )
         return admitted

@@ -128,6 +128,10 @@ class Exchange:
         """Whether there was a response, even if the client had disconnected before."""
         return self._observer is None
 
+    def has_left(self) -> bool:
+        """Return whether the client has disconnected while it waits for the response."""
+        return self._send is None and not self.is_answered
+
     def observed_by(self, observer: ExchangeObserver) -> None:
         """Have an observer notified of the end of this request."""
         self._observer = observer

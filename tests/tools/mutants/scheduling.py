@@ -105,6 +105,18 @@ MUTANTS = (
         "tests.unit.transport.test_scheduler",
     ),
     _mutant(
+        "lease-holders-get-only-refusals",
+        "A wait in a strict order is no reason to refuse the single request of a connection.",
+        Edit(SCHEDULER, "0 if lane is Lane.REQUESTS else SPARED_REQUESTS", "0"),
+        "tests.unit.ports.test_overload",
+    ),
+    _mutant(
+        "ended-call-is-called-back",
+        "A callback that is discarded while it waits for its turn is not called.",
+        Edit("raftkv/etcd/shared_poll.py", "        self._due.discard(callback)\n", ""),
+        "tests.unit.etcd.test_shared_poll",
+    ),
+    _mutant(
         "every-namespace-holds-events",
         "Only a few namespaces wait for their turn with unsent events.",
         Edit("raftkv/server/watching/event_delivery.py", " and self._may_wait(lagging):", ":"),

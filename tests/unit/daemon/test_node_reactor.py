@@ -164,6 +164,18 @@ class NodeReactorTests(SynchronousTestCase):
         self.iterate()
         self.assertEqual((paused.reads, paused.place.is_waiting, other.reads), (1, False, 2))
 
+    def test_hang_up_while_waiting(self) -> None:
+        """Polls do not keep reporting a closed connection that waits, and it still ends in its turn."""
+        *_, closed = self.crowd(40)
+        closed.read = lambda _: CONNECTION_DONE
+        closed.far.close()
+        self.iterate()
+        self.iterate()
+        self.assertEqual((self.reactor._poller.poll(0), closed.lost), ([], []))
+        for _ in range(10):
+            self.iterate()
+        self.assertEqual(len(closed.lost), 1)
+
     def chain(self, length, *, wants_turn):
         """Add readers, each of which gets its data while the previous one is read, and at once has more."""
 

@@ -179,6 +179,25 @@ class ManyConnectionsTests(ServedClusterTestCase):
         self.assert_late_ones_refused([self.http(each.dataReceived) for each in protocols])
         self.assertEqual([int(each.value().split()[1]) for each in transports], [429] * 10 + [200] * 20)
 
+    def test_lease_holders(self):
+        """On no path is the single request of a lease holder refused for its wait, which that would not shorten."""
+        http, grpc, rpc = self.node.site.buildProtocol(None), GrpcClient(self.node), RpcClient(self.node)
+        connect(http)
+        relayed = MemoryWorker(self.node.site, self.node.clock).accept(ClientSocket(peer=REMOTE))
+        self.advance(0.1)
+        self.node.clock.pause()
+        for send in (
+            partial(self.http(http.dataReceived), 0),
+            partial(self.http(relayed.send), 1),
+            partial(grpc.call, PUT, key=b"2"),
+            partial(rpc.send, (WRITE, 1, (commands.put(b"3", b""),), 0)),
+        ):
+            self.scheduler.add(send, Lane.RENEWALS)
+        self.advance(1)
+        self.node.clock.resume()
+        self.advance(0.1)
+        self.assertEqual([key for key, _ in self.node.replica.state().scan(b"", b"9", 9)], [b"0", b"1", b"2", b"3"])
+
     def test_grpc(self):
         """The same holds for gRPC."""
 

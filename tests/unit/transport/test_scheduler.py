@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.access.overload import OverloadControl
 from raftkv.config import Limits
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.transport.scheduler import TURN_SECONDS, TURN_STEPS, UNTIMED_STEPS, Lane, Scheduler
+from raftkv.transport.scheduler import TURN_SECONDS, TURN_STEPS, UNTIMED_STEPS, Lane, Place, Scheduler
 
 
 class SchedulerTests(SynchronousTestCase):
@@ -94,9 +94,32 @@ class SchedulerTests(SynchronousTestCase):
         for lane in (Lane.REQUESTS, Lane.RENEWALS):
             self.now += 60
             for _ in range(1500):
-                self.scheduler.add(lambda: self.step(control.refuses(None), 0.002), lane)
+                self.scheduler.add(lambda: self.step(any(control.refuses(None) for _ in range(5)), 0.002), lane)
             while self.due:
                 self.assertNotIn(True, self.turn(), lane)
+
+    def test_piled_up_requests(self):
+        """In a strict order, the wait counts only after the first four requests of each read."""
+        for lane in (Lane.RENEWALS, Lane.RENEWALS, Lane.REQUESTS):
+            self.scheduler.add(lambda: self.step([self.scheduler.count_request() for _ in range(5)]), lane)
+        self.now += 1
+        self.assertEqual(self.turn(), [[0, 0, 0, 0, 1], [0, 0, 0, 0, 1], [1] * 5])
+
+    def test_remainder(self):
+        """The rest of a request skips the queue, but the next event of its connection does not."""
+        self.add(Lane.REQUESTS, 1000)
+        place = Place(expects_remainder=True)
+        for is_served in (True, False):
+            self.scheduler.add_event(partial(self.step, "event"), place)
+            self.assertEqual("event" in self.turn(), is_served)
+
+    def test_many_remainders(self):
+        """Many large requests delay neither the rest of a handshake, nor a lease holder, nor small requests."""
+        self.add(Lane.REMAINDERS, 1000)
+        self.add(Lane.REQUESTS, 1)
+        for lane in (Lane.ARRIVALS, Lane.RENEWALS):
+            self.scheduler.add_event(partial(self.step, lane), Place(lane, expects_remainder=True))
+        self.assertEqual({*self.turn()}, {*Lane} - {Lane.OUTPUT})
 
     def test_error(self):
         """An error reaches the reactor, and the other steps run in the next turn."""

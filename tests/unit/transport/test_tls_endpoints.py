@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import json
+import selectors
+import socket
 import ssl
+import struct
 from dataclasses import replace
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -15,6 +19,7 @@ from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.handshake import HandshakeProtocol, Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.transport import scheduler
+from raftkv.transport.scheduler import Lane, Place
 from raftkv.transport.tls_connection import TlsRefusal
 from raftkv.transport.tls_endpoints import NoTls
 from tests.unit.transport.wires import KINDS, Client, Port, Recorder, TlsTestCase
@@ -145,6 +150,46 @@ class DataTests(TlsTestCase):
         self.clock.advance(0)
         self.pump()
         self.assertEqual((answered, {each.received for each in port.accepted}), ([10], {b"hello"}))
+
+    def test_client_has_left(self) -> None:
+        """No port computes a handshake for a client that has closed or reset its connection while it waited."""
+        context = self.context()
+        for kind, ending in product(KINDS, ("none", "close", "reset")):
+            with (
+                socket.create_server(("127.0.0.1", 0)) as listener,
+                socket.create_connection(listener.getsockname()) as far,
+                listener.accept()[0] as near,
+            ):
+                near.setblocking(False)
+                Port(self, self.tls, kind).attach(Client(context))
+                client, server = self.wires.pop()
+                server.getHandle = lambda near=near: near
+                server.protocol.dataReceived(client.value())
+                if has_left := ending != "none":
+                    far.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", ending == "reset", 0))
+                    far.close()
+                    with selectors.DefaultSelector() as selector:
+                        selector.register(near, selectors.EVENT_READ)
+                        selector.select(60)
+                self.clock.advance(0)
+                self.assertEqual((not server.value(), server.disconnecting), (has_left, has_left), (kind, ending))
+
+    def test_handshake_queues_once(self) -> None:
+        """A client waits among the arrivals, and not again for the rest of its handshake or for its first request."""
+        peer = Client(self.context())
+        peer._unsent = b""
+        Port(self, self.tls, "http").attach(peer)
+        client, server = self.wires.pop()
+        self.assertEqual(server.place, Place(Lane.ARRIVALS))
+        for lane, expects_remainder in ((Lane.ARRIVALS, True), (Lane.REQUESTS, True), (Lane.REQUESTS, False)):
+            server.place.expects_remainder = False  # as the scheduler does
+            if not expects_remainder:
+                peer.send(b"request")
+            for source, target in ((client, server), (server, client)):
+                target.protocol.dataReceived(source.value())
+                source.clear()
+                self.clock.advance(0)
+            self.assertEqual(server.place, Place(lane, expects_remainder=expects_remainder))
 
 
 class IdentityTests(TlsTestCase):
