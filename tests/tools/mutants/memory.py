@@ -139,7 +139,7 @@ MUTANTS = (
         name="large-overlay-takes-no-room",
         rule="Deleted records give way to an overlay beyond its limit.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/memory_monitor.py", " - passing_bytes", ""),),
+        edits=(Edit("raftkv/server/memory_monitor.py", "alarm_bytes - passing_bytes", "alarm_bytes"),),
         hints=DELETES,
     ),
     Mutant(
