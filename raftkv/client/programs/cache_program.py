@@ -14,6 +14,7 @@ from __future__ import annotations
 import codecs
 import math
 import time
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -289,12 +290,38 @@ class CacheProgram:
         needless = Flag()
         forget = self._moved.on_set(needless.set)
         try:
-            records, revision = await self._read(Reading("stale"), needless, deadline)
+            records, revision = await self._read(
+                Reading("stale"), needless, deadline, await self._basic_login(deadline)
+            )
         except RaftKVError:  # the task in the background logs why the cluster does not serve the cache
             return None
         finally:
             forget()
         return _Copy(records=records, revision=revision)
+
+    async def _basic_login(self, deadline: float) -> str:
+        """Return the header ``Authorization`` with the password if the client has yet to log in; else an empty text.
+
+        A login needs a leader, and may be waiting for a lost node. Any node can check a password.
+        """
+        core = self._engine.core
+        user = core.credentials.user
+        if core.token is not None or user is None or ":" in user:  # in this scheme, a colon ends the name
+            return ""
+        runtime, done, header = self._engine.runtime, Flag(), ""
+
+        def encode() -> None:
+            nonlocal header
+            header = "Basic " + b64encode(f"{user}:{core.credentials.secret()}".encode(errors="replace")).decode()
+
+        async def ask() -> None:
+            with suppress(RaftKVError, RuntimeError):  # the login fails too, which is logged
+                await runtime.call_back(encode)
+            done.set()
+
+        self._engine.spawn(ask())  # the user's function for the password may take longer than the start
+        await runtime.wait(done, deadline - runtime.now())
+        return header
 
     async def _start_if_inherited(self) -> None:
         """Start a cache that was running before a fork. Concurrent readers wait for one attempt, then try their own."""
@@ -392,7 +419,9 @@ class CacheProgram:
                 start.end()
             over.set()
 
-    async def _read(self, reading: Reading, stop: Flag, deadline: float = math.inf) -> tuple[dict[str, Record], int]:
+    async def _read(
+        self, reading: Reading, stop: Flag, deadline: float = math.inf, authorization: str = ""
+    ) -> tuple[dict[str, Record], int]:
         """Read the whole range at one revision; return its records and that revision."""
         records: dict[str, Record] = {}
         token: str | None = None
@@ -402,11 +431,12 @@ class CacheProgram:
                 timeout = min(deadline - self._engine.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
                 if timeout <= 0:
                     raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
-            page = await self._engine.call(
-                operations.page({"prefix": encode_key(self.prefix)}, reading, limit=_PAGE_RECORDS, continue_from=token),
-                timeout_seconds=timeout,
-                stop=stop,
+            read = operations.page(
+                {"prefix": encode_key(self.prefix)}, reading, limit=_PAGE_RECORDS, continue_from=token
             )
+            if authorization:
+                read = replace(read, headers={**read.headers, "Authorization": authorization}, is_login=True)
+            page = await self._engine.call(read, timeout_seconds=timeout, stop=stop)
             records.update((record.key, record) for record in page.records)
             token = page.next
             if token is None:
