@@ -141,7 +141,7 @@ def apply(calls: ClusterCalls, file: str) -> None:
     """
     from raftkv.offline.accounts_file import read_accounts_file
 
-    sections = read_accounts_file(file)
+    sections = read_accounts_file(file, lambda warning: calls.note(f"Warning: {warning}"))
     with calls.client() as client:
         for section, documents in sections.items():
             kind = section.removesuffix("s")

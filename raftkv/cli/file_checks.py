@@ -63,4 +63,7 @@ def _keys(config: NodeConfig) -> None:
 def _accounts(config: NodeConfig) -> None:
     from raftkv.offline.accounts_file import initial_commands
 
-    initial_commands(config.auth_initial)
+    warnings: list[str] = []
+    initial_commands(config.auth_initial, warnings.append)
+    if warnings:
+        raise ConfigurationError("; ".join(warnings))

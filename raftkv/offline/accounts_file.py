@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import yaml
 
+from raftkv.config.setting_kinds import Boolean, Fraction, Integer, InvalidValue, Kind, Size
 from raftkv.config.yaml_document import compose_mapping
 from raftkv.errors import BadRequest, ConfigurationError
 from raftkv.file_kinds import read_yaml_file
@@ -19,19 +21,31 @@ from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 
 _SECTIONS: Final = {"namespaces": namespace_command, "roles": role_command, "users": user_command}
-_TYPED_FIELDS: Final = (*NAMESPACE_FIELDS, "disabled")  # all other scalars are texts, also 2024 and no
+_LARGEST: Final = 2**63 - 1
+_KINDS: Final[dict[str, Kind]] = {  # all other scalars are texts, also 2024 and no
+    **{field: (Size if "bytes" in field else Integer)(0, _LARGEST) for field in NAMESPACE_FIELDS},
+    "requests_per_second": Fraction(0, _LARGEST),
+    "disabled": Boolean(),
+}
 _TAG: Final = "tag:yaml.org,2002:"
 _MAX_DEPTH: Final = 4  # a role, its grants, a grant, its rights
 MAX_INITIAL_ACCOUNTS: Final = 1000  #: they must fit into one entry of the log
 
 
-def read_accounts_file(path: str | Path) -> dict[str, dict[str, dict[str, Any]]]:
+def read_accounts_file(
+    path: str | Path, warn: Callable[[str], object] = lambda _: None
+) -> dict[str, dict[str, dict[str, Any]]]:
     """Return the documents of the HTTP API by section and name, in an order in which they can be created.
 
+    :param warn: called for each value that is valid, but probably not what was meant.
     :raises ConfigurationError: the file cannot be read or has a mistake; the message names its line.
     """
     found: dict[str, dict[str, dict[str, Any]]] = {section: {} for section in _SECTIONS}
     line, where = 0, ""
+
+    def warn_at(node: yaml.Node, message: str) -> None:
+        warn(f"{path}, line {node.start_mark.line + 1}: {where}{message}")
+
     try:
         for section, line, objects in _entries(_root(Path(path))):  # the message uses the last line
             where = f"{section!r:.80}: "
@@ -40,7 +54,7 @@ def read_accounts_file(path: str | Path) -> dict[str, dict[str, dict[str, Any]]]
             where = f"{section}: "
             for name, line, node in _entries(objects):  # noqa: B007  # likewise
                 where = f"{section}.{name:.80}: " if name.isprintable() else f"{section}: "
-                document = {field: _value(each, field, 1) for field, _, each in _entries(node)}
+                document = {field: _value(each, field, 1, warn_at) for field, _, each in _entries(node)}
                 if "password" in document:
                     raise BadRequest("password: expected password_hash, as 'raftkv user hash' prints it")
                 if any("$" in field for field in document):  # the message for an unknown field would show the hash
@@ -52,12 +66,12 @@ def read_accounts_file(path: str | Path) -> dict[str, dict[str, dict[str, Any]]]
     return found
 
 
-def initial_commands(path: str | Path) -> list[Command]:
+def initial_commands(path: str | Path, warn: Callable[[str], object] = lambda _: None) -> list[Command]:
     """Return the commands that give a new cluster the accounts of a file and close it.
 
     :raises ConfigurationError: as :func:`read_accounts_file`, or one of the commands would fail.
     """
-    sections = read_accounts_file(path)
+    sections = read_accounts_file(path, warn)
     tenants = {name: each for name, user in sections["users"].items() if (each := user.pop(ETCD_NAMESPACE, None))}
     named = [
         (f"{section}.{name}", _SECTIONS[section](name, document))
@@ -109,17 +123,36 @@ def _entries(node: yaml.Node | None) -> Iterator[tuple[str, int, yaml.Node]]:
     return ((key.value, key.start_mark.line, value) for key, value in node.value)
 
 
-def _value(node: yaml.Node, field: str, depth: int) -> Any:
+def _scalar(node: yaml.ScalarNode, field: str, warn: Callable[[yaml.Node, str], None]) -> Any:
+    tag, text = node.tag.removeprefix(_TAG), node.value
+    if tag == "null":
+        return None
+    if field == "prefix" and "*" in text:
+        warn(node, f"the '*' in the prefix {text!r:.80} is no wildcard, and matches only a '*' in a key")
+    if field not in _KINDS or "%" in text:  # no field is a percentage
+        return text
+    value = of_yaml = None
+    with suppress(InvalidValue):
+        value = _KINDS[field].read(node)
+    if tag in ("int", "float"):
+        with suppress(ValueError, LookupError):
+            of_yaml = yaml.constructor.SafeConstructor().construct_object(node)
+    if isinstance(of_yaml, int) and of_yaml != value:  # such as 010 or 1:30, which a node's file refuses
+        if 0 <= of_yaml <= _LARGEST and text != str(of_yaml):
+            warn(node, f"{field}: YAML reads {text:.80} as {of_yaml}; write a decimal number")
+        return of_yaml
+    if value is None and isinstance(_KINDS[field], Size):
+        raise BadRequest(f"{field}: found {text!r:.80}, expected {_KINDS[field].expected}")
+    if isinstance(_KINDS[field], Fraction) and of_yaml is not None:
+        return of_yaml  # a whole rate stays an integer
+    return text if value is None else value  # for a text, the check of the field says what it expects
+
+
+def _value(node: yaml.Node, field: str, depth: int, warn: Callable[[yaml.Node, str], None]) -> Any:
     if isinstance(node, yaml.ScalarNode):
-        kind = node.tag.removeprefix(_TAG)
-        if field not in _TYPED_FIELDS or kind not in ("int", "float", "bool"):
-            return None if kind == "null" else node.value
-        try:
-            return yaml.constructor.SafeConstructor().construct_object(node)
-        except (ValueError, LookupError):
-            return node.value  # the check of the field says what it expects
+        return _scalar(node, field, warn)
     if depth >= _MAX_DEPTH:
         raise BadRequest(f"{field!r:.80}: too many nested values")
     if isinstance(node, yaml.SequenceNode):
-        return [_value(each, field, depth + 1) for each in node.value]
-    return {key: _value(each, key, depth + 1) for key, _, each in _entries(node)}
+        return [_value(each, field, depth + 1, warn) for each in node.value]
+    return {key: _value(each, key, depth + 1, warn) for key, _, each in _entries(node)}

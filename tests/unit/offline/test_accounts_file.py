@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.cli import main
 from raftkv.errors import ConfigurationError
 from raftkv.offline.accounts_file import initial_commands, read_accounts_file
 
@@ -34,6 +36,31 @@ class AccountsFileTests(SynchronousTestCase):
             self.assertEqual(list(read_accounts_file(self.file(text, encoding)).items()), expected)
         self.assertEqual(read_accounts_file(self.file('{\n\t"users": {"a": {}}\n}'))["users"], {"a": {}})
 
+    def test_numbers(self) -> None:
+        """Sizes and numbers are read as in a node's file."""
+        for field, text, value in (
+            ("max_bytes", "1GiB", 2**30),
+            ("write_bytes_per_second", "1.5 Mi", 3 * 2**19),
+            ("max_keys", "'500'", 500),
+            ("max_keys", "6.7108864e+07", 2**26),
+            ("requests_per_second", "1e3", 1000.0),
+            ("requests_per_second", "5", 5),
+        ):
+            found = read_accounts_file(self.file(f"namespaces: {{a: {{{field}: {text}}}}}"))
+            self.assertEqual(repr(found["namespaces"]["a"][field]), repr(value))
+
+    def test_warnings(self) -> None:
+        """A star in a prefix and an octal number are accepted with a warning; a star in a key needs none."""
+        accounts = self.file(
+            "roles: {r: {grants: [{prefix: carts/*, rights: [read]}, {key: b*, rights: [read]}]}}\n"
+            "namespaces: {a: {max_keys: 010, max_bytes: 10}}\nusers: {a: {roles: [admin], certificates: ['cn:a']}}"
+        )
+        self.assertEqual(read_accounts_file(accounts)["namespaces"]["a"]["max_keys"], 8)
+        config = self.file(f"raft: {{nodeID: a, dataDir: a}}\nauth: {{initial: {accounts.resolve()}}}")
+        output = CliRunner().invoke(main, ["config", "check", str(config)]).output
+        self.assertRegex(output, r"line 1: roles.r: .*'carts/\*' is no wildcard.*line 2: .* 010 as 8")
+        self.assertNotRegex(output, r"b\*|max_bytes")
+
     def test_mistakes(self) -> None:
         """A mistake is reported with its place, and without a password or hash."""
         for text, expected in {
@@ -50,6 +77,9 @@ class AccountsFileTests(SynchronousTestCase):
             "roles: {r: {grants: [{prefix: , rights: [read]}]}}": "grants[0]: expected one of key, prefix",
             "roles: {r: {grants: [{prefix: a, rights: [reed]}]}}": "expected any of read, write, lock",
             "namespaces: {a: {max_keys: many}}": "max_keys: must be a number",
+            "namespaces: {a: {max_keys: 1KiB}}": "max_keys: must be a number",
+            "namespaces: {a: {max_bytes: 1GB}}": "or a size such as 512KiB",
+            "namespaces: {a: {requests_per_second: 50%}}": "requests_per_second: ",
             "users: {a: ": "line 1",
             "": "needs an administrator",
         }.items():
