@@ -16,9 +16,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from raftkv.errors import NoRoom, StorageError
+from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.offline.backup_file import stored_checksum
 from raftkv.private_files import PARTIAL_SUFFIX
+from raftkv.snapshot.snapshot_format import FIXED_BYTES, HEAD
 
 MIN_KEPT: Final = 2  #: the number of valid backups that is never deleted
 _NAME_FORMAT: Final = "%Y%m%dT%H%M%SZ.snapshot"
@@ -59,6 +60,10 @@ class BackupFolder:
         """Return the path for a new backup. It sorts after all others, even if a clock was wrong."""
         time = max([now, *(earlier + timedelta(seconds=1) for earlier in self._backups().values())])
         return str(self._path / time.strftime(_NAME_FORMAT))
+
+    def cluster_ids(self) -> set[str]:
+        """Return the ids of the clusters that have a backup here. This needs no key."""
+        return {found for path in self._backups() if (found := cluster_id_of(path))}
 
     def make_room(self, size_bytes: int) -> None:
         """Delete the oldest backups so that a new one fits, but only if it then does.
@@ -124,6 +129,16 @@ class BackupFolder:
     def _delete(self, path: Path) -> None:
         path.unlink()
         self.deleted.append(path.name)
+
+
+def cluster_id_of(path: str | Path) -> str:
+    """Return the id of a backup's cluster; empty if its head cannot be read."""
+    try:
+        with open(path, "rb") as file:
+            fixed = file.read(FIXED_BYTES)
+            return str(HEAD.decode(fixed, file.read(HEAD.body_bytes(fixed, "")), "").get("cluster_id", ""))
+    except (CorruptData, OSError):
+        return ""
 
 
 def _is_valid(path: Path) -> bool:

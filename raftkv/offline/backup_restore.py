@@ -36,6 +36,7 @@ from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
     ENGINE_FOLDER,
     FENCED_FILE,
+    INTERRUPTED_RESTORE,
     JOINED_FILE,
     META_FILE,
     NEW_FILE,
@@ -166,6 +167,7 @@ def refuse_used(disk: IDisk) -> None:
     if names:
         raise ConfigurationError(
             f"data directory {disk.root} is not empty: {names[0]!r} belongs to a node; expected one without data"
+            + ("" if META_FILE in names else f"; {INTERRUPTED_RESTORE}")
         )
 
 

@@ -41,6 +41,7 @@ from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, create_log
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import HardState
 
+INTERRUPTED_RESTORE = "if a restore was interrupted, empty the directory, and restore again"  #: without meta
 META_FILE = "meta"
 FORMAT_VERSION = 1  #: of the whole directory; raised if older versions can no longer read it
 ENCRYPTED_FORMAT_VERSION = 2  #: while it has encrypted files, which older versions would take for damaged
@@ -173,7 +174,8 @@ def _refuse_data_without_meta(disk: IDisk) -> None:
     """Raise unless the files can be the result of an interrupted creation."""
 
     def refuse(name: str, what: str) -> None:
-        raise CorruptData(f"{disk.root}/{name}", 0, f"{what}, but the file meta, which identifies the node, is missing")
+        reason = f"{what}, but the file meta, which identifies the node, is missing; {INTERRUPTED_RESTORE}"
+        raise CorruptData(f"{disk.root}/{name}", 0, reason)
 
     if own_names(disk, SNAPSHOT_FOLDER, *STATE_FILES):
         refuse(SNAPSHOT_FOLDER, "there are snapshots")

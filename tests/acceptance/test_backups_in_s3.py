@@ -43,6 +43,7 @@ class S3Tests(CommandTestCase):
         upload, self.download = blocks(*SECTION, "sh")
         self.config, count = re.subn(r"(?m)^endpoint = .*", f"endpoint = http://127.0.0.1:{self.port}", config)
         self.assertEqual(count, 1)
+        self.assertIn("\nregion = ", config)  # this server accepts any, but AWS only that of the bucket
         (self.folder / "rclone.conf").write_text(self.config)
         (self.folder / "upload-backups").write_text(self.localized(upload))
         (self.upload,) = re.findall("ExecStartPost=(.*)", unit)

@@ -48,7 +48,7 @@ class SnapshotCommandTestCase(SynchronousTestCase):
         self.file = self.folder / "backup"
         self.info = self.make_backup()
 
-    def make_backup(self) -> SnapshotInfo:
+    def make_backup(self, cluster_id: str = OLD) -> SnapshotInfo:
         """Write a snapshot as a node does, and copy it."""
         disk = LocalDisk(self.folder / "node")
         disk.make_folder("snapshots")
@@ -61,7 +61,7 @@ class SnapshotCommandTestCase(SynchronousTestCase):
         def refuse(error: BaseException) -> None:
             raise error
 
-        writer = SnapshotDirectory(disk, cluster_id=OLD, unreadable=refuse).create(meta, store.revision)
+        writer = SnapshotDirectory(disk, cluster_id=cluster_id, unreadable=refuse).create(meta, store.revision)
         for chunk in store.capture():
             writer.write(chunk)
         info = writer.commit()
@@ -134,6 +134,14 @@ class StatusTests(SnapshotCommandTestCase):
 
 class RestoreTests(SnapshotCommandTestCase):
     """``raftkv snapshot restore``."""
+
+    def test_interrupted(self) -> None:
+        """Only if ``meta`` is missing, the refusal of a used directory names an interrupted restore."""
+        command = "restore", str(self.file), "--config", self.config("n1")
+        self.assertEqual(self.run_command(*command).exit_code, 0)
+        self.assertNotIn("was interrupted", self.run_command(*command).stderr)
+        (self.folder / "data/n1/meta").unlink()
+        self.assert_refused(self.run_command(*command), "if a restore was interrupted")
 
     def test_each_node(self) -> None:
         """The directories of all nodes have the same new cluster id and a later revision."""
@@ -345,6 +353,16 @@ class RotateTests(DownloadTestCase):
         facts = json.loads(self.rotate("--json").stdout)
         self.assertEqual(facts["deleted"], ["20010105T000000Z.snapshot.partial", self.old[0].name])
         self.assertEqual((Path(facts["file"]).read_bytes(), _Handler.reports), (self.image, ["saved=true"]))
+
+    def test_other_cluster(self) -> None:
+        """A backup of another cluster is replaced like any other, but with a warning."""
+        self.make_backup("cd" * 16)
+        shutil.copy(self.file, self.old[0])
+        done = self.rotate("--json")
+        self.assertIn(f"another cluster ({'cd' * 16}) than this one ({OLD})", done.stderr)
+        self.assertEqual(json.loads(done.stdout)["deleted"], [self.old[0].name])
+        self.old[1].write_bytes(b"damaged")
+        self.assertNotIn("Warning", self.rotate().stderr)
 
     def test_share_stays_free(self) -> None:
         """Backups leave a share of the file system to the data."""
