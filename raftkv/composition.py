@@ -151,6 +151,7 @@ def compose_node(
     process_services: Callable[[], Iterable[Any]] = list,
     node_changed: Callable[[INode], object] = lambda node: None,
     make_disk: Callable[[str], LocalDisk] = LocalDisk,
+    wall_seconds: Callable[[], float] = time.time,
 ) -> None:
     """Create all services of a node. They start in the order in which they are added, and stop in reverse.
 
@@ -196,6 +197,7 @@ def compose_node(
             open_files=open_files,
             memory=memory,
             node_changed=node_changed,
+            wall_seconds=wall_seconds,
         ).add_to(services)
     except BaseException:  # the process may continue without the node
         for endpoint in endpoints:
@@ -218,12 +220,17 @@ class _NodeServices:
         open_files: Callable[[], int],
         memory: ProcessMemory,
         node_changed: Callable[[INode], object],
+        wall_seconds: Callable[[], float],
     ) -> None:
         config = self._config = live.current
         self._live, self._reactor, self._fatal, self._disk = live, reactor, fatal, disk
         self._open_files, self._memory, self._node_changed = open_files, memory, node_changed
+        self._wall_seconds = wall_seconds
         tls = self._tls = NodeTls(
-            config, clock=reactor, wall_seconds=time.time, warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom
+            config,
+            clock=reactor,
+            wall_seconds=wall_seconds,
+            warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom,
         )
         live.subscribe_checked(tls.prepare)
         self._keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)
@@ -312,7 +319,7 @@ class _NodeServices:
         dropped_lines = CounterMetric("raftkv_dropped_log_lines_total", lambda: process_writer.dropped)
         environment = PortEnvironment(
             clock=self._reactor,
-            wall_seconds=time.time,
+            wall_seconds=self._wall_seconds,
             run_blocking=self._run_blocking,
             append=self._append_to_audit_file,
             rpc_endpoint=self._rpc_port,
@@ -336,7 +343,7 @@ class _NodeServices:
             clock=reactor,
             random=random.Random(secrets.randbits(64)),
             steady_seconds=steady_seconds,
-            wall_seconds=time.time,
+            wall_seconds=self._wall_seconds,
             disk=self._disk,
             log_worker=ThreadWorker(reactor, "raftkv-log", latency=self._sync_latency),
             log_reader=ThreadWorker(reactor, "raftkv-log-reader"),

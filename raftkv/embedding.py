@@ -77,6 +77,7 @@ class EmbeddedNode(OrderedServices):
         *,
         path: str | None = None,
         make_disk: Callable[[str], LocalDisk] = LocalDisk,
+        wall_seconds: Callable[[], float] = time.time,
     ) -> None:
         super().__init__()
         self.config = config
@@ -96,6 +97,7 @@ class EmbeddedNode(OrderedServices):
             open_files=lambda: open_files,
             memory=ProcessMemory(includes_application=True),
             make_disk=make_disk,
+            wall_seconds=wall_seconds,
         )
 
     @property
@@ -159,7 +161,7 @@ class MonotonicReactor:
     @staticmethod
     def seconds() -> float:
         """Return the time in seconds."""
-        return time.monotonic()
+        return time.clock_gettime(time.CLOCK_MONOTONIC)  # freezegun replaces time.monotonic
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._reactor, name)

@@ -6,11 +6,14 @@ It is not part of the client, which takes the command too long to import.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 #: The default address of a node, and those of the other two nodes in ``conf/``.
 DEFAULT_ADDRESSES: Sequence[str] = ("http://127.0.0.1:8080", "http://127.0.0.1:8180", "http://127.0.0.1:8280")
 DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
+#: Set by pytest's option ``raftkv_session``: the addresses of each cluster of the tests, with spaces between clusters.
+#: The first is the current one. Unlike ``RAFTKV_ADDRESSES``, no ``.env`` file overwrites this variable.
+TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
 
 
 def node_url(address: str, scheme: str) -> str:
@@ -25,3 +28,18 @@ def node_url(address: str, scheme: str) -> str:
         return url
     has_port = re.search(r":\d+$", url) and (url.count(":") == 1 or "]:" in url)
     return f"{scheme}://{url}" if has_port else f"{scheme}://{url}:{DEFAULT_PORT}"
+
+
+def variables_for_tests(variables: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the environment; with the tests' nodes and without credentials if it would lead tests elsewhere."""
+    clusters = variables.get(TEST_CLUSTERS, "").split()
+    if not clusters or {*",".join(clusters).split(",")} >= (nodes_in(variables) or {*DEFAULT_ADDRESSES}):
+        return variables
+    kept = {name: text for name, text in variables.items() if name == "RAFTKV_LOCK" or not name.startswith("RAFTKV_")}
+    return kept | {"RAFTKV_ADDRESSES": clusters[0]}
+
+
+def nodes_in(variables: Mapping[str, str]) -> set[str]:
+    """Return the URLs in ``RAFTKV_ADDRESSES``, without a namespace."""
+    addresses = variables.get("RAFTKV_ADDRESSES", "").replace(",", " ").split()
+    return {node_url(address, "http").partition("/ns/")[0] for address in addresses}

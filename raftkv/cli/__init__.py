@@ -19,6 +19,7 @@ import click
 
 from raftkv import __version__
 from raftkv.cli.failures import JSONFailure, failure_of, refuse_on_windows
+from raftkv.node_urls import variables_for_tests
 
 #: By section of the help and by name: the module of a command, and its summary.
 COMMANDS = {
@@ -192,6 +193,10 @@ def main(discover: str | None) -> None:
 
     To try it, run "raftkv cluster" in any folder.
     """
+    if (variables := variables_for_tests(os.environ)) is not os.environ:
+        for name in os.environ.keys() - variables.keys():
+            del os.environ[name]
+        os.environ.update(variables)
     if os.environ.get("NO_COLOR"):
         click.get_current_context().color = False
     if isinstance(sys.stdout, io.TextIOWrapper):

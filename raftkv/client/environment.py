@@ -10,7 +10,7 @@ from typing import Any
 from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import Fence
-from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
+from raftkv.node_urls import DEFAULT_ADDRESSES, node_url, variables_for_tests
 
 # A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
 _GROUPS = (("addresses", "discover"), ("token", "user", "password"))
@@ -22,6 +22,7 @@ def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> d
 
     :param given: the caller's keywords, which have priority.
     """
+    variables = variables_for_tests(variables)
 
     def variable(name: str) -> str | None:
         return variables.get(f"RAFTKV_{name.upper()}", "").strip() or None

@@ -18,9 +18,10 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.pollreactor import PollReactor
 
 from raftkv.config import NodeConfig, parse_config
-from raftkv.embedding import EmbeddedNode
+from raftkv.embedding import EmbeddedNode, MonotonicReactor
 from raftkv.persistence.disk import LocalDisk
 from raftkv.server.replica import Replica
+from raftkv.testing.real_time import real_wall_clock
 from raftkv.testing.temporary_cluster import PATIENCE_SECONDS, TemporaryCluster, wait_for
 
 T = TypeVar("T")
@@ -71,7 +72,13 @@ class ThreadNode:
         self._disk = _FillableDisk(self.config.data_dir)
         self._reactor = _LinkReactor()
         # A failure is raised by the next call of _ask().
-        self._node = EmbeddedNode(self.config, self._reactor, lambda error: None, make_disk=lambda _: self._disk)
+        self._node = EmbeddedNode(
+            self.config,
+            self._reactor,
+            lambda error: None,
+            make_disk=lambda _: self._disk,
+            wall_seconds=real_wall_clock(),
+        )
         self._thread = threading.Thread(target=self._reactor.serve, name=f"raftkv-{self.config.node_id}", daemon=True)
         self._thread.start()
         self.is_running = True
@@ -151,6 +158,7 @@ class _LinkReactor(PollReactor):
     """A reactor that can delay or break all its connections."""
 
     _registerAsIOThread = False  # Twisted's name; that remains the thread of the test's own reactor
+    seconds = staticmethod(MonotonicReactor.seconds)
 
     def __init__(self) -> None:
         self._delay_seconds = 0.0

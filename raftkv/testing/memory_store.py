@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -23,11 +22,13 @@ from raftkv.client.answers import Answer
 from raftkv.client.handles import CallsHandle
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
-from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped
+from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, monotonic_clock
 from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
+from raftkv.testing.real_time import real_wall_clock
+from raftkv.testing.temporary_cluster import MEMORY_ADDRESS
 
 Client = TypeVar("Client", bound=CallsHandle)
 
@@ -49,11 +50,13 @@ class MemoryStore:
         assert life is not None  # for mypy
         assert life.replica is not None
         self._clock, self._replica = life.clock, life.replica
-        self._site = client_ports(life.replica, config, PortEnvironment(clock=life.clock, wall_seconds=time.time)).site
+        environment = PortEnvironment(clock=life.clock, wall_seconds=real_wall_clock())
+        self._site = client_ports(life.replica, config, environment).site
         self._lock = threading.Lock()
         self._inbox: deque[Callable[[], object]] = deque()  # from clients; also the garbage collector can append
         self._outbox: list[_Link] = []  # whose clients have to be woken
-        self._last_run = time.monotonic()
+        self._now = monotonic_clock()
+        self._last_run = self._now()
         self.advance(_CATCH_UP_SECONDS)
 
     @overload
@@ -70,7 +73,7 @@ class MemoryStore:
         """
         runtime = type("MemoryRuntime", (_MemoryExchanges, flavour._runtime_class), {"store": self})
         options["follow_leader"] = False  # all addresses lead to the store
-        return type("KVClient", (flavour,), {"_runtime_class": runtime})("http://localhost", **options)
+        return type("KVClient", (flavour,), {"_runtime_class": runtime})(MEMORY_ADDRESS, **options)
 
     def advance(self, seconds: float) -> None:
         """Let time pass at once. Keys, leases and locks expire as if all clients had been suspended for so long."""
@@ -78,7 +81,7 @@ class MemoryStore:
             raise ValueError(f"seconds: found {seconds!r}, expected a number from 0")
         world = self._cluster.clock
         with self._lock:
-            before, self._last_run = self._last_run, time.monotonic()
+            before, self._last_run = self._last_run, self._now()
             seconds += self._last_run - before
             if seconds > _CATCH_UP_SECONDS:
                 self._clock.pause()

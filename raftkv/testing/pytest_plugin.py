@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import gc
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib.util import find_spec
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 import pytest
 
 from raftkv import testing
 
+if TYPE_CHECKING:
+    from raftkv.testing.pytest_redirection import RunRedirection, SingleRedirection
+
 _Cluster: TypeAlias = "testing.LocalCluster | testing.ProcessCluster"
 
 _SESSION_OPTION: Final = "raftkv_session"
-_SESSION_CLUSTER: Final = pytest.StashKey[_Cluster]()
-_HAS_IMPORTED_CLIENT: Final = pytest.StashKey[bool]()
+_REDIRECTION: Final = pytest.StashKey["RunRedirection | SingleRedirection"]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -29,24 +29,23 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Start the node for the whole run, if the option is set."""
     if early_config.getini(_SESSION_OPTION):
-        resources = ExitStack()
-        early_config.add_cleanup(resources.close)
+        from raftkv.testing.pytest_redirection import RunRedirection
+
         try:
             cluster = _make_cluster(1)
         except pytest.fail.Exception as error:
             raise pytest.UsageError(f"{_SESSION_OPTION}: {error}") from None
-        resources.enter_context(cluster)
-        resources.enter_context(cluster.environment())
-        early_config.stash[_SESSION_CLUSTER] = cluster
+        early_config.stash[_REDIRECTION] = redirection = RunRedirection(early_config, cluster)
+        early_config.pluginmanager.register(redirection)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Run ``raftkv_env`` before a test's other fixtures, and note whether the imports have created a client."""
+    """Run ``raftkv_env`` before a test's other fixtures, and note what the imports have created."""
     users = [names for item in session.items if "raftkv_env" in (names := getattr(item, "fixturenames", []))]
     for names in users:
         names.sort(key=lambda name: name != "raftkv_env")  # another one may start the application
-    if users and _SESSION_CLUSTER not in session.config.stash:
-        session.config.stash[_HAS_IMPORTED_CLIENT] = _has_client()
+    if users:
+        _redirection(session.config).note_imports()
 
 
 @pytest.fixture
@@ -56,29 +55,21 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     It is that of ``raftkv_cluster``, or with the option ``raftkv_session`` that of the whole run. With an indirect
     parameter, it is a new one with so many nodes.
     """
-    from raftkv.client.handles import ENGINES_FROM_ENV
+    from raftkv.testing.pytest_redirection import SingleRedirection
 
-    stash = request.config.stash
-    if _SESSION_CLUSTER not in stash and (stash.get(_HAS_IMPORTED_CLIENT, False) or _has_client_from_env()):
-        pytest.fail(
-            "a raftkv client was created at import or before this test, so it would not use the nodes of raftkv_env; "
-            f"set '{_SESSION_OPTION} = true' in pytest's configuration",
-            pytrace=False,
-        )
+    redirection = _redirection(request.config)
     with ExitStack() as resources:
+        if isinstance(redirection, SingleRedirection):
+            resources.enter_context(redirection.during_test(request))
         if hasattr(request, "param"):
             cluster = _make_cluster(request.param)
             resources.enter_context(cluster)
-        elif _SESSION_CLUSTER in stash:
-            cluster = stash[_SESSION_CLUSTER]
-            cluster.nodes[0].start()  # an earlier test may have killed it
-            with cluster.client() as client:
-                client.delete_prefix("")
-        else:
+        elif isinstance(redirection, SingleRedirection):
             cluster = request.getfixturevalue("raftkv_cluster")
+        else:
+            cluster = cast("_Cluster", redirection.emptied_cluster())
         with cluster.environment():
             yield cluster
-    ENGINES_FROM_ENV.clear()  # those of this test cannot reach a real cluster
 
 
 @pytest.fixture
@@ -104,20 +95,13 @@ def _make_cluster(nodes: int) -> _Cluster:
         return (testing.LocalCluster if has_server else testing.ProcessCluster)(nodes=nodes)
 
 
-def _has_client() -> bool:
-    """Return whether this process has a client, whatever the source of its addresses."""
-    handles = sys.modules.get("raftkv.client.handles")
-    # Not isinstance(), which would evaluate lazy objects such as Django's settings.
-    return handles is not None and any(handles.CallsHandle in kind.__mro__ for kind in map(type, gc.get_objects()))
+def _redirection(config: pytest.Config) -> RunRedirection | SingleRedirection:
+    from raftkv.testing.pytest_redirection import SingleRedirection
 
-
-def _has_client_from_env() -> bool:
-    """Return whether a client of ``from_env()`` is open, such as that of a module which an earlier test imported."""
-    from raftkv.client.handles import ENGINES_FROM_ENV
-
-    if ENGINES_FROM_ENV:
-        gc.collect()
-    return any(not engine.closing.is_set for engine in ENGINES_FROM_ENV)
+    if _REDIRECTION not in config.stash:
+        config.stash[_REDIRECTION] = redirection = SingleRedirection(config, lambda: _make_cluster(1))
+        config.pluginmanager.register(redirection)
+    return config.stash[_REDIRECTION]
 
 
 @contextmanager

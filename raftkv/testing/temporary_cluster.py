@@ -14,12 +14,16 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from raftkv.client import sync
+from raftkv.client.runtime import monotonic_clock
 from raftkv.free_ports import reserve_port
+from raftkv.node_urls import TEST_CLUSTERS
 
 T = TypeVar("T")
 Node = TypeVar("Node", bound="ClusterNode")
 
 PATIENCE_SECONDS: Final = 30.0
+MEMORY_ADDRESS: Final = "http://localhost:1"  #: of the clients of a ``MemoryStore``, which connect to nothing
+TEST_ADDRESSES: Final = {MEMORY_ADDRESS}  #: of all nodes that this process has started for tests
 _POLL_SECONDS: Final = 0.005
 _SETTINGS: Final = {  # quick elections and small files
     "raft.heartbeatInterval": "50ms",
@@ -76,6 +80,8 @@ class TemporaryCluster(ABC, Generic[Node]):
                 self.nodes.append(self._make_node({**self._settings, **own}))
                 self.nodes[-1].start()
             wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
+            TEST_ADDRESSES.update(self.addresses)
+            resources.enter_context(self._listed(is_current=False))
             self._resources = resources.pop_all()
         return self
 
@@ -109,7 +115,8 @@ class TemporaryCluster(ABC, Generic[Node]):
         hidden = _remove_variables()
         os.environ["RAFTKV_ADDRESSES"] = ",".join(self.addresses)
         try:
-            yield self
+            with self._listed(is_current=True):
+                yield self
         finally:
             _remove_variables()
             os.environ.update(hidden)
@@ -123,6 +130,19 @@ class TemporaryCluster(ABC, Generic[Node]):
 
         return wait_for("a leader", only_leader)
 
+    @contextmanager
+    def _listed(self, *, is_current: bool) -> Iterator[None]:
+        """Add this cluster to :data:`raftkv.node_urls.TEST_CLUSTERS` during a block, if that variable is set."""
+        own = ",".join(self.addresses)
+        if (others := os.environ.get(TEST_CLUSTERS)) is not None:
+            os.environ[TEST_CLUSTERS] = f"{own} {others}" if is_current else f"{others} {own}"
+        try:
+            yield
+        finally:
+            if own in (clusters := os.environ.get(TEST_CLUSTERS, "").split()):
+                clusters.remove(own)
+                os.environ[TEST_CLUSTERS] = " ".join(clusters)
+
     def _end_nodes(self) -> None:
         nodes, self.nodes = self.nodes, []
         for node in nodes:
@@ -133,16 +153,22 @@ class TemporaryCluster(ABC, Generic[Node]):
         """Return a node that is not started, from the content of its configuration file."""
 
 
+def own_variables() -> dict[str, str]:
+    """Return the variables of raftkv in the environment."""
+    return {name: os.environ[name] for name in list(os.environ) if name.startswith("RAFTKV_")}
+
+
 def _remove_variables() -> dict[str, str]:
     """Remove the variables of raftkv from the environment, and return them."""
-    return {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("RAFTKV_")}
+    return {name: os.environ.pop(name) for name in own_variables()}
 
 
 def wait_for(what: str, find: Callable[[], T | None]) -> T:
     """Return the first result of ``find`` that is true."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    now = monotonic_clock()
+    deadline = now() + PATIENCE_SECONDS
     while not (found := find()):
-        if time.monotonic() > deadline:
+        if now() > deadline:
             raise TimeoutError(f"waited {PATIENCE_SECONDS:g} s for {what}")
         time.sleep(_POLL_SECONDS)
     return found

@@ -80,6 +80,151 @@ def test_theme(raftkv_env):
     flags.wait_for(raftkv_env.client().set("shop/flags/dark", "on").revision)
     assert Client(headers={"host": "localhost"}).get("/theme").text == "dark"
 """
+_LONG_FIXTURES = """
+import atexit, os
+import pytest
+from raftkv.client.sync import KVClient
+
+def write():
+    with KVClient.from_env() as client:
+        client.set("shop/open", "no")
+
+@pytest.fixture(scope="module", params=[1, 2])
+def shop():
+    write()
+    yield
+    write()
+
+@pytest.fixture(scope="session")
+def factory(request):
+    return lambda: request.addfinalizer(write)
+
+@pytest.fixture(scope="session")
+def of_real_cluster():
+    KVClient.from_env().close()
+    yield
+    assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
+
+def test_before(factory, of_real_cluster):
+    assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
+
+def test_open(raftkv_env, shop, factory, of_real_cluster):
+    assert raftkv_env.client().page().revision == 1
+    factory()
+    atexit.register(write)
+
+def test_after():
+    assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
+"""
+_DOTENV = """
+import os, subprocess, sys
+import pytest
+from raftkv.client.sync import KVClient
+
+def load_dotenv():
+    os.environ.update(RAFTKV_ADDRESSES=os.environ["REAL"], RAFTKV_DISCOVER_CA="missing.pem")
+
+load_dotenv()
+client, setting = KVClient.from_env(), os.environ["RAFTKV_ADDRESSES"]
+
+def test_at_import():
+    client.set("order", "1")
+
+def test_later(raftkv_env):
+    load_dotenv()
+    KVClient.from_env().increment("order")
+    subprocess.run([sys.executable, "-m", "raftkv.cli", "incr", "order"], check=True)
+    assert raftkv_env.client().get("order") == "2"
+
+def test_own_settings(raftkv_env):
+    with pytest.raises(pytest.fail.Exception, match=f"overwritten.*{setting}"):
+        KVClient(setting)
+
+def test_other_test_nodes(raftkv_cluster, raftkv_store, monkeypatch):
+    monkeypatch.setenv("RAFTKV_ADDRESSES", raftkv_cluster.addresses[0])
+    KVClient.from_env().set("other", "1")
+    assert (raftkv_cluster.client().get("other"), raftkv_store.client().get("other")) == ("1", None)
+"""
+_SHARED = """
+import functools
+from raftkv.client.sync import KVClient
+
+kv = functools.cache(lambda: KVClient.from_env(timeout=0.2))
+
+def test_other_failure(raftkv_env):
+    assert raftkv_env.client().get("order")
+
+def test_first(raftkv_env):
+    kv().set("order", "1", timeout=30)
+
+def test_second(raftkv_env):
+    kv().set("order", "1")
+"""
+_LOCKS = """
+import pytest
+from raftkv.testing.temporary_cluster import wait_for
+from shop import client
+
+kept = []
+
+@pytest.fixture(scope="session")
+def application():
+    with client.register("worker", "up", ttl=1), client.lease(600), client.lock("run", ttl=600) as lock:
+        yield lock
+
+@pytest.mark.parametrize("turn", [1, 2])
+def test_leaves_locks(raftkv_env, application, turn):
+    kept.append(client.lock("job", ttl=600, wait=0).acquire())
+    kept.append(client.semaphore("pool", 1, ttl=600, wait=0).acquire())
+    kept.append(client.election("mailer").campaign("me", ttl=600, wait=0).campaign())
+    client.set("fenced", "1", lock=application)
+    wait_for("the registration", lambda: client.get("worker"))
+"""
+_FROZEN = """
+import asyncio, threading, time
+import freezegun, pytest, time_machine
+from raftkv.client import aio
+from raftkv.errors import RequestTimeout
+
+pytestmark = pytest.mark.parametrize(
+    "frozen", [lambda: freezegun.freeze_time("2024-01-01"), lambda: time_machine.travel(1e9, tick=False)]
+)
+
+def expire_key(client):
+    client.set("short", "1", ttl=1)
+    assert any(time.sleep(0.05) or client.get("short") is None for _ in range(400))
+
+def test_started_frozen(frozen, request):
+    with frozen():
+        cluster = request.getfixturevalue("raftkv_cluster")
+        client = cluster.client()
+        token = client.request("POST", "/v1/auth/login", {"user": "ann", "password": "ignored"})
+    assert token["expires"] > "2025"
+    expire_key(client)
+
+def test_running(frozen, raftkv_cluster, raftkv_store):
+    clients = raftkv_cluster.client(), raftkv_store.client()
+    for client in clients:
+        client.set("long", "1", ttl=600)
+    with frozen():
+        for client in clients:
+            expire_key(client)
+            assert client.get("long") == "1"
+    assert "clock_skew" not in raftkv_cluster.leader().status()["alarms"]
+
+def test_asyncio(frozen, raftkv_store):
+    async def wait():
+        guard = threading.Timer(20, asyncio.get_running_loop().call_soon_threadsafe, [asyncio.current_task().cancel])
+        guard.daemon = True
+        guard.start()
+        async with raftkv_store.client(aio.KVClient) as client, client.cache("") as cache:
+            with pytest.raises(RequestTimeout):
+                await cache.wait_for(99, timeout=0.05)
+        guard.cancel()
+
+    with frozen():
+        asyncio.run(wait())
+"""
 # With Django's own runner, and a node in a process, as for an application that has only raftkv-client.
 _MANAGE = """
 import unittest
@@ -124,8 +269,7 @@ class FixtureTests(FunctionalTestCase):
 
     def test_client_at_import(self) -> None:
         """A test does not run if its client was created before the fixture. The error names the option."""
-        shop = "import os" + _SHOP.replace(".from_env()", '(os.environ["RAFTKV_ADDRESSES"])')
-        output = self.pytest(shop=shop, test_it=_AT_IMPORT)
+        output = self.pytest(shop=_SHOP, test_it=_AT_IMPORT)
         self.assertIn("set 'raftkv_session = true'", output)
         self.assertIn(" 2 errors in", output)
 
@@ -139,6 +283,41 @@ class FixtureTests(FunctionalTestCase):
         """With the option, even a client of conftest.py uses the node, which runs without keys for each test."""
         (self.folder / "pytest.ini").write_text("[pytest]\nraftkv_session = true\n")
         self.assertIn(" 2 passed in", self.pytest(shop=_SHOP, conftest="import shop", test_it=_AT_IMPORT))
+
+    def test_long_fixtures(self) -> None:
+        """A fixture that outlives its test is cleaned up on a test node, and an exit handler gets an error."""
+        output = self.pytest(test_it=_LONG_FIXTURES)
+        self.assertIn(" 4 passed in", output)
+        self.assertIn("pytest-has-stopped-its-nodes", output)
+
+    def test_overwritten_variables(self) -> None:
+        """With the option, the variables lead only to the tests' nodes."""
+        self.assertIn(" 4 passed in", self.pytest("-o", "raftkv_session=true", test_it=_DOTENV))
+
+    def test_address_in_the_code(self) -> None:
+        """Such a client is reported with its address. The option would not help, so it is not advised."""
+        shop = "import os" + _SHOP.replace(".from_env()", '(os.environ["REAL"])')
+        refused = self.pytest(conftest=shop, test_it="def test_nothing(raftkv_env): pass")
+        self.assertRegex(refused, r"(?s)client for http://127.0.0.1:\d+ .* 1 error in")
+        warned = self.pytest("-o", "raftkv_session=true")
+        self.assertRegex(warned, r"(?s)conftest.py:4: .*client for http://127.0.0.1:\d+ .* 1 passed, 1 warning in")
+        self.assertNotIn("raftkv_session", refused + warned)
+
+    def test_shared_client(self) -> None:
+        """The failure of a shared client names the option; another failure does not."""
+        other, _, shared = self.pytest("--tb=short", test_it=_SHARED).partition("_ test_second _")
+        self.assertNotIn("raftkv_session", other)
+        self.assertRegex(shared, "(?s)set 'raftkv_session = true'.* 2 failed, 1 passed in")
+
+    def test_left_locks(self) -> None:
+        """With the option, a test's locks end before the next test. A longer fixture keeps what it holds."""
+        self.assertIn(" 2 passed in", self.pytest("-o", "raftkv_session=true", shop=_SHOP, test_it=_LOCKS))
+
+    def test_frozen_time(self) -> None:
+        """Nodes and clients keep the real time under freezegun and time-machine."""
+        require_package("freezegun")
+        require_package("time_machine")
+        self.assertIn("= 6 passed", self.pytest("--tb=short", test_it=_FROZEN))
 
     def test_fastapi(self) -> None:
         """The manual's first example passes."""

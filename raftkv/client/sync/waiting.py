@@ -19,6 +19,8 @@ from functools import partial
 from types import ModuleType
 from typing import Any, Final, Protocol
 
+from raftkv.client.runtime import monotonic_clock
+
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
 WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)
 
@@ -129,10 +131,11 @@ class _GreenMailbox:
             self._signal.release()
 
     def get(self, *, timeout: float | None = None) -> object:
-        until = math.inf if timeout is None else time.monotonic() + timeout
+        now = monotonic_clock()
+        until = math.inf if timeout is None else now() + timeout
         pause = _FIRST_CHECK_SECONDS
         while not self._items:
-            if (left := until - time.monotonic()) <= 0:
+            if (left := until - now()) <= 0:
                 raise Empty
             if self._is_worker_here():
                 self._signal.acquire(timeout=min(left, _MAX_SLEEP_SECONDS))

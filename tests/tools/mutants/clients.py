@@ -88,10 +88,17 @@ MUTANTS = (
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
+        name="fixture-cleans-up-the-real-cluster",
+        rule="A fixture that outlives a test with raftkv_env is cleaned up on a test node.",
+        reference="our design",
+        edits=(Edit("raftkv/testing/pytest_redirection.py", "if not cleanup.has_begun:", "if False:"),),
+        hints=("tests.functional.test_pytest_fixtures",),
+    ),
+    Mutant(
         name="fixture-ignores-earlier-client",
         rule="A test with raftkv_env does not run beside a client that from_env() has made for the real cluster.",
         reference="our design",
-        edits=(Edit(PYTEST_PLUGIN, " or _has_client_from_env()", ""),),
+        edits=(Edit("raftkv/testing/pytest_redirection.py", " or _open(ENGINES_FROM_ENV)", ""),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
@@ -111,7 +118,7 @@ MUTANTS = (
         name="fixture-ignores-imported-client",
         rule="A test with raftkv_env does not run beside a client that was created at import.",
         reference="our design",
-        edits=(Edit(PYTEST_PLUGIN, "= _has_client()", "= False"),),
+        edits=(Edit("raftkv/testing/pytest_redirection.py", "self._imported or ", ""),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
 )

@@ -1,0 +1,233 @@
+"""Keeps a run of pytest away from the real cluster, also with clients and fixtures that outlive a test.
+
+:mod:`raftkv.testing.pytest_plugin` registers these hooks only in a run that uses ``raftkv_env`` or ``raftkv_session``.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import os
+import sys
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from traceback import walk_stack
+from typing import Any, Final, TypeAlias
+from weakref import WeakSet
+
+import pytest
+
+from raftkv.client.handles import ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
+from raftkv.client.programs.engine import Engine
+from raftkv.errors import LockNotHeld
+from raftkv.node_urls import TEST_CLUSTERS, nodes_in
+from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables
+
+_Cluster: TypeAlias = TemporaryCluster[Any]
+_Fixture: TypeAlias = "pytest.FixtureDef[Any]"
+_Locks: TypeAlias = set[tuple[str, int | None]]  # names and tokens
+
+_USE_OPTION: Final = "set 'raftkv_session = true' in pytest's configuration"
+_USE_FROM_ENV: Final = "create it with from_env(), without addresses"
+_NO_NODE: Final = "http://pytest-has-stopped-its-nodes:0"  # invalid, so clients and commands fail at once, and show it
+_WITHOUT_CLEANUP: Final = ("raftkv_env", "raftkv_cluster", "raftkv_store", "monkeypatch", "tmp_path_factory")
+
+
+class Redirection:
+    """What runs with and without ``raftkv_session`` share."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._resources = ExitStack()
+        config.add_cleanup(self._resources.close)
+        ENGINE_OBSERVERS.append(self._note_client)
+        self._resources.callback(ENGINE_OBSERVERS.remove, self._note_client)
+        # Registered last, so that it runs before the application's exit handlers.
+        stopped = dict.fromkeys(("RAFTKV_ADDRESSES", TEST_CLUSTERS), _NO_NODE)
+        self._resources.callback(atexit.register, os.environ.update, stopped)
+
+    def _note_client(self, engine: Engine) -> None:
+        """Warn of a new client that does not use the nodes of a test."""
+        if not _is_for_tests(engine):
+            modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe())]
+            level = next((place for place, name in enumerate(modules, 1) if not name.startswith("raftkv.")), 1)
+            message = f"the raftkv client for {_targets([engine])} does not use the tests' nodes; {_USE_FROM_ENV}"
+            warnings.warn(message, pytest.PytestWarning, stacklevel=level)
+
+
+class RunRedirection(Redirection):
+    """With ``raftkv_session``: starts one cluster for the whole run."""
+
+    def __init__(self, config: pytest.Config, cluster: _Cluster) -> None:
+        super().__init__(config)
+        self._cluster = self._resources.enter_context(cluster)
+        self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
+        self._resources.enter_context(cluster.environment())
+        self._overwritten: set[str] = set()  # addresses that were in the variable, so the application may have them
+        self._lasting_locks: dict[_Fixture | None, _Locks] = {}  # by their fixture; None for the imports
+
+    def note_imports(self) -> None:
+        """Note the state after the collection, if a test uses ``raftkv_env``."""
+        self._lasting_locks[None] = self._locks()
+
+    def emptied_cluster(self) -> _Cluster:
+        """Return the cluster without keys, and without the locks of earlier tests."""
+        self._cluster.nodes[0].start()  # an earlier test may have killed it
+        lasting = {lock for locks in self._lasting_locks.values() for lock in locks}
+        with self._cluster.client() as client:
+            client.delete_prefix("")
+            for lock in [each for each in client.locks() if (each.name, each.token) not in lasting]:
+                with suppress(LockNotHeld):  # its holder was faster
+                    for _ in range(1 + lock.waiting):
+                        client.unlock(lock.name)
+        return self._cluster
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(self, fixturedef: _Fixture) -> Iterator[None]:
+        """Note the locks of a fixture that outlives its test."""
+        self._overwritten |= nodes_in(os.environ)
+        before = self._locks() if self._lasting_locks and fixturedef.scope != "function" else None
+        yield
+        if before is not None:
+            self._lasting_locks[fixturedef] = self._locks() - before
+
+    def pytest_fixture_post_finalizer(self, fixturedef: _Fixture) -> None:
+        """Forget them."""
+        self._lasting_locks.pop(fixturedef, None)
+
+    def _locks(self) -> _Locks:
+        if not self._cluster.nodes[0].is_running:
+            return set()
+        with self._cluster.client() as client:
+            return {(lock.name, lock.token) for lock in client.locks()}
+
+    def _note_client(self, engine: Engine) -> None:
+        if (self._overwritten | nodes_in(os.environ)) & _addresses(engine) - TEST_ADDRESSES:
+            pytest.fail(
+                f"RAFTKV_ADDRESSES was overwritten, so a client would use {_targets([engine])}; {_USE_FROM_ENV}"
+            )
+        super()._note_client(engine)
+
+
+@dataclass
+class _Cleanup:
+    """The end of a fixture. ``environment`` is entered before its finalizers, and closed after them."""
+
+    request: pytest.FixtureRequest
+    environment: ExitStack = field(default_factory=ExitStack)
+    has_begun: bool = False
+
+
+class SingleRedirection(Redirection):
+    """Without ``raftkv_session``: only the tests with ``raftkv_env`` are redirected, each to its own cluster."""
+
+    def __init__(self, config: pytest.Config, make_cluster: Callable[[], _Cluster]) -> None:
+        super().__init__(config)
+        self._make_cluster = make_cluster
+        self._is_redirected = False
+        self._real_clients = 0  # created without redirection
+        self._imported: list[Engine] = []
+        self._of_this_test: WeakSet[Engine] = WeakSet()
+        self._of_earlier_tests: WeakSet[Engine] = WeakSet()
+        self._cleanups: dict[_Fixture, _Cleanup] = {}
+
+    def note_imports(self) -> None:
+        """Note the clients that the imports have created, whatever the source of their addresses."""
+        # Not isinstance(), which would evaluate lazy objects such as Django's settings.
+        clients = [each for each in gc.get_objects() if CallsHandle in type(each).__mro__]
+        self._imported = [each._engine for each in clients if hasattr(each, "_engine")]  # unless its creation failed
+
+    @contextmanager
+    def during_test(self, request: pytest.FixtureRequest) -> Iterator[None]:
+        """Surround a test with ``raftkv_env``; fail it if an older client could reach the real cluster."""
+        if older := self._imported or _open(ENGINES_FROM_ENV):
+            fixed = [engine for engine in older if not ENGINES_FROM_ENV.get(engine)]
+            pytest.fail(
+                f"a raftkv client for {_targets(fixed or older)} was created at import or before this test, so it "
+                f"would not use the nodes of raftkv_env; {_USE_FROM_ENV if fixed else _USE_OPTION}",
+                pytrace=False,
+            )
+        self._is_redirected = True
+        try:
+            yield
+        finally:
+            self._is_redirected = False
+            self._of_earlier_tests.update(engine for engine in self._of_this_test if not engine.closing.is_set)
+            self._of_this_test.clear()
+            ENGINES_FROM_ENV.clear()  # leaving a client open does not fail the next test
+            for fixture, cleanup in self._cleanups.items():
+                if fixture.argname in request.fixturenames:  # also an older one: it may be a factory of keys
+                    cleanup.request.addfinalizer(partial(self._begin_cleanup, cleanup))
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(self, fixturedef: _Fixture, request: pytest.FixtureRequest) -> Iterator[None]:
+        """Note a fixture, unless its cleanup has to revert changes of the real cluster or its variables."""
+        before = self._real_clients, own_variables()
+        yield
+        is_real = not self._is_redirected and before != (self._real_clients, own_variables())
+        if not is_real and fixturedef.argname not in _WITHOUT_CLEANUP:
+            self._cleanups[fixturedef] = _Cleanup(request)
+
+    def pytest_fixture_post_finalizer(self, fixturedef: _Fixture) -> None:
+        """End the redirection of a cleanup."""
+        if (cleanup := self._cleanups.pop(fixturedef, None)) is not None:
+            cleanup.environment.close()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> None:
+        """Explain a failure that a shared client may have caused."""
+        if call.excinfo is None or call.excinfo.errisinstance((pytest.skip.Exception, pytest.xfail.Exception)):
+            return
+        text = call.excinfo.exconly()  # a cleanup that has failed may have closed its client
+        named = [engine for engine in self._of_earlier_tests if any(each in text for each in _addresses(engine))]
+        if shared := named or _open(self._of_earlier_tests):
+            call.excinfo.value.add_note(
+                f"A raftkv client has outlived its test's node at {_targets(shared[:1])}. "
+                f"If tests or fixtures share it, {_USE_OPTION}."
+            )
+
+    @cached_property
+    def _spare_cluster(self) -> _Cluster:
+        return self._resources.enter_context(self._make_cluster())
+
+    def _begin_cleanup(self, cleanup: _Cleanup) -> None:
+        if not cleanup.has_begun:
+            cleanup.has_begun = True
+            # pytest runs the other finalizers even if the node does not start.
+            cleanup.environment.enter_context(pytest.MonkeyPatch.context()).setenv("RAFTKV_ADDRESSES", _NO_NODE)
+            cleanup.environment.enter_context(self._spare_cluster.environment())
+            cleanup.environment.callback(_forget_clients_of, self._spare_cluster)
+
+    def _note_client(self, engine: Engine) -> None:
+        if not self._is_redirected:
+            self._real_clients += not _is_for_tests(engine)
+            return
+        super()._note_client(engine)
+        if _addresses(engine) & nodes_in(os.environ) & TEST_ADDRESSES:
+            self._of_this_test.add(engine)
+
+
+def _addresses(engine: Engine) -> set[str]:
+    return set(engine._parts.core.route.addresses)  # engine.core would bind the client to the running event loop
+
+
+def _is_for_tests(engine: Engine) -> bool:
+    return set() < _addresses(engine) <= TEST_ADDRESSES
+
+
+def _targets(engines: Iterable[Engine]) -> str:
+    return ", ".join(sorted({each for engine in engines for each in _addresses(engine) or ["discovered nodes"]}))
+
+
+def _forget_clients_of(cluster: _Cluster) -> None:
+    for engine in [each for each in ENGINES_FROM_ENV if _addresses(each) == set(cluster.addresses)]:
+        del ENGINES_FROM_ENV[engine]
+
+
+def _open(engines: Iterable[Engine]) -> list[Engine]:
+    """Return the engines of a weak collection that are neither closed nor garbage."""
+    if any(not engine.closing.is_set for engine in engines):
+        gc.collect()
+    return [engine for engine in engines if not engine.closing.is_set]
