@@ -5,6 +5,7 @@ One thread serves them with prepared bytes, and parses only enough of a response
 
 from __future__ import annotations
 
+import re
 import resource
 import select
 import socket
@@ -28,7 +29,8 @@ from raftkv.protocols.handshake import HELLO, Hello, Purpose, client_identity, e
 from raftkv.protocols.rpc_port import rpc_messages
 
 LEASE_SECONDS: Final = 60
-_FIRST_LEASE: Final = 2**40
+_VALUES: Final = {"write": b"v", "put": b"v", "large put": b"v" * 1_000_000}
+_FRAME_BYTES: Final = 16_384
 _PATIENCE_SECONDS: Final = 180.0
 _BEGUN_TOGETHER: Final = 128
 _RETRY_SECONDS: Final = 1.0  # the first pause of gRPC's clients
@@ -43,11 +45,13 @@ class Client:
     """
 
     alpn = "http/1.1"
+    first_lease = 2**40
 
     def __init__(self, number: int, token: bytes = b"") -> None:
         self.number = number
         self.key = b"crowd/%d" % number
         self.token = token
+        self.lease = self.first_lease + number
         self.socket: socket.socket | None = None
         self.output = self.input = b""
         self.unanswered = 0
@@ -70,27 +74,39 @@ class HttpClient(Client):
     """HTTP/1.1. After a watch, its connection takes no further request."""
 
     def request(self, action: str) -> bytes:
-        line = {"write": b"PUT /v1/kv/%b", "read": b"GET /v1/kv/%b", "watch": b"GET /v1/watch?key=%b"}[action]
-        rest = {"write": b"Content-Length: 1\r\n\r\nv", "watch": b"Accept: text/event-stream\r\n\r\n"}
-        return line % self.key + b" HTTP/1.1\r\nHost: 127.0.0.1\r\n" + rest.get(action, b"\r\n")
+        line, body = {
+            "read": (b"GET /v1/kv/" + self.key, b""),
+            "watch": (b"GET /v1/watch?key=" + self.key, b""),
+            "grant": (b"POST /v1/leases", b'{"ttl":%d}' % LEASE_SECONDS),
+            "renew": (b"POST /v1/leases/%d/keepalive" % self.lease, b""),
+        }.get(action) or (b"PUT /v1/kv/" + self.key, _VALUES[action])
+        headers = b"Content-Length: %d\r\n" % len(body) if body else b""
+        headers += b"Accept: text/event-stream\r\n" * (action == "watch")
+        return b"%b HTTP/1.1\r\nHost: 127.0.0.1\r\n%b\r\n%b" % (line, headers, body)
 
     def take_responses(self) -> None:
         data, self.input = self.input, b""  # a response is small enough to arrive at once
         if data.startswith(b"HTTP/1.1 "):
             self.unanswered -= 1
             self.error = "" if data[9:12] in (b"200", b"201", b"404") else f"status {data[9:12].decode()}"
+            if granted := re.search(rb'"lease":(\d+)', data):
+                self.lease = int(granted[1])
 
 
 class RpcClient(Client):
     """raftkv's own protocol, which has no watches."""
 
+    first_lease = 2**41  # those of a crowd with gRPC may still exist
+
     def greeting(self) -> bytes:
         return pack_lines([encode_hello(Hello(identity=client_identity(), purpose=Purpose.CLIENT))])
 
     def request(self, action: str) -> bytes:
-        if action == "write":
-            return pack_lines([(rpc_messages.WRITE, 1, (commands.put(self.key, b"v"),), 0)])
-        return pack_lines([(rpc_messages.GET, 1, (self.key,), 0)])
+        if action == "read":
+            return pack_lines([(rpc_messages.GET, 1, (self.key,), 0)])
+        of_leases = {"grant": commands.grant(1000 * LEASE_SECONDS, self.lease), "renew": commands.keepalive(self.lease)}
+        command = of_leases.get(action) or commands.put(self.key, _VALUES[action])
+        return pack_lines([(rpc_messages.WRITE, 1, (command,), 0)])
 
     def take_responses(self) -> None:
         unpacker = msgpack.Unpacker(read_size=1024)
@@ -112,9 +128,10 @@ class GrpcClient(Client):
         return grpc.GREETING
 
     def request(self, action: str) -> bytes:
-        lease = bytes(varint(_FIRST_LEASE + self.number))
+        lease = bytes(varint(self.lease))
         operation, message = {
             "write": lambda: ("cas", grpc.swap_body(self.key, 0, b"v")),
+            **dict.fromkeys(("put", "large put"), lambda: ("put", field(1, self.key) + field(2, _VALUES[action]))),
             "read": lambda: ("get", field(1, self.key)),
             "watch": lambda: ("watch", field(1, field(1, self.key))),
             "grant": lambda: ("grant", b"\x08%c\x10%b" % (LEASE_SECONDS, lease)),
@@ -124,7 +141,10 @@ class GrpcClient(Client):
         self._waiting[self._stream] = action
         flags = 0 if action in ("watch", "renew") else grpc.END_STREAM
         head = frame(grpc.HEADERS, grpc.END_HEADERS, self._stream, _headers(operation, self.token))
-        return head + frame(grpc.DATA, flags, self._stream, len(message).to_bytes(5) + message)
+        data = len(message).to_bytes(5) + message
+        *parts, last = (data[start : start + _FRAME_BYTES] for start in range(0, len(data), _FRAME_BYTES))
+        frames = [frame(grpc.DATA, 0, self._stream, part) for part in parts]
+        return b"".join((head, *frames, frame(grpc.DATA, flags, self._stream, last)))
 
     def take_responses(self) -> None:
         data, at = self.input, 0
@@ -201,6 +221,35 @@ class Crowd:
         self._wait(None)
         return time.monotonic() - began
 
+    def keep_sending(self, next_action: Callable[[Client], str | None]) -> None:
+        """Let each send a request after every response, until it gets no further action."""
+        busy, give_up = set(self._clients), time.monotonic() + _PATIENCE_SECONDS
+        ready = self._clients
+        while busy:
+            if time.monotonic() > give_up:
+                raise RuntimeError(f"{len(busy)} clients were not served; errors: {dict(self.errors)}")
+            for client in ready:
+                self._exchange(client)
+                if client in busy and (client.socket is None or not client.unanswered):
+                    self.errors.update([client.error] if client.error else [])
+                    if client.socket is not None and (action := next_action(client)):
+                        self._ask(client, [action])
+                        self._exchange(client, reads=False)
+                    else:
+                        busy.remove(client)
+            ready = [self._by_descriptor[descriptor] for descriptor, _ in self._poller.poll(0.1)]
+
+    def insist(self, action: str) -> None:
+        """Let each repeat a request until it is served."""
+        asked = set[Client]()
+
+        def next_action(client: Client) -> str | None:
+            is_served = client in asked and not client.error
+            asked.add(client)
+            return None if is_served else action
+
+        self.keep_sending(next_action)
+
     def disconnect(self) -> None:
         """Close all connections."""
         with self.while_sending():
@@ -240,7 +289,7 @@ class Crowd:
         connection = client.socket
         try:
             while connection is not None:
-                if client.output:
+                while client.output:
                     client.output = client.output[connection.send(client.output) :]
                 if not reads:
                     return
