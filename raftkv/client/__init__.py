@@ -1,6 +1,7 @@
 """Clients of a cluster.
 
-- :class:`KVClient`: for Twisted, over HTTP; every call returns a Deferred.
+- :class:`KVClient`: for Twisted, over HTTP; every call returns a Deferred. The classes of its objects, such as
+  ``Lock`` and ``Leadership``, are here too.
 - :class:`raftkv.client.aio.KVClient`: the same for asyncio. :class:`raftkv.client.sync.KVClient`: the same, blocking.
 - :class:`NativeClient`: for Twisted, over the RPC port. It is faster, and has calls for keys, ranges, transactions and
   leases.
@@ -14,7 +15,7 @@ The flavours ``aio``, ``deferred`` and ``sync`` list the same methods, which are
 locks and elections; ``http_call`` and ``retry`` decide what to send where and when; ``operations`` builds the requests
 and reads the responses. ``native`` is the native client.
 
-Twisted is imported only when :class:`KVClient` or :class:`NativeClient` is used.
+Twisted is imported only when one of the classes for it is used.
 """
 
 from importlib import import_module
@@ -99,14 +100,30 @@ from raftkv.errors import (
 )
 
 if TYPE_CHECKING:
-    from raftkv.client.deferred import KVClient
+    from raftkv.client.deferred import (
+        Cache,
+        Candidate,
+        ElectedService,
+        Election,
+        Items,
+        KVClient,
+        Leaders,
+        Leadership,
+        Lease,
+        Lock,
+        Pages,
+        Registration,
+        Watch,
+    )
     from raftkv.client.native import NativeClient
 
 __all__ = [
     "AnswerNotKept",
     "BadRequest",
+    "Cache",
     "CacheSnapshot",
     "CallReport",
+    "Candidate",
     "CertificateRefused",
     "ClientClosed",
     "ClientCounters",
@@ -122,6 +139,8 @@ __all__ = [
     "DeletedRange",
     "Discovery",
     "DiskFull",
+    "ElectedService",
+    "Election",
     "ElectionInfo",
     "Event",
     "Fence",
@@ -130,10 +149,15 @@ __all__ = [
     "Get",
     "GrantedLease",
     "Increment",
+    "Items",
     "KVClient",
     "Leader",
+    "Leaders",
+    "Leadership",
+    "Lease",
     "LeaseInfo",
     "LeaseNotFound",
+    "Lock",
     "LockHeld",
     "LockInfo",
     "LockNotHeld",
@@ -146,12 +170,14 @@ __all__ = [
     "Overflow",
     "Overloaded",
     "Page",
+    "Pages",
     "PreconditionFailed",
     "Put",
     "QuotaExceeded",
     "RaftKVError",
     "Range",
     "Record",
+    "Registration",
     "RequestTimeout",
     "RevokedLease",
     "SemaphoreFull",
@@ -170,6 +196,7 @@ __all__ = [
     "UnexpectedWriteAnswer",
     "Unlocked",
     "ValueNotText",
+    "Watch",
     "WriteTimeout",
     "Written",
     "exists",
@@ -177,17 +204,13 @@ __all__ = [
 ]
 
 
-_FOR_TWISTED = {
-    "KVClient": ("deferred", "install raftkv-client[twisted], or use raftkv.client.sync or raftkv.client.aio"),
-    "NativeClient": ("native", "install the distribution raftkv"),
-}
-
-
 def __getattr__(name: str) -> object:
-    """Import the clients for Twisted on first use."""
-    if name not in _FOR_TWISTED:
+    """Import the classes for Twisted on first use."""
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module, advice = _FOR_TWISTED[name]
+    module, advice = "deferred", "install raftkv-client[twisted], or use raftkv.client.sync or raftkv.client.aio"
+    if name == "NativeClient":
+        module, advice = "native", "install the distribution raftkv"
     try:
         return getattr(import_module(f"{__name__}.{module}"), name)
     except ModuleNotFoundError as error:

@@ -10,8 +10,9 @@ from __future__ import annotations
 import inspect
 import os
 import re
+import socket
 import ssl
-from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
+from collections.abc import Awaitable, Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
 from functools import partial, update_wrapper
 from random import Random
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
@@ -26,8 +27,9 @@ from raftkv.client.http_call import Core
 from raftkv.client.model import Fence, FenceLike
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
 from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseKeeper, LeaseProgram
-from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.programs.lock_program import CampaignProgram, ElectionProgram, LockProgram, ObserveProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.record_mapping import CacheSnapshot, RecordMapping
 from raftkv.client.reporting import ClientCounters, WriteLine, write_to_logging
@@ -38,6 +40,7 @@ from raftkv.client.unstarted import warn_unless_started
 from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
+T = TypeVar("T")
 Program = TypeVar("Program")
 Made = TypeVar("Made", bound="Handle[Any]")
 Method = TypeVar("Method", bound=Callable[..., Any])
@@ -287,11 +290,46 @@ class LeadershipHandle(LockHandle):
         super().__init__(engine, tenure)
 
 
+class CandidateHandle(Handle[CandidateProgram]):
+    """The part of a candidate that does not wait."""
+
+    _operation_prefix = "run."
+
+    def __init__(self, engine: Any, program: CandidateProgram) -> None:
+        super().__init__(engine, program)
+        self._cancel_warning = warn_unless_started(self, "run")
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether the function runs in this process, and its leadership is not lost. This sends no request."""
+        return self._program.is_leader
+
+
 class ElectionHandle(Handle[ElectionProgram]):
     """The part of an election that does not wait."""
 
+    _leadership_class: ClassVar[type[LeadershipHandle]]
+
     def __init__(self, engine: Any, name: str | bytes | ElectionProgram) -> None:
         super().__init__(engine, name if isinstance(name, ElectionProgram) else ElectionProgram(engine, name))
+
+    def _lead(self, work: Callable[[Any], Awaitable[T] | T], value: str | bytes, **options: Any) -> LeadProgram[T]:
+        return self._leading(work, partial(self._program.campaign, value, **options), persists=False)
+
+    def _run(self, work: Callable[[Any], object], value: str | bytes | None, **options: Any) -> CandidateProgram:
+        campaign = partial(self._program.campaign, socket.gethostname() if value is None else value, **options)
+        if not callable(work):
+            raise TypeError(f"work: found {work!r}, expected a function that takes the leadership")
+        campaign()  # raises here if an argument is invalid
+        return CandidateProgram(self._engine, lambda: self._leading(work, campaign, persists=True))
+
+    def _leading(
+        self, work: Callable[[Any], Awaitable[T] | T], campaign: Callable[[], CampaignProgram], *, persists: bool
+    ) -> LeadProgram[T]:
+        what = f"{'run' if persists else 'lead'}() of the election {self._program.name.decode()!r}"
+        return LeadProgram(
+            self._engine, what, work, campaign=campaign, leadership=self._leadership_class, persists=persists
+        )
 
 
 class CallsHandle(Handle[Calls]):

@@ -45,7 +45,7 @@ class WriteLine(Protocol):
         """Write it.
 
         :param message: a format, in which the fields are in braces.
-        :param error: an error of the user's program; it is written with its traceback, at a higher level.
+        :param error: an error of the user's program; it is written with its traceback, by default as an error.
         :param is_warning: whether the level is ``warning``.
         """
         ...
@@ -56,7 +56,7 @@ def write_to_logging(
 ) -> None:
     """Write a line with the logger ``raftkv.client`` of Python's ``logging``."""
     if error is not None:
-        _logger.log(logging.ERROR, "%s", message.format(**fields), exc_info=error)
+        _logger.log(logging.WARNING if is_warning else logging.ERROR, "%s", message.format(**fields), exc_info=error)
     elif is_warning:
         _logger.warning("%s", message.format(**fields))
     elif _logger.isEnabledFor(logging.INFO):
@@ -128,10 +128,36 @@ class Reporter:
         """Report a cache or a registration whose start has returned before a leader had served it."""
         self._write("{what}, and catches up in the background: {reason}", is_warning=True, what=what, reason=reason)
 
-    def ended(self, what: str, error: Exception) -> None:
+    def ended(self, what: str, error: BaseException) -> None:
         """Report the end of something that should have lasted as long as its process."""
         reason = f"{type(error).__name__}: {error}"
         self._write("{what} has ended with {reason}", is_warning=True, what=what, reason=reason)
+
+    def repeats(self, what: str, reason: str, traced: BaseException | None = None) -> None:
+        """Report that an elected function will run again.
+
+        :param reason: what the function did.
+        :param traced: an error to write with its traceback.
+        """
+        is_warning = traced is None or remedy_of(traced) is not Remedy.PROGRAM
+        message = "{what} campaigns again after a pause, since its function {reason}"
+        self._write(message, error=traced, is_warning=is_warning, what=what, reason=reason)
+
+    def lost_leadership(self, what: str, reason: str) -> None:
+        """Report that an elected function will run again, because its term has ended."""
+        message = "{what} has lost its leadership, and campaigns again: {reason}"
+        self._write(message, is_warning=True, what=what, reason=reason)
+
+    def cleanup_failed(self, what: str, error: BaseException) -> None:
+        """Report an error of an elected function that was stopping."""
+        message = "the function of {what} failed while it stopped: {reason}"
+        self._write(message, error=error, is_warning=True, what=what, reason=f"{type(error).__name__}: {error}")
+
+    def overdue(self, what: str, seconds: float, *, gives_up: bool) -> None:
+        """Report an elected function that continues although it should stop."""
+        message = "the function of {what} still runs {duration_seconds:g} s after it was asked to stop; "
+        message += "the leadership ends anyway" if gives_up else "the client waits for it"
+        self._write(message, is_warning=True, what=what, duration_seconds=seconds)
 
     def warn(self, now: float, message: str, **fields: object) -> None:
         """Report a problem that no caller receives as an error, at most once a minute."""

@@ -24,6 +24,7 @@ _ADVICE: Final = {
     "observe": "iterate over it",
     "register": _IN_BLOCK,
     "register_service": _IN_BLOCK,
+    "run": f"{_IN_BLOCK}, or call its start()",
     "semaphore": f"{_IN_BLOCK}, or call its acquire()",
     "watch": "iterate over it",
 }

@@ -8,6 +8,7 @@ from __future__ import annotations
 import configparser
 import contextlib
 import http.client
+import math
 import os
 import re
 import shlex
@@ -56,6 +57,45 @@ app.conf.broker_url = "memory://"
 app.conf.beat_schedule["tick"] = {"task": "shop.tick", "schedule": 1}
 signals.setup_logging.connect(lambda **_: None, weak=False)
 """,
+    "logged_calls": """
+import logging, logged
+
+def log_increments(client_class):
+    increment = client_class.increment
+    client_class.increment = lambda *args, **options: logging.info("job runs") or increment(*args, **options)
+    logging.info("job loaded")
+""",
+    "observed_job": """
+from fastapi_job import KVClient, app
+from logged_calls import log_increments
+
+log_increments(KVClient)
+""",
+    "observed_timer": f"""
+from logged_calls import log_increments
+
+exec(open({str(EXAMPLES / "one_timer.tac")!r}).read())
+log_increments(KVClient)
+""",
+    # Its cleanup fails during each fault.
+    "saving_job": """
+import signal, sys
+from logged_calls import log_increments
+from raftkv.client.sync import KVClient
+
+def work(leadership):
+    try:
+        while not leadership.lost:
+            client.increment("shop/steps", lock=leadership)
+            leadership.when_lost(1)
+    finally:
+        client.set(f"shop/saved/{leadership.token}", "x" * 100_000, lock=leadership, timeout=5)
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+log_increments(KVClient)
+with KVClient.from_env() as client:
+    client.election("shop/saver").lead(work, "")
+""",
     "service": """
 import logging, signal, sys, time, logged
 from service_discovery import announce
@@ -72,13 +112,17 @@ with KVClient.from_env() as client, follow_settings(client) as settings, announc
 
 
 class Program:
-    """The processes of one program, with a folder for their modules and logs."""
+    """The processes of one program, with a folder for their modules and logs.
+
+    :ivar exits: the seconds that each process took to exit after :meth:`terminate`; infinite until then.
+    """
 
     def __init__(self, folder: Path, variables: Mapping[str, str]) -> None:
         folder.mkdir()
         for name, text in _MODULES.items():
             (folder / f"{name}.py").write_text(text)
         self.name = folder.name
+        self.exits: dict[int, float] = {}
         self._folder = folder
         self._events = folder / "events.out"
         self._events.touch()
@@ -96,6 +140,20 @@ class Program:
             )
         self._processes.append(process)
         return process
+
+    def terminate(self, pid: int) -> None:
+        """Send SIGTERM, and measure the time until the exit."""
+
+        def measure() -> None:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                while ") Z " not in Path(f"/proc/{pid}/stat").read_text() and not self._ended.wait(0.05):
+                    pass
+            self.exits[pid] = time.monotonic() - began
+
+        self.exits[pid] = math.inf
+        began = time.monotonic()
+        os.kill(pid, signal.SIGTERM)
+        self._in_background(measure)
 
     def events(self, pattern: str, since: float = 0) -> list[tuple[int, str]]:
         """Return the process and the matching text of each log line after a Unix time."""
@@ -166,6 +224,34 @@ class Site(Program):
             if response.status != 200:
                 raise http.client.HTTPException(response.status)
             self._pages[int(response.headers["pid"])] = response.read().decode().strip('"')
+
+
+class Job(Program):
+    """Two processes, of which the leader of the election ``shop/NAME`` runs a job every second."""
+
+    RUN = "job runs"
+
+    def start(self, *command: str) -> None:
+        self._command = command
+        self.replenish()
+
+    def workers(self) -> list[int]:
+        """Return the processes that have not got SIGTERM."""
+        return [process.pid for process in self._processes if process.pid not in self.exits]
+
+    def replenish(self) -> None:
+        """Replace the processes that have got SIGTERM, but none that has ended by itself."""
+        while len(self.workers()) < 2:
+            self.spawn(self._command)
+
+    def is_loaded(self) -> bool:
+        return {pid for pid, _ in self.events("job loaded")} >= set(self.workers())
+
+    def terminate_leader(self) -> int:
+        """Send SIGTERM to the process that has run the job last, and return it."""
+        pid, _ = self.events(self.RUN)[-1]
+        self.terminate(pid)
+        return pid
 
 
 class Beat(Program):

@@ -170,6 +170,16 @@ class RecipeTests(ClosedNodeTestCase):
         last = self.last_in_turn(callers)
         self.assertEqual(last.ask("client.election('shop/scheduler').info().candidates"), 0)
 
+    def test_fastapi_job(self) -> None:
+        """The job runs during the lifespan, whose end resigns."""
+        callers = self.start("run, life = enter(asyncio.Runner()).run, app.router.lifespan_context(app)")
+        for caller in callers:
+            self.client.delete("shop/mails")
+            caller.ask("run(life.__aenter__())")
+            self.wait_for_result(caller, "run(asyncio.sleep(0.1)) or bool(client.get('shop/mails'))", True)
+            caller.ask("run(life.__aexit__(None, None, None))")
+            self.assertIsNone(self.client.election("shop/mailer").info().leader)
+
     def test_gunicorn_hooks(self) -> None:
         """With ``--max-requests``, a job keeps its rhythm although no worker lives as long as its interval."""
         site = Site(self.folder / "django", self.variables)

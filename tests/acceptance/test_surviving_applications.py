@@ -9,9 +9,10 @@ import contextlib
 import http.client
 import itertools
 import json
+import math
 import os
 import shutil
-import signal
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -19,10 +20,10 @@ from typing import Any
 
 from raftkv.client.sync import KVClient
 from raftkv.errors import DiskFull, Forbidden, QuotaExceeded, RaftKVError, RequestTimeout, Unauthenticated
-from tests.acceptance.example_programs import Beat, Program, Service, Site
+from tests.acceptance.example_programs import Beat, Job, Program, Service, Site
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import run_here
-from tests.functional.processes import PATIENCE_SECONDS, STEADY, Node, free_port
+from tests.functional.processes import PATIENCE_SECONDS, STEADY, TWISTD, Node, free_port
 from tests.functional.smalldisk import SmallDisk
 
 FAULTS = (
@@ -33,6 +34,8 @@ NAMESPACES = ("shop", "preloaded")  # so that each of the two gunicorns must ele
 GRANTS = ("read,write,lock:shop/", "read,write,lock:elections/shop/", "read,write:services/shop/")
 _FAULT_SECONDS = 15  # longer than the programs' leases and calls
 _RECOVERY_SECONDS = 30
+_EXIT_SECONDS = 14  # as in the manual: ten for the function's last call, and two each to resign and to close
+_RATE_SECONDS = 3  # for which the runs of a job are counted
 _DISK_SIZE = "1g"
 _JOB_RUN = "executed successfully"
 _TASK_SENT = "Sending due task tick"
@@ -48,6 +51,7 @@ class SurvivalTests(ClosedNodeTestCase):
         self.start_cluster()
         self.start_programs()
         self.check_recovery("start", PATIENCE_SECONDS)
+        self.check_handovers()
         for fault in os.environ.get("RAFTKV_FAULTS", ",".join(FAULTS)).split(","):
             self.fault = fault
             getattr(self, fault)()
@@ -90,7 +94,7 @@ class SurvivalTests(ClosedNodeTestCase):
 
     def replaced_token(self) -> None:
         self.raftkv(f"token remove {self.token_id}")
-        self.endure(Unauthenticated, restarts_schedulers=False)
+        self.endure(Unauthenticated, has_credentials=False)
         self.issue_token()
 
     def missing_role(self) -> None:
@@ -135,37 +139,65 @@ class SurvivalTests(ClosedNodeTestCase):
     # -- what is checked -----------------------------------------------------------------------------------------------
 
     def endure(
-        self, error: type[RaftKVError], *, keep_up: Callable[[], None] = bool, restarts_schedulers: bool = True
+        self, error: type[RaftKVError], *, keep_up: Callable[[], None] = bool, has_credentials: bool = True
     ) -> None:
-        """Restart a worker of each program, and wait until all serve although writes fail with a certain error."""
+        """Restart a worker of each program, and wait until all serve although writes fail with a certain error.
+
+        :param has_credentials: without them, ``raftkv elect`` and ``lead`` do not start.
+        """
         keep_up()
         self.assert_write_fails(error)
         until = time.monotonic() + _FAULT_SECONDS
         kept = {site: set(site.pages()) for site in self.sites}
         ended = {self.fastapi: min(kept[self.fastapi])}
-        if restarts_schedulers:
-            ended |= {site: site.events(_JOB_RUN)[-1][0] for site in self.djangos}
+        ended |= {site: site.events(_JOB_RUN)[-1][0] for site in self.djangos}
+        for job in self.jobs:
+            job.terminate_leader()
+            if has_credentials or job.name != "saver":
+                job.replenish()
+        if has_credentials:
             self.beat.restart()
         for site, pid in ended.items():
             kept[site].remove(pid)
-            os.kill(pid, signal.SIGTERM)
+            site.terminate(pid)
         self.service.restart()
 
         def missing() -> list[str]:
             keep_up()
             found = [s.name for s in self.sites if len(s.pages().keys() - {ended.get(s)}) != 2]
+            found += [job.name for job in self.jobs if not job.is_loaded()]
             return found + ["service"] * (None in self.service.page_sizes()) + ["time"] * (time.monotonic() < until)
 
         self.wait_for_all(missing, f"during {self.fault}, no worker has started", time.time() + 60)
+        self.check_exits()
         self.assert_write_fails(error)
         for site, pids in kept.items():
             self.assertEqual({site.pages().get(pid) for pid in pids}, {"dark"}, f"{site.name} has lost its flags")
         self.workers = [set(site.pages()) for site in self.sites]
 
+    def check_exits(self) -> None:
+        """Check and print how long the last process of each program took to exit after SIGTERM."""
+        seconds = {each.name: round([*each.exits.values()][-1], 1) for each in (*self.sites, *self.jobs)}
+        print(f"\n      {self.fault}: exits after {seconds} s ", end="", flush=True)
+        self.assertLessEqual(max(seconds.values()), _EXIT_SECONDS, "\n".join(each.log() for each in self.programs))
+
+    def check_handovers(self) -> None:
+        """In a healthy cluster, a leader has a successor when it exits. Print the time from SIGTERM to its job."""
+        for job in self.jobs:
+            began, pid = time.time(), job.terminate_leader()
+            self.wait_until(lambda j=job, p=pid: j.events(Job.RUN)[-1][0] != p or j.exits[p] < math.inf, "an end")
+            leader = self.clients["shop"].election(f"shop/{job.name}").info().leader
+            self.assertEqual([int(leader.label.rpartition(":")[2])], job.workers())
+            self.wait_until(lambda j=job, p=pid: j.events(Job.RUN)[-1][0] != p, "the successor's job")
+            print(f"\n      {job.name}: handed over in {time.time() - began:.2f} s ", end="", flush=True)
+        self.check_recovery("handover", PATIENCE_SECONDS)
+
     def check_recovery(self, fault: str, limit_seconds: float) -> None:
         """Check what the programs do after a remedy, and print how long they took."""
         began, self.remedied_at = self.remedied_at or time.time(), None
         deadline = began + limit_seconds
+        for job in self.jobs:
+            job.replenish()
         for flag, page in (("off", "light"), ("on", "dark")):  # the first alone could be the fallback
             size = next(self.numbers)
             self.wait_for_all(lambda f=flag, s=size: self.change(f, s), f"after {fault}, writes fail", deadline)
@@ -194,8 +226,10 @@ class SurvivalTests(ClosedNodeTestCase):
         """Return the jobs that have not run, the elections without both workers, and a wrong list of servers."""
         found = [f"the job of {site.name}" for site in self.djangos if not site.events(_JOB_RUN, since)]
         found += ["the task of beat"] * (not self.beat.events(_TASK_SENT, since))
+        found += [job.name for job in self.jobs if not job.events(Job.RUN, since)]
+        elections = [("shop", "beat"), ("shop", "scheduler"), ("preloaded", "scheduler")]
         try:
-            for namespace, name in (("shop", "beat"), ("shop", "scheduler"), ("preloaded", "scheduler")):
+            for namespace, name in elections + [("shop", job.name) for job in self.jobs]:
                 info = self.clients[namespace].election(f"shop/{name}").info()
                 found += [f"{name} in {namespace}: {info}"] * (not info.leader or info.candidates != 1)
             listed = sorted(json.loads(r.text)["port"] for r in self.clients["shop"].range(prefix="services/shop/"))
@@ -207,6 +241,11 @@ class SurvivalTests(ClosedNodeTestCase):
         """Wait for the next run of each job. Check that no two processes have ever run it side by side."""
         now = time.time()
         self.wait_for_all(lambda: self.not_back(now), "a job has run only once", now + _RECOVERY_SECONDS)
+        time.sleep(max(0, now + _RATE_SECONDS - time.time()))
+        for job in self.jobs:
+            pids = [pid for pid, _ in job.events(Job.RUN, now)]
+            self.assertEqual(len(set(pids)), 1, job.log())
+            self.assertLessEqual(len(pids), math.ceil(time.time() - now) + 1, job.log())
         for site in self.djangos:
             runs = Counter(planned for _, planned in site.events("scheduled at .*"))
             self.assertEqual(max(runs.values()), 1, f"{site.name}: {runs}")
@@ -292,6 +331,10 @@ class SurvivalTests(ClosedNodeTestCase):
         self.djangos[1].serve_django("--preload")
         self.beat.start()
         self.service.start()
+        mailer, timer, saver = self.jobs = [make(Job, name) for name in ("mailer", "timer", "saver")]
+        mailer.start(sys.executable, "-m", "uvicorn", "observed_job:app", "--port=0")
+        timer.start(*TWISTD, "--pidfile=", "-ny", "observed_timer.py")
+        saver.start(sys.executable, "saving_job.py")
 
     def new_client(self, namespace: str) -> KVClient:
         """Return a client with the programs' account."""

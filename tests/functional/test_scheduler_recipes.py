@@ -53,6 +53,8 @@ input()
 class SchedulerTests(FunctionalTestCase):
     """Schedulers that take over from each other."""
 
+    recipes = ROOT / "docs/examples"
+
     def start_node(self) -> KVClient:
         self.node = self.make_node()
         self.node.start()
@@ -64,8 +66,10 @@ class SchedulerTests(FunctionalTestCase):
     def start_scheduler(self, add_jobs: Any) -> Any:
         """Run the recipe for APScheduler with a client of its own; return the function that stops it."""
         require_package("apscheduler")
-        recipe = runpy.run_path(str(ROOT / "docs/examples/one_scheduler.py"))
-        stop = recipe["start_scheduler"](KVClient(self.node.url), add_jobs)
+        recipe = runpy.run_path(str(self.recipes / "one_scheduler.py"))
+        client = KVClient(self.node.url)
+        self.addCleanup(client.close)
+        stop = recipe["start_scheduler"](client, add_jobs)
         atexit.unregister(stop)
         self.addCleanup(stop)
         return stop
@@ -188,7 +192,7 @@ class SchedulerTests(FunctionalTestCase):
         election = self.start_node().election("shop/scheduler")
 
         def start() -> subprocess.Popen[bytes]:
-            variables = environment({"RAFTKV_ADDRESSES": self.node.url}, first_path=str(ROOT / "docs/examples"))
+            variables = environment({"RAFTKV_ADDRESSES": self.node.url}, first_path=str(self.recipes))
             pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
             process = subprocess.Popen([sys.executable, "-Bc", _EXITING], cwd=self.folder, env=variables, **pipes)
             self.addCleanup(process.__exit__, None, None, None)

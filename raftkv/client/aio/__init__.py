@@ -2,6 +2,7 @@
 
 from raftkv.client.aio.client import (
     Cache,
+    Candidate,
     Election,
     Items,
     KVClient,
@@ -16,6 +17,7 @@ from raftkv.client.aio.client import (
 
 __all__ = [
     "Cache",
+    "Candidate",
     "Election",
     "Items",
     "KVClient",

@@ -11,6 +11,7 @@ from raftkv.client.call_hook import hooked
 from raftkv.client.calls import Calls
 from raftkv.client.handles import (
     CacheHandle,
+    CandidateHandle,
     ClientHandle,
     ClosingHandle,
     ElectionHandle,
@@ -25,6 +26,7 @@ from raftkv.client.handles import (
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.iteration import Iteration
+from raftkv.client.programs.lead_program import CandidateProgram
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
 from raftkv.client.programs.watch_program import WatchProgram
@@ -139,6 +141,7 @@ class Leadership(LeadershipHandle):
     campaign = coroutine_self(LockProgram.acquire)
     proclaim = coroutine(LockProgram.proclaim)
     resign = coroutine(LockProgram.release)
+    wait_for_stop = coroutine(LockProgram.wait_for_stop)
     when_lost = coroutine(LockProgram.when_lost)
     __aenter__ = coroutine_self(LockProgram.enter)
     __aexit__ = coroutine(LockProgram.leave)
@@ -148,8 +151,19 @@ class Leaders(ClosingHandle[ObserveProgram], _Iterator[Leader | None]):
     """An iterator over the leaders of an election, starting with the current one; ``None`` while there is none."""
 
 
+class Candidate(CandidateHandle):
+    """Campaigns in the background during an ``async with`` block, and runs a function whenever it is elected."""
+
+    start = coroutine_self(CandidateProgram.start)
+    stop = coroutine(CandidateProgram.stop)
+    __aenter__ = coroutine_self(CandidateProgram.start)
+    __aexit__ = coroutine(CandidateProgram.leave)
+
+
 class Election(ElectionHandle):
     """An election, in which one candidate leads at a time."""
+
+    _leadership_class = Leadership
 
     campaign = returns(Leadership, ElectionProgram.campaign)
     info = coroutine(ElectionProgram.info)
@@ -166,7 +180,8 @@ class Election(ElectionHandle):
     ) -> T:
         """Run ``work`` as the leader: wait to be elected, run it, resign.
 
-        If the leadership is lost, the work is cancelled, and started again after the next election.
+        If the leadership is lost, the work is cancelled, and started again after the next election. Cancelling
+        this call cancels the work, waits for its end, and resigns.
 
         It also runs again, after a pause, if it raises an error that time or an operator can end, such as
         ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
@@ -176,7 +191,27 @@ class Election(ElectionHandle):
         :param value: the value to publish.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return await self._program.lead(work, value, ttl=ttl, leadership=Leadership, label=label, timeout=timeout)
+        return await self._lead(work, value, ttl=ttl, label=label, timeout=timeout).lead()
+
+    def run(
+        self,
+        work: Callable[[Leadership], Awaitable[object]],
+        value: str | bytes | None = None,
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate:
+        """Run ``work`` in the background whenever this process leads, during an ``async with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. If ``work`` fails or returns before it
+        should stop, the client logs that, resigns, and campaigns again after a pause.
+
+        :param work: called with the leadership, and cancelled as in :meth:`lead`.
+        :param value: the value to publish; ``None``: the name of this host.
+        :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
+        """
+        return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
 
 class KVClient(ClientHandle):

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.aio.timeouts import timeout
@@ -17,7 +17,7 @@ from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.process import this_process
-from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, monotonic_clock, set_tcp_options
+from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
 from raftkv.dialing.asyncio_race import race
 from raftkv.dialing.host_names import Dialing
 from raftkv.discovery.certificate_names import certificate_name
@@ -34,12 +34,16 @@ class AsyncioRuntime:
     :param tls: for ``https`` addresses; ``None``: trust the system's certificates.
     """
 
+    cancellation: ClassVar[type[BaseException]] = asyncio.CancelledError
+    waits_for_work: ClassVar[bool] = True
+
     def __init__(self, *, max_connections: int, connect_timeout_seconds: float, tls: ClientTls | None) -> None:
         self.now = monotonic_clock()
         self._connect_timeout_seconds = connect_timeout_seconds
         self._tls = tls or ClientTls()
         self._connections = Connections(self._dial, max_idle=max_connections, tls=self._tls)
         self._beside: set[asyncio.Task[None]] = set()
+        self._launched: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._until_loop_ends: AsyncGenerator[None] | None = None
 
@@ -105,6 +109,41 @@ class AsyncioRuntime:
             raise
         finally:
             forget()
+
+    def start_work(self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
+        task: Task[T] = Task()
+
+        async def run() -> BaseException | None:
+            try:
+                task.results.append(await _awaited(work))
+            except (SystemExit, KeyboardInterrupt) as error:  # they would end the loop before the resignation
+                return error
+            return None
+
+        def cancel() -> None:
+            task.is_cancelled |= bool(witness.cancelling()) or running.cancel()
+
+        def end(_: object) -> None:
+            if running.cancelled():
+                task.end(Stopped() if task.is_cancelled else asyncio.CancelledError())
+            else:
+                task.end(running.exception() or running.result())
+
+        running = asyncio.create_task(run())
+        running.add_done_callback(end)
+        # Shows whether all tasks were cancelled, as by asyncio.run(). A second cancellation would hit the cleanup.
+        witness = asyncio.create_task(asyncio.wait([running]))
+        task.cancel = cancel
+        return task
+
+    def launch(self, make: Callable[[], Coroutine[Any, Any, None]]) -> Task[None]:
+        task: Task[None] = Task()
+        running = _need_loop().create_task(make())
+        self._launched.add(running)
+        running.add_done_callback(self._launched.discard)
+        running.add_done_callback(lambda done: task.end(None if done.cancelled() else done.exception()))
+        task.cancel = running.cancel
+        return task
 
     async def call_back(self, function: Callable[[], object]) -> None:
         function()

@@ -2,6 +2,7 @@
 
 from raftkv.client.deferred.client import (
     Cache,
+    Candidate,
     Election,
     Items,
     KVClient,
@@ -13,9 +14,12 @@ from raftkv.client.deferred.client import (
     Registration,
     Watch,
 )
+from raftkv.client.deferred.elected_service import ElectedService
 
 __all__ = [
     "Cache",
+    "Candidate",
+    "ElectedService",
     "Election",
     "Items",
     "KVClient",

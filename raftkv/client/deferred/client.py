@@ -21,6 +21,7 @@ from raftkv.client.discovered_route import Discovery, client_source
 from raftkv.client.handles import (
     CacheHandle,
     CallsHandle,
+    CandidateHandle,
     ClosingHandle,
     ElectionHandle,
     Handle,
@@ -35,6 +36,7 @@ from raftkv.client.handles import (
 from raftkv.client.model import Event, FenceLike, Leader, LeaseInfo, LockInfo, Page
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.iteration import Iteration
+from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
 from raftkv.client.programs.watch_program import WatchProgram
@@ -159,6 +161,7 @@ class Leadership(LeadershipHandle):
     campaign = deferred_self(LockProgram.acquire)
     proclaim = deferred(LockProgram.proclaim)
     resign = deferred(LockProgram.release)
+    wait_for_stop = deferred(LockProgram.wait_for_stop)
     when_lost = deferred(LockProgram.when_lost)
     __aenter__ = deferred_self(LockProgram.enter)
     __aexit__ = deferred(LockProgram.leave)
@@ -168,8 +171,19 @@ class Leaders(ClosingHandle[ObserveProgram], _Iterator[Leader | None]):
     """An iterator over the leaders of an election, starting with the current one; ``None`` while there is none."""
 
 
+class Candidate(CandidateHandle):
+    """Campaigns in the background during an ``async with`` block, and runs a function whenever it is elected."""
+
+    start = deferred_self(CandidateProgram.start)
+    stop = deferred(CandidateProgram.stop)
+    __aenter__ = deferred_self(CandidateProgram.start)
+    __aexit__ = deferred(CandidateProgram.leave)
+
+
 class Election(ElectionHandle):
     """An election, in which one candidate leads at a time."""
+
+    _leadership_class = Leadership
 
     campaign = returns(Leadership, ElectionProgram.campaign)
     info = deferred(ElectionProgram.info)
@@ -186,7 +200,8 @@ class Election(ElectionHandle):
     ) -> Deferred[T]:
         """Run ``work`` as the leader: wait to be elected, run it, resign.
 
-        If the leadership is lost, the work is cancelled, and started again after the next election.
+        If the leadership is lost, the work is cancelled, and started again after the next election. Cancelling
+        this call cancels the work, waits up to ten seconds for its end, and resigns.
 
         It also runs again, after a pause, if it raises an error that time or an operator can end, such as
         ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
@@ -196,9 +211,28 @@ class Election(ElectionHandle):
         :param value: the value to publish.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return Deferred.fromCoroutine(
-            self._program.lead(work, value, ttl=ttl, leadership=Leadership, label=label, timeout=timeout)
-        )
+        program: LeadProgram[T] = self._lead(work, value, ttl=ttl, label=label, timeout=timeout)
+        return Deferred.fromCoroutine(self._engine.runtime.cancellable(program.lead))
+
+    def run(
+        self,
+        work: Callable[[Leadership], Awaitable[object]],
+        value: str | bytes | None = None,
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate:
+        """Run ``work`` in the background whenever this process leads, during an ``async with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. If ``work`` fails or returns before it
+        should stop, the client logs that, resigns, and campaigns again after a pause.
+
+        :param work: called with the leadership, and cancelled as in :meth:`lead`.
+        :param value: the value to publish; ``None``: the name of this host.
+        :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
+        """
+        return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
 
 class KVClient(CallsHandle):

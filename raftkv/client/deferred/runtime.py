@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
 from functools import cached_property
-from inspect import isawaitable
+from inspect import CORO_RUNNING, getcoroutinestate, isawaitable
 from threading import get_ident
-from typing import Any, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, FirstError
+from twisted.internet.error import ConnectingCancelledError
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -19,7 +21,7 @@ from raftkv.client.deferred.http_transport import BodyStream, HTTPTransport, Req
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.process import this_process
 from raftkv.client.reactors import own_reactor
-from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, reactor_clock
+from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, reactor_clock
 from raftkv.tls import ClientTls
 
 T = TypeVar("T")
@@ -30,7 +32,9 @@ def write_to_twisted(
     message: str, *, error: BaseException | None = None, is_warning: bool = False, **fields: Any
 ) -> None:
     """Write a line to Twisted's log; see :class:`raftkv.client.reporting.WriteLine`."""
-    if error is not None:
+    if error is not None and is_warning:
+        _client_log.warn(message, log_failure=Failure(error), isError=False, **fields)  # an error fails trial's tests
+    elif error is not None:
         _client_log.failure(message, Failure(error), **fields)
     elif is_warning:
         _client_log.warn(message, **fields)
@@ -46,6 +50,8 @@ class TwistedRuntime:
     :param requester: see :class:`HTTPTransport`; likewise the others.
     """
 
+    cancellation: ClassVar[type[BaseException]] = CancelledError
+    waits_for_work: ClassVar[bool] = False  # "except Exception" swallows a cancellation
     _log = Logger()
 
     def __init__(
@@ -140,6 +146,49 @@ class TwistedRuntime:
     async def interruptible(self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
         running = Deferred.fromCoroutine(_awaited(work))
         return await _Bounded(running, self._reactor, math.inf, stop).wait()
+
+    def start_work(self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
+        task: Task[T] = Task()
+
+        def end(error: BaseException | None) -> None:
+            if task.is_cancelled:  # a canceller can end its Deferred with any result or error
+                task.results.clear()
+                cause, error = error, Stopped()
+                error.__context__ = None if cause is None or _is_cancellation(cause) else cause
+            task.end(error)
+
+        self._start(task, _awaited(work), end)
+        return task
+
+    def launch(self, make: Callable[[], Coroutine[Any, Any, T]]) -> Task[T]:
+        task: Task[T] = Task()
+        self._start(task, make(), task.end)
+        return task
+
+    async def cancellable(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Await a coroutine such that a function which it calls can cancel it too."""
+        task = self.launch(make)
+        while not task.ended.is_set:
+            with suppress(CancelledError):
+                await self.wait(task.ended, math.inf)
+            task.cancel()
+        if task.error is not None:
+            raise task.error
+        return task.results[0]
+
+    def _start(
+        self, task: Task[T], program: Coroutine[Any, Any, T], end: Callable[[BaseException | None], None]
+    ) -> None:
+        def cancel() -> None:
+            if getcoroutinestate(program) == CORO_RUNNING:  # Twisted would discard the cancellation
+                self._reactor.callLater(0, task.cancel)
+            else:
+                task.is_cancelled = True
+                running.cancel()
+
+        task.cancel = cancel
+        running = Deferred.fromCoroutine(program)
+        running.addCallbacks(task.results.append, lambda failure: failure.value).addCallback(end)
 
     async def call_back(self, function: Callable[[], object]) -> None:
         function()
@@ -253,6 +302,14 @@ class _Bounded(Generic[T]):
         self._forget()
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
+
+
+def _is_cancellation(error: BaseException) -> bool:
+    """Return whether an error only reports a cancellation, as that of ``gatherResults`` or of a request with treq."""
+    wrapped = [error.subFailure] if isinstance(error, FirstError) else getattr(error, "reasons", None)
+    if isinstance(wrapped, list) and wrapped:
+        return all(isinstance(each, Failure) and each.value and _is_cancellation(each.value) for each in wrapped)
+    return isinstance(error, CancelledError | ConnectingCancelledError)
 
 
 async def _awaited(work: Callable[[], Awaitable[T] | T]) -> T:

@@ -214,7 +214,7 @@ def campaign(
     :param value: the value to publish once elected.
     """
     document = dict(value_fields(value_bytes(value)))
-    return _ask("/v1/elections/", name, document, ttl=ttl, lease=lease, wait=wait, label=label)
+    return _ask("/v1/elections/", name, document, ttl=ttl, lease=lease, wait=wait, label=label, lock_prefix=ELECTIONS)
 
 
 def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[int]:
@@ -229,7 +229,7 @@ def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=encoded,
+        lock=ELECTIONS.encode() + encoded,
     )
 
 
@@ -243,7 +243,7 @@ def resign(name: str | bytes, *, token: int) -> Operation[Unlocked]:
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=encoded,
+        lock=ELECTIONS.encode() + encoded,
     )
 
 
@@ -255,7 +255,7 @@ def election_info(name: str | bytes) -> Operation[ElectionInfo]:
         target="/v1/elections/" + path_segment(encoded),
         read=_read_election,
         prefer_leader=True,
-        lock=encoded,
+        lock=ELECTIONS.encode() + encoded,
     )
 
 
@@ -268,6 +268,7 @@ def _ask(
     lease: LeaseLike | None,
     wait: float,
     label: str | None,
+    lock_prefix: str = "",
 ) -> Operation[HeldLock]:
     encoded = name_bytes(name)
     number = 0 if lease is None else lease_number(lease)
@@ -286,7 +287,7 @@ def _ask(
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=encoded,
+        lock=lock_prefix.encode() + encoded,
         lease=number,
         queues=wait <= 0,
         wait_seconds=wait,

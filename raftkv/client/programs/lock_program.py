@@ -1,4 +1,4 @@
-"""Locks and elections: acquire, keep alive and release a lock, observe a leader, and run work only while elected.
+"""Locks and elections: acquire, keep alive and release a lock, and observe a leader.
 
 A lock has its own lease, unless the caller passes one, and the client keeps it alive. The server ends that lease with
 the lock, so the next keepalive reveals a lock that an operator released.
@@ -16,11 +16,11 @@ An election is a lock named ``elections/NAME``. The cluster shows its leader as 
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.client import operations
 from raftkv.client.model import ElectionInfo, Fence, GrantedLease, HeldLock, Leader, LeaseLike
@@ -33,16 +33,14 @@ from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.recovery import Recovery
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram, check_wait
-from raftkv.client.remedies import Remedy, remedy_of
 from raftkv.client.results import CertificateRefused, ClientClosed, Record, name_bytes
 from raftkv.client.retry import Backoff, check_timeout, worth_retrying
-from raftkv.client.runtime import Flag, Stopped, seconds_or_forever
+from raftkv.client.runtime import Flag, seconds_or_forever, wait_for_any
 from raftkv.client.validation import lease_number, seconds_number
 from raftkv.errors import (
     BadRequest,
     Compacted,
     Conflict,
-    Forbidden,
     FutureRevision,
     LeaseNotFound,
     LockHeld,
@@ -50,9 +48,6 @@ from raftkv.errors import (
     RaftKVError,
     RequestTimeout,
 )
-
-L = TypeVar("L")
-T = TypeVar("T")
 
 # Of one request; a longer wait needs several. Far below the lifetime of a session, and below the limit of the servers.
 MAX_WAIT_SECONDS: Final = 300.0
@@ -71,6 +66,7 @@ class LockProgram:
         the client's.
     :ivar held: the lock with its token; ``None`` before it was acquired.
     :ivar is_in_use: whether it is requested, or was acquired and not released.
+    :ivar stopping: set when ``lead`` asks its function to stop.
     """
 
     _not_taken = "the lock has not been acquired yet; use 'with', or acquire() first"
@@ -108,6 +104,7 @@ class LockProgram:
         self._owners_keeper: LeaseKeeper | None = None  # of `lease`, which may be started again as another one
         self._process = this_process()
         self.is_in_use = False
+        self.stopping = Flag()
         self._tenure = Tenure()
         self.held: HeldLock | None = None
 
@@ -205,6 +202,18 @@ class LockProgram:
         :param timeout: the maximum time to wait, in seconds.
         """
         return await self.keeper.when_lost(timeout)
+
+    async def wait_for_stop(self, timeout: float | None = None) -> bool:
+        """Sleep until the leader's work should stop; return ``False`` if the time is over before that.
+
+        It should stop if the leadership is lost or resigned, its ``run`` is stopped, or the client is closed.
+
+        :param timeout: the maximum time to wait, in seconds; ``None``: no limit.
+        """
+        reasons = (self.keeper.ended, self.stopping)
+        if self.keeper.is_lost:
+            return True
+        return await wait_for_any(self._engine.runtime, reasons, seconds_or_forever(timeout)) or self.keeper.is_lost
 
     async def leave(
         self,
@@ -334,7 +343,7 @@ class LockProgram:
         return True
 
 
-class _CampaignProgram(LockProgram):
+class CampaignProgram(LockProgram):
     """A leadership. Without a limit, its wait outlasts every error that an operator can repair.
 
     :ivar recovery: that of ``lead``, which all its campaigns share.
@@ -375,7 +384,7 @@ class ElectionProgram:
     def __init__(self, engine: Engine, name: str | bytes, label: str | None = None) -> None:
         self._label = label
         self._engine = engine
-        self._name = name_bytes(name)
+        self.name = name_bytes(name)
 
     def campaign(
         self,
@@ -386,7 +395,7 @@ class ElectionProgram:
         lease: LeaseLike | None = None,
         label: str | None = None,
         timeout: float | None = None,
-    ) -> _CampaignProgram:
+    ) -> CampaignProgram:
         """Campaign at the start of a ``with`` block. Its body runs once elected, and its end resigns.
 
         This call sends nothing. Without a block, call ``campaign()`` of its result, and later ``resign()``.
@@ -400,87 +409,25 @@ class ElectionProgram:
         :param timeout: seconds for the calls that campaign and resign, in addition to ``wait``; ``None``: the client's.
         """
         label = self._label if label is None else label
-        return _CampaignProgram(
+        return CampaignProgram(
             self._engine,
             ask=lambda seconds: operations.campaign(
-                self._name, value, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
+                self.name, value, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
             ),
-            give_back=lambda token: operations.resign(self._name, token=token),
-            lock_name=ELECTIONS + self._name.decode("utf-8"),
+            give_back=lambda token: operations.resign(self.name, token=token),
+            lock_name=ELECTIONS + self.name.decode("utf-8"),
             wait_seconds=seconds_or_forever(wait),
             ttl=ttl,
             lease=lease,
             timeout=timeout,
         )
 
-    async def lead(
-        self,
-        work: Callable[[L], Awaitable[T] | T],
-        value: str | bytes,
-        *,
-        ttl: float,
-        leadership: Callable[[Engine, LockProgram], L],
-        label: str | None = None,
-        timeout: float | None = None,
-    ) -> T:
-        """Run ``work`` while elected, as often as it takes to complete.
-
-        :param leadership: makes the object that ``work`` is called with.
-        :param work: is cancelled when the leadership is lost, and started again after the next election. The blocking
-            flavour cannot cancel it, and starts it again once it has returned, or has raised the error of a call.
-        :return: the result of work that completed before its leadership was lost.
-        """
-        recovery = Recovery(self._engine, f"lead() of the election {self._name.decode()!r}")
-        try:
-            while True:
-                lock = self.campaign(value, ttl=ttl, label=label, timeout=timeout)
-                lock.recovery = recovery
-                handle = leadership(self._engine, lock)  # kept here, since the lock is released when it is collected
-                try:
-                    if results := await self._lead_once(lock, partial(work, handle), recovery):
-                        return results[0]
-                finally:
-                    if lock.is_in_use:
-                        with suppress(RaftKVError):  # it ends with its lease in any case
-                            await lock.release()
-        except Exception as error:
-            recovery.ended(error)
-            raise
-
-    async def _lead_once(self, lock: LockProgram, work: Callable[[], Awaitable[T] | T], recovery: Recovery) -> list[T]:
-        """Run ``work`` during one term; return its result, or nothing if it has to start again."""
-        try:
-            await lock.enter()
-        except Forbidden as error:  # also at the start: the credentials are valid, and a role can be granted
-            await recovery.pause(error)
-            return []
-        try:
-            result: T = await self._engine.runtime.interruptible(work, lock.keeper.lost)
-        except Exception as error:
-            if not all(isinstance(cause, RaftKVError | Stopped) for cause in _leaves(error)):
-                raise
-            was_lost = await lock.release_after_work(has_failed=True)
-            # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
-            if all(remedy_of(cause) is not Remedy.PROGRAM for cause in _leaves(error)):
-                await recovery.pause(_leaves(error)[0])
-                return []
-            if not was_lost:
-                raise
-        else:
-            if not await lock.release_after_work(has_failed=False):
-                return [result]
-        if not self._engine.closing.is_set:
-            message = "{what} has lost its leadership, and campaigns again: {reason}"
-            reason = lock.keeper.failure or "it was released, or its lease has expired"
-            self._engine.reporter.warn(self._engine.runtime.now(), message, what=recovery.what, reason=reason)
-        return []
-
     async def info(self, *, timeout: float | None = None) -> ElectionInfo:
         """Read the leader, and the number of other candidates.
 
         :param timeout: seconds for this call; ``None``: the client's.
         """
-        return await self._engine.call(operations.election_info(self._name), timeout_seconds=timeout)
+        return await self._engine.call(operations.election_info(self.name), timeout_seconds=timeout)
 
     def observe(
         self, *, silence: float = SILENCE_SECONDS, max_outage: float | None = 60.0, timeout: float | None = None
@@ -492,7 +439,7 @@ class ElectionProgram:
         """
         return ObserveProgram(
             self._engine,
-            ELECTIONS + self._name.decode("utf-8"),
+            ELECTIONS + self.name.decode("utf-8"),
             silence_seconds=silence,
             patience_seconds=seconds_or_forever(max_outage),
             timeout_seconds=seconds_or_forever(timeout),
@@ -634,13 +581,6 @@ class ObserveProgram(Iteration[Leader | None]):
         if not self._has_leader or leader != self._leader:
             self._has_leader, self._leader = True, leader
             self.at_hand.append(leader)
-
-
-def _leaves(error: Exception) -> list[Exception]:
-    """Return the errors of a group, or a single error."""
-    if isinstance(error, ExceptionGroup):
-        return [leaf for each in error.exceptions for leaf in _leaves(each)]
-    return [error]
 
 
 def _leader_of(record: Record | None) -> Leader | None:

@@ -25,6 +25,8 @@ class Recovery:
         self._engine = engine
         self._backoff = Backoff()
         self._logged: set[type] = set()  # the causes since the back-off was last quiet
+        self._repeats = Backoff()  # of the user's function
+        self._traced: set[type] = set()  # its errors since that back-off was last quiet
 
     def outlasts(self, error: Exception) -> bool:
         """Return whether to continue after an error of its own request."""
@@ -52,7 +54,24 @@ class Recovery:
             due = engine.next_login()
         await engine.runtime.wait(stop or engine.closing, min(due, until) - now)
 
-    def ended(self, error: Exception) -> None:
+    def report_repeat(self, error: BaseException) -> None:
+        """Log an error after which the user's function runs again; the first of its class with the traceback."""
+        if self._repeats.is_quiet(self._engine.runtime.now()):
+            self._traced.clear()
+        traced = None if type(error) in self._traced else error
+        self._traced.add(type(error))
+        self._engine.reporter.repeats(self.what, f"has raised {type(error).__name__}: {error}", traced)
+
+    async def slow_down(self, error: BaseException | None = None) -> None:
+        """Pause before the user's function runs again. It has side effects, so the pause grows after any error."""
+        engine = self._engine
+        now = engine.runtime.now()
+        due = self._repeats.next_attempt(now, engine.core.random)
+        if isinstance(error, Unauthenticated):
+            due = engine.next_login()
+        await engine.runtime.wait(engine.closing, due - now)
+
+    def ended(self, error: BaseException) -> None:
         """Log the error that ends the owner: a task or thread may keep it until the process ends."""
         if not self._engine.closing.is_set:
             self._engine.reporter.ended(self.what, error)

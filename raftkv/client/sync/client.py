@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from functools import partial
@@ -12,6 +13,7 @@ from raftkv.client.call_hook import hooked
 from raftkv.client.calls import Calls
 from raftkv.client.handles import (
     CacheHandle,
+    CandidateHandle,
     ClientHandle,
     ClosingHandle,
     ElectionHandle,
@@ -175,6 +177,7 @@ class Leadership(LeadershipHandle):
     campaign = blocking_self(LockProgram.acquire)
     proclaim = blocking(LockProgram.proclaim)
     resign = blocking(LockProgram.release)
+    wait_for_stop = blocking(LockProgram.wait_for_stop)
     when_lost = blocking(LockProgram.when_lost)
     __enter__ = blocking_self(LockProgram.enter)
     __exit__ = blocking_end(LockProgram.leave)
@@ -184,8 +187,39 @@ class Leaders(ClosingHandle[ObserveProgram], _Iterator[Leader | None]):
     """An iterator over the leaders of an election, starting with the current one; ``None`` while there is none."""
 
 
+class Candidate(CandidateHandle):
+    """Campaigns in the background during a ``with`` block, and runs a function whenever it is elected."""
+
+    def start(self) -> Self:
+        """Begin to campaign in the background, until :meth:`stop` or Python's exit. This does not wait for the cluster.
+
+        :raises raftkv.errors.Conflict: it runs in this process already.
+        """
+        atexit.register(self.stop)
+        run(self._engine, self._use().start)
+        return self
+
+    def stop(self) -> None:
+        """Stop the function, wait for it, and resign. This does nothing unless the candidate runs in this process."""
+        program = self._use()
+        if program.is_own_thread:
+            run(self._engine, program.ask_to_stop)
+        else:
+            atexit.unregister(self.stop)
+            leave(self._engine, program.stop, lambda make: make)
+
+    __enter__ = start
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.stop()
+
+
 class Election(ElectionHandle):
     """An election, in which one candidate leads at a time."""
+
+    _leadership_class = Leadership
 
     campaign = returns(Leadership, ElectionProgram.campaign)
     info = blocking(ElectionProgram.info)
@@ -203,7 +237,7 @@ class Election(ElectionHandle):
         """Run ``work`` as the leader: wait to be elected, run it, resign.
 
         If the leadership was lost when ``work`` returns, it runs again after the next election. It cannot be stopped
-        from outside, so it should check ``lost`` now and then, and return.
+        from outside, so it should sleep with :meth:`Leadership.wait_for_stop`, and return when that is true.
 
         It also runs again, after a pause, if it raises an error that time or an operator can end, such as
         ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
@@ -213,10 +247,28 @@ class Election(ElectionHandle):
         :param value: the value to publish.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return run(
-            self._engine,
-            lambda: self._program.lead(work, value, ttl=ttl, leadership=Leadership, label=label, timeout=timeout),
-        )
+        return run(self._engine, self._lead(work, value, ttl=ttl, label=label, timeout=timeout).lead)
+
+    def run(
+        self,
+        work: Callable[[Leadership], object],
+        value: str | bytes | None = None,
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate:
+        """Run ``work`` in the background whenever this process leads, during a ``with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. If ``work`` fails or returns before it
+        should stop, the client logs that, resigns, and campaigns again after a pause.
+
+        :param work: called with the leadership, in a thread of its own. It has to return when
+            :meth:`Leadership.wait_for_stop` returns true.
+        :param value: the value to publish; ``None``: the name of this host.
+        :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
+        """
+        return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
 
 class KVClient(ClientHandle):

@@ -10,10 +10,11 @@ import inspect
 import math
 import socket
 import sys
+import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
@@ -22,9 +23,9 @@ from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, 
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
-from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, monotonic_clock, set_tcp_options
+from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
 from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
-from raftkv.client.sync.worker import SECONDS_TO_END, Job, Worker, pause
+from raftkv.client.sync.worker import SECONDS_TO_END, Cancelled, Job, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
 from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import SocketRace
@@ -42,6 +43,9 @@ class BlockingRuntime:
 
     :param tls: for ``https`` addresses; ``None``: trust the system's certificates.
     """
+
+    cancellation: ClassVar[type[BaseException]] = Cancelled
+    waits_for_work: ClassVar[bool] = True
 
     def __init__(self, *, max_connections: int, connect_timeout_seconds: float, tls: ClientTls | None) -> None:
         self._worker = Worker()
@@ -104,25 +108,38 @@ class BlockingRuntime:
         self._worker.post(Job(self._worker, lambda: program, end).begin)
 
     async def interruptible(self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
-        results: list[Awaitable[T] | T] = []
-        errors: list[BaseException] = []
-        done = Flag()
+        task: Task[T] = Task()
+        self._job.call_in_caller(lambda: _run_work(work, task))
+        await self.wait(task.ended, math.inf)
+        if task.error is None:
+            return task.results[0]
+        try:
+            raise task.error
+        finally:
+            task.error = None  # its traceback refers to this frame
 
-        def run_work() -> None:
-            try:
-                results.append(work())
-            except BaseException as error:
-                errors.append(error)
-            done.set()
+    def start_work(self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
+        job = self._job
+        task: Task[T] = Task()
+        task.cancel = lambda: task.end(Stopped()) if job.is_abandoned else None
+        if job.has_caller or job.is_abandoned:
+            job.call_in_caller(lambda: _run_work(work, task))
+            return task
+        try:
+            # A daemon, since Python waits for other threads before it runs the exit handler that stops this one.
+            threading.Thread(target=_run_work, args=(work, task), name="raftkv-leader", daemon=True).start()
+        except RuntimeError as error:  # there are too many threads
+            task.end(error)
+        return task
 
-        self._job.call_in_caller(run_work)
-        await self.wait(done, math.inf)
-        if errors:
-            raise errors.pop()
-        result = results.pop()
-        if inspect.isawaitable(result):
-            raise TypeError("the blocking client expects a function, got a coroutine")
-        return result
+    def launch(self, make: Callable[[], Coroutine[Any, Any, None]]) -> Task[None]:
+        if not self._worker.start():
+            raise RuntimeError("can't start new thread")
+        task: Task[None] = Task()
+        job = Job(self._worker, make, task.end)
+        task.cancel = job.cancel
+        self._worker.post(job.begin)
+        return task
 
     def call_in_caller(self, function: Callable[[], None]) -> None:
         """Call a function in the thread that waits for the current job, without waiting for it."""
@@ -282,6 +299,18 @@ class BlockingRuntime:
         if limit.is_stopped or self.now() >= limit.deadline:
             raise TimeoutError("the time is over")
         return by_descriptor.get(worker.ready_descriptor)
+
+
+def _run_work(work: Callable[[], Awaitable[T] | T], task: Task[T]) -> None:
+    try:
+        result = work()
+        if inspect.isawaitable(result):
+            raise TypeError("the blocking client expects a function, got a coroutine")
+        task.results.append(result)
+    except BaseException as error:
+        task.end(error)
+    else:
+        task.end()
 
 
 def run(engine: Engine, make: Callable[[], Awaitable[T]]) -> T:

@@ -295,6 +295,8 @@ class Job(Generic[T]):
         the caller instead of the result.
     """
 
+    is_abandoned = False  #: whether its caller was interrupted, or the worker has failed
+
     def __init__(
         self, worker: Worker, make: Callable[[], Coroutine[Any, Any, T]], at_end: Callable[[], object] | None = None
     ) -> None:
@@ -304,7 +306,7 @@ class Job(Generic[T]):
         self._attempts = ATTEMPTS.get()  # kept between the steps, since all jobs share the context of the worker
         self._at_end = at_end
         self._coroutine: Coroutine[Any, Any, T] | None = None
-        self._has_caller = self._is_cancelled = False
+        self.has_caller = self._is_cancelled = False
         self._is_over = False  # the caller has the result, or the error
         self._for_caller = worker.mailbox()  # functions; None at the end
         self._value: T | None = None
@@ -317,7 +319,7 @@ class Job(Generic[T]):
         process = this_process()
         worker = self._worker
         ended = worker.mailbox()
-        self._has_caller = True
+        self.has_caller = True
         try:
             if worker.is_caller:
                 raise RuntimeError("the client cannot be called from its own thread, as by a __del__ method")
@@ -376,11 +378,17 @@ class Job(Generic[T]):
 
     def fail(self, error: Exception) -> None:
         """Cancel a paused job, and each wait of its cleanup. Its caller gets the error instead of a result."""
+        self.is_abandoned = True
         while self in self._worker.paused:
             self._is_cancelled = True
             self.resume()
         if self._error is not None:
             self._error = error
+
+    def cancel(self) -> None:
+        """Cancel a job in the background."""
+        self._is_cancelled = True
+        self.wake()
 
     def wake(self) -> None:
         """End the current pause; from any thread."""
@@ -433,14 +441,15 @@ class Job(Generic[T]):
         self._make = _make_nothing
         if self._at_end is not None:
             self._at_end()
-        if self._has_caller:
+        if self.has_caller:
             worker.finished_callers.append(self._for_caller)
 
     def _abandon(self, ended: Mailbox) -> None:
         """Cancel the job, or revert it if it has ended. Then put an item into the queue."""
         if self._coroutine is not None:
             self._at_end = partial(self._abandon, ended)
-            self._is_cancelled, self._has_caller = True, False
+            self._is_cancelled = self.is_abandoned = True
+            self.has_caller = False
             self.resume()
             return
         undo, self.undo = self.undo, None

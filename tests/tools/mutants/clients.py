@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
+LEAD_PROGRAM = "raftkv/client/programs/lead_program.py"
 LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
 PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
 RECOVERY = "raftkv/client/programs/recovery.py"
@@ -37,6 +38,27 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(RECOVERY, "self.is_accepted or remedy is not Remedy.ACCESS", "True"),),
         hints=("tests.unit.client.test_recovery",),
+    ),
+    Mutant(
+        name="outage-accepts-credentials",
+        rule="Wrong credentials fail at the start, also after an outage.",
+        reference="our design",
+        edits=(Edit(RECOVERY, "self.is_accepted |= not is_outage", "self.is_accepted = True"),),
+        hints=("tests.unit.client.test_recovery_rules",),
+    ),
+    Mutant(
+        name="cleanup-hides-exit",
+        rule="An exit ends lead, whatever the cleanup raises.",
+        reference="our design",
+        edits=(Edit(LEAD_PROGRAM, "(*_leaves(error), error.__context__)", "_leaves(error)"),),
+        hints=("tests.unit.client.test_leading",),
+    ),
+    Mutant(
+        name="lead-campaigns-beside-its-function",
+        rule="After a loss, lead waits for its function without a limit.",
+        reference="our design",
+        edits=(Edit(LEAD_PROGRAM, "is_stopping and not runtime.waits_for_work", "not runtime.waits_for_work"),),
+        hints=("tests.unit.client.test_elected_service",),
     ),
     Mutant(
         name="waiting-candidate-counts-as-starting",

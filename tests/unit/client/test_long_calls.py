@@ -77,7 +77,7 @@ class LeadTests(ClientTestCase):
         for _ in range(3):
             self.treq.last.answer(200, GRANT)
             self.treq.last.answer(200, {"released": True, "revision": 9})
-            self.clock.advance(1)
+            self.clock.advance(2)
         self.failureResultOf(leading, TimeoutError)
 
     def assert_starts_again(self, leading: Deferred[Any]) -> None:

@@ -171,7 +171,7 @@ class LeadTests(RefusalTestCase):
             raise raised.pop(0)
 
         self.assertIsInstance(self.lead(work).exception(20), errors.BadRequest)
-        self.assert_logged_once("max_keys")
+        self.assertEqual(len(self.warnings), 10)
         self.assertEqual(self.warnings[-1], "lead() of the election 'e' has ended with BadRequest: no")
 
 
