@@ -19,7 +19,14 @@ PACKAGES = ["raftkv", "raftkv.client*", "raftkv.dialing", "raftkv.discovery", "r
 #: The client's modules in the packages that it shares with the server.
 MODULES = {
     "raftkv": {"__init__", "errors", "file_kinds", "free_ports", "key_text", "node_urls", "tls"},
-    "raftkv.testing": {"__init__", "process_cluster", "pytest_plugin", "pytest_redirection", "temporary_cluster"},
+    "raftkv.testing": {
+        "__init__",
+        "process_cluster",
+        "pytest_plugin",
+        "pytest_redirection",
+        "real_time",
+        "temporary_cluster",
+    },
 }
 
 settings = ConfigParser()

@@ -48,6 +48,16 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         _redirection(session.config).note_imports()
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Keep Twisted's timers running in a test with nodes, which may freeze the time."""
+    has_nodes = not {"raftkv_env", "raftkv_cluster", "raftkv_store"}.isdisjoint(getattr(item, "fixturenames", ()))
+    if has_nodes or item.config.getini(_SESSION_OPTION):
+        from raftkv.testing.real_time import protect_reactor
+
+        item.addfinalizer(protect_reactor())
+
+
 @pytest.fixture
 def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     """A running cluster without keys, which ``from_env()`` and the command ``raftkv`` use during the test.

@@ -181,11 +181,12 @@ def test_leaves_locks(raftkv_env, application, turn):
     wait_for("the registration", lambda: client.get("worker"))
 """
 _FROZEN = """
-import asyncio, threading, time
+import asyncio, faulthandler, time
 import freezegun, pytest, time_machine
 from raftkv.client import aio
-from raftkv.errors import RequestTimeout
+from raftkv.errors import LockHeld, RequestTimeout
 
+faulthandler.dump_traceback_later(100, exit=True)  # with a frozen clock, a wait never ends
 pytestmark = pytest.mark.parametrize(
     "frozen", [lambda: freezegun.freeze_time("2024-01-01"), lambda: time_machine.travel(1e9, tick=False)]
 )
@@ -212,15 +213,21 @@ def test_running(frozen, raftkv_cluster, raftkv_store):
             assert client.get("long") == "1"
     assert "clock_skew" not in raftkv_cluster.leader().status()["alarms"]
 
+def test_twisted(frozen, raftkv_store):
+    from twisted.internet import reactor
+    from raftkv.client import KVClient
+    errors = []
+    with frozen(), raftkv_store.client().lock("held", ttl=600):
+        waiting = raftkv_store.client(KVClient).lock("held", wait=0.1).acquire()
+        waiting.addErrback(errors.append)
+        assert any(time.sleep(0.01) or reactor.runUntilCurrent() or errors for _ in range(2000))
+    assert errors[0].check(LockHeld)
+
 def test_asyncio(frozen, raftkv_store):
     async def wait():
-        guard = threading.Timer(20, asyncio.get_running_loop().call_soon_threadsafe, [asyncio.current_task().cancel])
-        guard.daemon = True
-        guard.start()
         async with raftkv_store.client(aio.KVClient) as client, client.cache("") as cache:
             with pytest.raises(RequestTimeout):
                 await cache.wait_for(99, timeout=0.05)
-        guard.cancel()
 
     with frozen():
         asyncio.run(wait())
@@ -317,7 +324,7 @@ class FixtureTests(FunctionalTestCase):
         """Nodes and clients keep the real time under freezegun and time-machine."""
         require_package("freezegun")
         require_package("time_machine")
-        self.assertIn("= 6 passed", self.pytest("--tb=short", test_it=_FROZEN))
+        self.assertIn("= 8 passed", self.pytest("--tb=short", test_it=_FROZEN))
 
     def test_fastapi(self) -> None:
         """The manual's first example passes."""
