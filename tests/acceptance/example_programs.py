@@ -142,16 +142,20 @@ class Program:
         return process
 
     def terminate(self, pid: int) -> None:
-        """Send SIGTERM, and measure the time until the exit."""
+        """Send SIGTERM, and measure the time until the exit, without the time that the process waited for a core."""
+
+        def queued_seconds() -> float:
+            return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
 
         def measure() -> None:
+            queued = 0.0
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 while ") Z " not in Path(f"/proc/{pid}/stat").read_text() and not self._ended.wait(0.05):
-                    pass
-            self.exits[pid] = time.monotonic() - began
+                    queued = queued_seconds() - queued_before
+            self.exits[pid] = time.monotonic() - began - queued
 
         self.exits[pid] = math.inf
-        began = time.monotonic()
+        began, queued_before = time.monotonic(), queued_seconds()
         os.kill(pid, signal.SIGTERM)
         self._in_background(measure)
 

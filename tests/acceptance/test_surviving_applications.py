@@ -165,10 +165,10 @@ class SurvivalTests(ClosedNodeTestCase):
         def missing() -> list[str]:
             keep_up()
             found = [s.name for s in self.sites if len(s.pages().keys() - {ended.get(s)}) != 2]
-            found += [job.name for job in self.jobs if not job.is_loaded()]
+            found += [job.name for job in self.jobs if not job.is_loaded() or math.inf in job.exits.values()]
             return found + ["service"] * (None in self.service.page_sizes()) + ["time"] * (time.monotonic() < until)
 
-        self.wait_for_all(missing, f"during {self.fault}, no worker has started", time.time() + 60)
+        self.wait_for_all(missing, f"during {self.fault}, a worker was not replaced", time.time() + 60)
         self.check_exits()
         self.assert_write_fails(error)
         for site, pids in kept.items():
