@@ -32,6 +32,7 @@ from raftkv.kvstore.commands import (
     INCREMENT,
     KEEPALIVE,
     LEASE_NOT_FOUND,
+    LESS,
     LOCK,
     LOCK_HELD,
     OK,
@@ -39,6 +40,7 @@ from raftkv.kvstore.commands import (
     SESSION,
     SET_ALARM,
     SET_FEATURE_LEVEL,
+    TARGET_MOD_REVISION,
     TXN,
     UNLOCK,
     delete,
@@ -205,6 +207,15 @@ _HOUSEKEEPING: Final = (
 )
 
 
+def _empties_lease(command: Command) -> bool:
+    """Return whether a command only deletes keys that are older than a revision. A leader may repeat that."""
+    if command[0] != TXN:
+        return False
+    _, _, compares, success, failure, *_ = command
+    older = [key for target, operator, key, *_ in compares if (target, operator) == (TARGET_MOD_REVISION, LESS)]
+    return bool(older) and not failure and success == tuple(map(delete, older))
+
+
 class AppliedWrites:
     """Every write in the log with its results: they show what really happened to the writes of the clients."""
 
@@ -253,7 +264,7 @@ class AppliedWrites:
                 self._deletes.setdefault((command[2], expect), []).append(result[1])
         elif command[0] == KEEPALIVE:
             self._keepalives.add(command)
-        elif command[0] not in _HOUSEKEEPING:
+        elif command[0] not in _HOUSEKEEPING and not _empties_lease(command):
             results = self._by_name.setdefault(name_of(command), [])
             if results and command[0] != SESSION:
                 raise Violation("applied twice", f"the log has {command} twice")

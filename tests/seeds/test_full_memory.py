@@ -29,13 +29,13 @@ class EarlyCompactionTests(SynchronousTestCase):
         self.assertLessEqual({f"bulk_deletes_by_{way}" for way in ("range", "revoke", "expiry")}, {*outcome.operations})
         self.assertIn("rewritten_lease_keys", outcome.operations)
 
+
+class BrokenRuleTests(SynchronousTestCase):
     def test_never_early(self) -> None:
         """A leader that keeps more deleted records than fit is detected."""
         self.patch(DeleteMemory, "due_compaction", lambda deletes: 0)
         assert_caught(self, partial(run_seed, features=["deletes"]), "deleted records than fit", start=3)
 
-
-class BrokenRuleTests(SynchronousTestCase):
     def test_deletes_rewritten_key(self) -> None:
         """A leader that deletes the keys of a small lease without comparing them is detected."""
         self.patch(due_leases, "transaction", lambda compares, deletes: commands.transaction([], deletes))

@@ -301,7 +301,9 @@ class StateRules:
 
     def restored(self, name: str, index: int) -> None:
         """A node has restored a snapshot: only a corrupted state may go back to an earlier index."""
-        if name in self.suspects or name in self.may_go_back:
+        # After a wrong value was deleted, an engine may still notice it in the history, and give up its state.
+        has_wrong_past = name in self._right_from and self.is_lost.get(name)
+        if name in self.suspects or name in self.may_go_back or has_wrong_past:
             self._seen.nodes[name].applied_index = min(self._seen.nodes[name].applied_index, index)
 
     def state_is_right(self, name: str, state: StateView, *, as_of: int) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
+from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.kvstore.deleted_records import DeletedRecords
 from raftkv.kvstore.leases import FEW_KEYS
 from raftkv.simulation.checkers import Violation
@@ -61,8 +62,14 @@ class BulkDeletes(Feature):
         self._has_ended = True
 
     def recover(self) -> None:
-        if self._memories:
-            self.simulation.liveness.require(self._fits, "the history has no more deleted records than fit")
+        if not self._memories:
+            return
+        require, nodes = self.simulation.liveness.require, self.cluster.nodes.values()
+        require(self._fits, "the history has no more deleted records than fit")
+        for memory in self._memories.values():
+            if memory.replica is not None and not isinstance(memory.replica.state().records, OverlayRecords):
+                memory.buffer_bytes = 0  # no leader compacts for a node without an engine, so the history may fill it
+        require(lambda: not any(node.is_up and node.raft and node.raft.memory for node in nodes), "no memory is full")
 
     def check(self) -> None:
         if self._lost:
@@ -110,7 +117,8 @@ class BulkDeletes(Feature):
                 self._lost.append(key)
             self._send(commands.delete(key), lambda _: None)
 
-        look = commands.transaction([commands.compare(commands.TARGET_MOD_REVISION, commands.GREATER, key, 0)], [])
+        present = commands.compare(commands.TARGET_MOD_REVISION, commands.GREATER, key, 0)
+        look = commands.transaction([present], [commands.put(key, b"")])  # without a write, it would lose its session
         self._send(commands.put(key, b""), lambda _: self._send(look, compared))
 
     def _fill(self, way: str, lease: int) -> None:
