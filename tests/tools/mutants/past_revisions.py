@@ -299,7 +299,7 @@ MUTANTS = (
         name="range-compacted-while-read",
         rule="The revision of a range that is read page by page is kept for the next page.",
         reference="our design",
-        edits=(Edit(HOUSEKEEPING, "if self._continued and not is_left_to_client:", "if False:"),),
+        edits=(Edit(HOUSEKEEPING, "if self._continued and not (", "if False and not ("),),
         hints=HOUSEKEEPING_TESTS,
     ),
     Mutant(

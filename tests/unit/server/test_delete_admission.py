@@ -9,7 +9,19 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import LimitReached, Overloaded
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import compact, delete, delete_range, grant, in_session, put, revoke, transaction
+from raftkv.kvstore.commands import (
+    ANY,
+    PUT,
+    RANGE,
+    compact,
+    delete,
+    delete_range,
+    grant,
+    in_session,
+    put,
+    revoke,
+    transaction,
+)
 from raftkv.kvstore.deleted_records import DeletedRecords
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.delete_room import DeleteRoom
@@ -71,7 +83,8 @@ class HistoryTests(AdmissionTestCase):
     def test_mark(self):
         """Beyond the mark, the oldest deletes go, until half of the slack is free too."""
         revisions = self.hold(*[50] * 8)
-        self.assertEqual(self.deletes.due_compaction(), 0)
+        for self.node.short_of_memory in (["b"], []):
+            self.assertEqual(self.deletes.due_compaction(), 0)
         self.hold(1)
         self.assertEqual(self.deletes.due_compaction(), revisions[3])
 
@@ -116,7 +129,8 @@ class HistoryTests(AdmissionTestCase):
         for needed in (large + 1, 0):
             self.deletes.tick()
             self.assertEqual(self.deletes.needed_compaction(), needed)
-        self.assertIsNone(self.refusal(first(200)))
+        self.assertEqual((self.refusal(first(200)), self.deletes.needed_compaction()), (None, 0))
+        self.assertEqual((self.deletes.admits_cleanup(10**9), self.deletes.needed_compaction()), (False, large + 1))
 
     def test_compaction_would_not_help(self):
         """It does not give way to a delete that can never fit, or that only waits for a commit."""
@@ -171,7 +185,9 @@ class DeleteTests(AdmissionTestCase):
         self.hold(900)
         self.assertEqual((self.refusal(first(TOO_MANY)), self.deletes.admits_cleanup(10**9)), (None, True))
         self.assertEqual((self.deletes.needed_compaction(), self.deletes.due_compaction()), (0, 0))
-        self.assertEqual(self.deletes.largest_lease(), (0, 0))
+        self.assertEqual((self.deletes.largest_lease(), self.deletes.is_bulk(DeleteCost(65, 10**9))), ((0, 0), False))
+        self.deletes.may_compact = False
+        self.assertEqual(self.deletes.due_compaction(), 0)
 
     def test_bulk(self):
         """A delete is bulk if it has more than 64 keys and more than a MiB."""
@@ -276,6 +292,12 @@ class LeaseTests(AdmissionTestCase):
         self.assertIsNone(self.refusal(put(key(0), b"", lease=lease), put(b"k", b"", lease=lease + 1)))
         apply(self.store, TIME_MARK)
         self.assertIsNone(self.refusal(two))
+
+    def test_other_operations(self):
+        """Puts without a lease and reads attach nothing, whatever their fields."""
+        lease = self.lease(self.limit)
+        operations = [put(b"a", b""), (PUT, 0, b"b", b"", ANY), (RANGE, 0, b"c", b"d", 0, lease)]
+        self.assertIsNone(self.refusal(transaction([], operations)))
 
     def test_longest_key(self):
         """The longest new key of a lease decides its limit."""

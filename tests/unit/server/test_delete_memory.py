@@ -576,3 +576,13 @@ class SmallLimitTests(DeleteTestCase):
             self.call(put(b"k", bytes(100_000)))
         self.run_for(2)
         self.assertTrue(LIMIT_BYTES / 16 < self.store.history_bytes < LIMIT_BYTES / 6, self.store.history_bytes)
+
+    def test_polled_queue(self):
+        """The history that is kept for a second page gives way before a put is refused."""
+        for memory in self.memories.values():
+            memory.counts_history = True
+        for _ in range(90):
+            self.assertIsInstance(self.call(put(b"job", bytes(100_000))), tuple)
+            self.store.will_continue(self.store.revision)
+            self.run_for(0.1)
+        self.assertGreater(self.memories["n1"].peak_bytes, 0.59 * LIMIT_BYTES)  # until the alarm, it was kept
