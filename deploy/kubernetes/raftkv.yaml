@@ -111,10 +111,11 @@ spec:
             failureThreshold: 900
           livenessProbe: # independent of the leader: a restart does not bring back a majority
             httpGet: {path: /health/live, port: http, scheme: HTTPS}
-            timeoutSeconds: 5
+            timeoutSeconds: 10 # it waits for the TLS handshakes of all clients before it
             failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /health/ready, port: http, scheme: HTTPS}
+          readinessProbe: # not at the port: a pod that many clients connect to must stay in the Service
+            exec:
+              command: [curl, -fsS, --unix-socket, /var/lib/raftkv/data/control.sock, "http://localhost/health/ready"]
             periodSeconds: 3
             timeoutSeconds: 3
           lifecycle: # the Service still sends clients for a moment after the deletion of a pod has begun

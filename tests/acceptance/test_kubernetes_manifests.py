@@ -178,7 +178,10 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
             if wanted[name]["restartPolicy"] != "Always":
                 self.assertEqual(self.processes[name].wait(120), 0, self.logs())
             container = self.running[name]
-            for get in (container[kind]["httpGet"] for kind in container if kind.endswith("Probe")):
+            for probe in (container[kind] for kind in container if kind.endswith("Probe")):
+                if not (get := probe.get("httpGet")):
+                    self.probe(name, *probe["exec"]["command"])
+                    continue
                 (port,) = (port["containerPort"] for port in container["ports"] if port["name"] == get["port"])
                 url = f"{get['scheme']}://{self.addresses[name]}:{port}{get['path']}"
                 self.probe(HOST, "curl", "--fail", "--insecure", "--max-time", "5", url)  # the kubelet verifies nothing

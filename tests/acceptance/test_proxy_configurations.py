@@ -103,8 +103,8 @@ class ProxyScenarios:
             self.network.run("kv", "sysctl", "-p", str(settings))
         mounts = f"mount --bind etc {target}; for d in /run /var/log; do mount -t tmpfs none $d; done"
         mounts += "; mkdir -p /var/log/nginx /run/var/log/nginx /run/var/run/nginx /run/var/tmp/nginx"
-        proxy = self.start_on("kv", self.make_node("kv"), *self.command, mounts=mounts)
-        self.addCleanup(proxy.stop)  # SIGKILL would leave its workers
+        self.proxy = self.start_on("kv", self.make_node("kv"), *self.command, mounts=mounts)
+        self.addCleanup(self.proxy.stop)  # SIGKILL would leave its workers
 
     def new_client(self, **options: float) -> KVClient:
         return self.enterContext(KVClient(self.url, ca=self.ca, **options))
@@ -203,6 +203,20 @@ class ProxyScenarios:
 
 class HaproxyTests(ProxyScenarios, FunctionalTestCase):
     configuration, command = "haproxy.cfg", ("haproxy", "-db", "-f", "/etc/haproxy/haproxy.cfg")
+
+    def test_busy_nodes(self) -> None:
+        """Nodes that serve their connections but take no new ones stay in use, even after they have missed a check."""
+        time.sleep(2)  # for the first check of each node
+        for node in self.members:  # a full backlog has the same effect
+            rule = "chain input { type filter hook input priority 0; tcp dport 8080 tcp flags == syn drop; }"
+            self.network.run(node.name, "nft", f"table inet busy {{ {rule}; }}")
+        follower = next(node for node in self.members if node.control("GET", "/v1/status").json["role"] == "follower")
+        follower.signal(signal.SIGSTOP)
+        time.sleep(2.5)
+        follower.signal(signal.SIGCONT)
+        time.sleep(12)
+        self.assertNotIn("is DOWN", self.proxy.log())
+        self.assertEqual(self.client.get("k"), "v")
 
     def test_grpc(self) -> None:
         """etcd's clients work."""
