@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
+from tests.acceptance.bystander import Bystander
 from tests.functional.canaries import PASSWORD
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import RAFTKV, environment, free_port
@@ -13,6 +14,7 @@ from tests.support.released.programs import (
     FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
+    SIXTH_RELEASE,
     THIRD_RELEASE,
     MixedClusterTestCase,
     released_program,
@@ -27,6 +29,11 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
     async def test_newest_release(self) -> None:
         """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
         self.release = NEWEST_RELEASE
+        await self.upgrade_and_return()
+
+    async def test_sixth_release(self) -> None:
+        """The same with 0.5.0."""
+        self.release = SIXTH_RELEASE
         await self.upgrade_and_return()
 
     async def test_fifth_release(self) -> None:
@@ -53,7 +60,8 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
         for node, engine in zip(nodes, ("rocksdb", "lmdb"), strict=False):
             node.configure(raft={**node.settings["raft"], "engine": engine})
             self.restart_with(node, self.release)
-        level = nodes[0].status()["feature_level"]
+        self.enterContext(Bystander(nodes))
+        level = self.leader(nodes).status()["feature_level"]  # with the label of its lock
         await self.switch_load()
         for revision in (None, self.release):
             for position, node in enumerate(nodes):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 from typing import Any
 
+from tests.acceptance.bystander import Bystander
 from tests.functional.processes import RAFTKV, Node, environment
 from tests.support.released.programs import MixedClusterTestCase, released_program
 
@@ -38,6 +39,7 @@ class KeptAnswerTests(MixedClusterTestCase):
         node.start()
         self.wait_ready(node)
         self.prepare(node)
+        self.enterContext(Bystander([node]))
         self.assertEqual({self.send(node, number).status for number in range(3000)}, {200})
         self.assertEqual((node.status()["feature_level"], node.status()["alarms"]), (7, []))
 
@@ -51,6 +53,14 @@ class KeptAnswerTests(MixedClusterTestCase):
         self.wait_ready(node)
         self.prepare(node)
         self.restart_with(node, None)
+        self.assertEqual(node.control("PUT", "/v1/namespaces/shop", {}).status, 200)
+        with Bystander([node], namespace="shop") as bystander:
+            self.fill_and_raise_level(node, bystander)
+        for namespace in ("blue", "shop"):
+            self.assertEqual(node.control("DELETE", f"/v1/namespaces/{namespace}?force=true").status, 200)
+        self.wait_until(lambda: node.status()["machine"]["memory_session_bytes"] < 20_000, "the end of the sessions")
+
+    def fill_and_raise_level(self, node: Node, bystander: Bystander) -> None:
         self.assertEqual({self.send(node, number).status for number in range(1500)}, {200})
         self.assertRegex(self.raftkv(node, "doctor"), r"run\s+'raftkv\s+feature-level\s+7'")
         refused = next((number for number in range(1500, 12_000) if self.send(node, number).status != 200), None)
@@ -60,18 +70,20 @@ class KeptAnswerTests(MixedClusterTestCase):
         self.assertEqual(self.send(node, 0, "db").status, 200)
         assert refused is not None
         self.assertIn("raftkv feature-level 7", self.send(node, refused).json["error"]["message"])
-        self.assertRegex(self.raftkv(node, "doctor"), r"records\s+0,\s+history\s+0,.*\s+sessions\s+\d\d,")
+        self.assertRegex(self.raftkv(node, "doctor"), r"records\s+1,\s+history\s+\d,.*\s+sessions\s+\d\d,")
+        puts = bystander.rounds["large put"]
+        self.wait_until(lambda: bystander.rounds["large put"] > puts or bystander.harms, "a large put meanwhile")
 
         self.assertIn("uses feature level 7", self.raftkv(node, "feature-level 7"))
         self.wait_until(lambda: node.status()["machine"]["memory_session_bytes"] < 16 * 2**20, "the cleanup")
         self.assertEqual(self.send(node, refused).status, 200)
-        self.assertEqual(node.control("DELETE", "/v1/namespaces/blue?force=true").status, 200)
-        self.wait_until(lambda: node.status()["machine"]["memory_session_bytes"] < 20_000, "the end of the sessions")
 
     def test_beside_release(self) -> None:
         """Level 7 needs all members. The release returns after it is lowered, and applies no forgotten write again."""
         old, new, other = nodes = self.make_mixed_cluster(limits=LIMITS)
         self.prepare(new)
+        self.enterContext(Bystander(nodes))
+        level = self.leader(nodes).status()["feature_level"]  # with the label of its lock
         for first, leader in ((0, old), (400, new)):
             self.make_leader(leader)
             for number in range(first, first + 400):
@@ -82,7 +94,7 @@ class KeptAnswerTests(MixedClusterTestCase):
             self.assertEqual(other.control("DELETE", "/v1/namespaces/gone").status, 200)
             self.assert_same_state(nodes)
         self.restart_with(old, None)
-        self.assertEqual((self.send(old, 0).status, old.status()["feature_level"]), (200, 2))
+        self.assertEqual((self.send(old, 0).status, old.status()["feature_level"]), (200, level))
 
         self.wait_until(lambda: "uses feature level 7" in self.raftkv(other, "feature-level 7"), "level 7")
         self.wait_until(lambda: any(self.send(new, number).status == 409 for number in range(20)), "the cleanup")

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import base64
 import time
+from contextlib import nullcontext
 from urllib.parse import quote
 
 import grpc
 
 from raftkv.etcd.etcd_messages import METHODS, RANGE_STREAM
+from tests.acceptance.bystander import Bystander
 from tests.functional.processes import Node
 from tests.support.released.programs import MixedClusterTestCase
 
-HISTORY = 20
+HISTORY = 100
 
 
 class LongReadTests(MixedClusterTestCase):
@@ -38,9 +40,12 @@ class LongReadTests(MixedClusterTestCase):
         """An older leader declines the reports without a trace, and an older follower reads as before."""
         old, new, other = nodes = self.make_mixed_cluster(history={"maxRevisions": HISTORY})
         self.put_many(new, 100, 1)
-        for leader, follower, writes in ((old, new, HISTORY // 2), (new, old, HISTORY // 2), (new, other, 3 * HISTORY)):
-            self.make_leader(leader)
-            self.assertEqual(self.read_pages(follower, writes), 200)
+        cases = ((old, new, HISTORY // 2), (new, old, HISTORY // 2), (new, other, 3 * HISTORY))
+        for company in (nullcontext(), Bystander(nodes)):  # first alone, since its pages keep history too
+            with company:
+                for leader, follower, writes in cases:
+                    self.make_leader(leader)
+                    self.assertEqual(self.read_pages(follower, writes), 200)
         self.restart_with(other, self.release)
         self.assert_same_state(nodes)
         self.assertNotRegex("".join(node.log() for node in nodes), "keep_revision|Traceback")
@@ -51,6 +56,7 @@ class LongReadTests(MixedClusterTestCase):
         node.start()
         self.wait_ready(node)
         self.put_many(node, 2000, 10_000)
+        self.enterContext(Bystander([node]))
         method, count = METHODS[RANGE_STREAM], 0
         with grpc.insecure_channel(f"127.0.0.1:{node.http_port}", [("grpc.enable_http_proxy", 0)]) as channel:
             stream = channel.unary_stream(RANGE_STREAM, method.request.encode, method.response.decode)
@@ -65,6 +71,7 @@ class LongReadTests(MixedClusterTestCase):
         node.start()
         self.wait_ready(node)
         self.put_many(node, 5000, 10_000)
+        self.enterContext(Bystander([node]))
         bounds = {"key": base64.b64encode(b"k").decode(), "range_end": base64.b64encode(b"l").decode()}
         response = node.request("POST", "/v3/kv/range", bounds, limit=120)
         self.assertEqual(response.status, 200, response.body[:200])

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import signal
 from collections.abc import Sequence
 
+from tests.acceptance.bystander import Bystander
 from tests.functional.discovering import DiscoveryTestCase
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import Node, is_ready
@@ -15,7 +17,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
     timeout = 900
 
     def voters(self) -> set[str]:
-        leader = self.leader([node for node in self.ports if node.is_running and node.status()])
+        leader = self.leader([node for node in self.ports if node.is_running and "role" in (node.status() or ())])
         return {each["id"] for each in leader.request("GET", "/v1/cluster").json["members"] if each["role"] == "voter"}
 
     def wait_for_voters(self, *nodes: Node) -> None:
@@ -24,8 +26,10 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
 
     def test_ten_replacements(self) -> None:
         """With an etcd source, a cluster tolerates a failure after stops and crashes, and its first node can return."""
-        nodes = self.make_nodes(f"etcd:{self.start_etcd().url}/kv", 13)
+        source = f"etcd:{self.start_etcd().url}/kv"
+        nodes = self.make_nodes(source, 13)
         self.start(*nodes[:3])
+        self.enterContext(Bystander(nodes, discover=source))
         for number, (old, new) in enumerate(zip(nodes, nodes[3:], strict=False)):
             self.call(f"incr n -a {old.url}")
             self.start(new)
@@ -51,6 +55,8 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             node.start(first_path=released_program("d4a9355"))
         self.start(leader)
         self.call(f"set k v -a {leader.url}")
+        self.enterContext(Bystander(nodes, discover=self.names.source))
+        level = self.leader(nodes).status()["feature_level"]  # with the label of its lock
         self.publish(nodes)
         self.start(new)
         self.wait_for_voters(*nodes)
@@ -65,7 +71,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             gone.start(first_path=released_program("d4a9355"))
             self.wait_for_voters(*nodes)
         self.restart_with(leader, "d4a9355")
-        self.assertEqual([(node.get("k"), node.status()["feature_level"]) for node in nodes], [("v", 0)] * 4)
+        self.assertEqual([(node.get("k"), node.status()["feature_level"]) for node in nodes], [("v", level)] * 4)
 
     def test_readiness_beside_release(self) -> None:
         """New nodes replace those of 0.4.0 by their readiness alone, while the source still lists the stopped ones."""
@@ -76,6 +82,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             node.start(first_path=released_program("ba2592e"))
         self.wait_ready(*old, limit_seconds=90)
         self.make_leader(old[2])
+        self.enterContext(Bystander(nodes, discover=self.names.source))
         for number, (gone, added) in enumerate(zip(old, new, strict=True)):
             self.publish(nodes[max(number - 1, 0) : number + 4])
             added.start()
@@ -90,6 +97,31 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
         self.assertEqual([node.status()["alarms"] for node in new], [[]] * 3)
         self.restart_with(new[0], "ba2592e")
 
+    def test_setting_comes_with_new_set(self) -> None:
+        """Beside nodes of 0.6.0 without ``discovery.voters``, the last new node waits until three stops are safe."""
+        nodes = self.make_nodes(self.names.source, 6)
+        old, new, last = nodes[:3], nodes[3:], nodes[5]
+        self.publish(old)
+        for node in old:
+            node.start(first_path=released_program("d37e823"))
+        self.wait_ready(*old)
+        self.enterContext(Bystander(nodes, discover=self.names.source))
+        last.path.write_text(last.path.read_text().replace('"expect"', '"voters"'))
+        self.publish(nodes)
+        self.start(*new[:2])
+        last.start()
+        self.wait_for_voters(*nodes)
+        self.wait_until(lambda: is_ready(last) or b"discovery.voters is 3" in self.readiness(last), "its decision")
+        self.assertFalse(is_ready(last))
+        report = json.loads(self.call(f"doctor --json -a {old[0].url}"))
+        results = [each["result"] for each in report["checks"] if each["check"] == "voters"]
+        self.assertEqual((report["healthy"], results), (True, ["warning"]))
+        self.assertEqual(old[0].stop(), 0)
+        self.call(f"member remove {old[0].name} -a {last.url}")
+        self.wait_ready(last)
+        self.assertEqual((last.status()["alarms"], [node.stop() for node in old[1:]]), ([], [0, 0]))
+        self.call(f"set k v -a {last.url} --timeout 30")
+
     def readiness(self, node: Node) -> bytes:
         return node.request("GET", "/health/ready").body
 
@@ -99,18 +131,19 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
 
     timeout = 600
 
-    async def begin(self, released: int = 0) -> tuple[list[Node], list[Node]]:
-        """Return the running old nodes, of which so many have release 0.5.0, and the new ones."""
+    async def begin(self, released: int = 0, release: str = "5b46097") -> tuple[list[Node], list[Node]]:
+        """Return the running old nodes, of which so many have a release, and the new ones."""
         nodes = self.make_nodes(self.names.source, 6, voters=3)
         old, new = nodes[:3], nodes[3:]
         self.publish(old)
         for number, node in enumerate(old):
-            node.start(first_path=released_program("5b46097") if number < released else None)
+            node.start(first_path=released_program(release) if number < released else None)
         self.wait_ready(*old, limit_seconds=90)
         self.nodes = old
         self.make_leader(old[2])
         self.nodes = nodes
         self.publish(nodes)
+        self.enterContext(Bystander(nodes, discover=self.names.source))
         await self.switch_load()
         return old, new
 
@@ -154,12 +187,19 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
         await self.assert_carried_by(new)
 
     async def test_given_up(self) -> None:
-        """The new nodes are stopped together after they have got all votes."""
-        old, new = await self.begin()
+        """The new nodes are stopped together after they have got all votes, and log that they return them."""
+        await self.give_up(*await self.begin())
+
+    async def test_given_up_beside_standbys_of_release(self) -> None:
+        """The same if the old nodes have 0.6.0."""
+        await self.give_up(*await self.begin(released=3, release="d37e823"))
+
+    async def give_up(self, old: list[Node], new: list[Node]) -> None:
         await self.step(self.add, *new)
         listed = await self.step(self.call, f"member list -a {new[0].url}")
         self.assertEqual(listed.count("learner, standby"), 3, listed)
         await self.step(self.end, new, signal.SIGTERM)
+        self.assertEqual([node.log().count("has given up its vote") for node in new], [1] * 3)
         await self.assert_carried_by(old)
 
     async def test_given_up_beside_release(self) -> None:

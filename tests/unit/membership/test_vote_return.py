@@ -27,6 +27,7 @@ class VoteReturnTests(SynchronousTestCase):
 
     def stop(self, members: Configuration, *, peers: str = "bcd", size: int = 3, leader: str | None = "b") -> Deferred:
         self.clock, self.questions, self.spared, self.peers = Clock(), [], set(), set(peers)
+        self.clock.advance(1000)
         role = Role.LEADER if leader == "a" else Role.FOLLOWER
         self.node = SimpleNamespace(node_id="a", configuration=members, leader=leader, role=role)
         vote_return = VoteReturn(

@@ -57,6 +57,7 @@ class AbsenceTests(SynchronousTestCase):
         self.assertEqual(chosen("abzy", absent="zy", arrivals="zy"), ("abz", ""))
         self.assertEqual(chosen("abzy", absent="ay", arrivals="a"), ("byz", ""))
         self.assertEqual(chosen("abc", absent="bc"), ("abc", ""))
+        self.assertEqual(chosen("zyx", standbys="a", absent="azy"), ("xyz", "a"))
 
     def test_standby(self) -> None:
         """The newest standby that is ready takes the vote of an absent voter, and only that."""
