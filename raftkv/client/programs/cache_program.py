@@ -305,9 +305,9 @@ class CacheProgram:
         A login needs a leader, and may be waiting for a lost node. Any node can check a password.
         """
         core = self._engine.core
-        user = core.credentials.user
-        if core.token is not None or user is None or ":" in user:  # in this scheme, a colon ends the name
+        if core.token is not None or core.credentials.user is None:
             return ""
+        user = core.credentials.user.replace(":", "%3A")  # in this scheme, a colon ends the name
         runtime, done, header = self._engine.runtime, Flag(), ""
 
         def encode() -> None:

@@ -8,8 +8,8 @@ PAGE = {"kvs": [], "count": 0, "continue": None, "revision": 3}
 
 
 class CacheLoginTests(ClientTestCase):
-    def start(self, password):
-        return self.make(user="ann", password=password).cache("a/", start_within=2, fallback={"b": "0"}).start()
+    def start(self, password, user="ann"):
+        return self.make(user=user, password=password).cache("a/", start_within=2, fallback={"b": "0"}).start()
 
     def test_lost_node(self) -> None:
         """While the login waits for a lost node, the password gets another node's copy."""
@@ -19,6 +19,14 @@ class CacheLoginTests(ClientTestCase):
             self.assertEqual(self.treq.last.headers.get("Authorization"), "Basic YW5uOnNlY3JldA==")
             self.treq.last.answer(200, PAGE)
             self.assertEqual(self.successResultOf(starting).revision, 3)
+
+    def test_colon(self) -> None:
+        """A colon in the name is sent as ``%3A``."""
+        starting = self.start("secret", "a:b")
+        self.clock.pump([1, 0.4])
+        self.assertEqual(self.treq.last.headers.get("Authorization"), "Basic YSUzQWI6c2VjcmV0")
+        self.treq.last.answer(200, PAGE)
+        self.assertEqual(self.successResultOf(starting).revision, 3)
 
     def test_with_token(self) -> None:
         """After the login, the password is not sent again."""
