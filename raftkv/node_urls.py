@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 #: The default address of a node, and those of the other two nodes in ``conf/``.
 DEFAULT_ADDRESSES: Sequence[str] = ("http://127.0.0.1:8080", "http://127.0.0.1:8180", "http://127.0.0.1:8280")
 DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
-#: Set by pytest's option ``raftkv_session``: the addresses of each cluster of the tests, with spaces between clusters.
+#: Set by the plugin for pytest: the addresses of each cluster or mock of the tests, with spaces between clusters.
 #: The first is the current one. Unlike ``RAFTKV_ADDRESSES``, no ``.env`` file overwrites this variable.
 TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
 
@@ -40,6 +40,7 @@ def variables_for_tests(variables: Mapping[str, str]) -> Mapping[str, str]:
 
 
 def nodes_in(variables: Mapping[str, str]) -> set[str]:
-    """Return the URLs in ``RAFTKV_ADDRESSES``, without a namespace."""
+    """Return the URLs in ``RAFTKV_ADDRESSES``, without a namespace; if it has none, the source of addresses."""
     addresses = variables.get("RAFTKV_ADDRESSES", "").replace(",", " ").split()
-    return {node_url(address, "http").partition("/ns/")[0] for address in addresses}
+    urls = {node_url(address, "http").partition("/ns/")[0] for address in addresses}
+    return urls or set(variables.get("RAFTKV_DISCOVER", "").replace(",", " ").split())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
@@ -106,6 +106,10 @@ def _parse_address(text: str) -> str:
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
 
 
+#: For the fixtures: called with the addresses of each new ``NativeClient``.
+RPC_OBSERVERS: list[Callable[[set[str]], None]] = []
+
+
 def parse_rpc_addresses(addresses: Iterable[str]) -> tuple[str, ...]:
     """Parse the ``rpcAddr`` of several nodes.
 
@@ -118,6 +122,8 @@ def parse_rpc_addresses(addresses: Iterable[str]) -> tuple[str, ...]:
         parsed.extend(parse_rpc_address(part) for part in text.split(",") if part.strip())
     if not parsed:
         raise ValueError("no address given; expected something like 'localhost:8081'")
+    for observer in RPC_OBSERVERS:
+        observer(set(parsed))
     return tuple(parsed)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
@@ -46,13 +47,14 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         names.sort(key=lambda name: name != "raftkv_env")  # another one may start the application
     if users:
         _redirection(session.config).note_imports()
+    if any(map(_has_nodes, session.items)) and find_spec("msgpack"):
+        import_module("msgpack")  # under freezegun, its import warns of the replaced class datetime
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Keep Twisted's timers running in a test with nodes, which may freeze the time."""
-    has_nodes = not {"raftkv_env", "raftkv_cluster", "raftkv_store"}.isdisjoint(getattr(item, "fixturenames", ()))
-    if has_nodes or item.config.getini(_SESSION_OPTION):
+    if _has_nodes(item) or item.config.getini(_SESSION_OPTION):
         from raftkv.testing.real_time import protect_reactor
 
         item.addfinalizer(protect_reactor())
@@ -97,6 +99,10 @@ def raftkv_store() -> testing.MemoryStore:
     """An empty ``MemoryStore``. It does not affect ``from_env()``."""
     with _failing_in_one_line():
         return testing.MemoryStore()
+
+
+def _has_nodes(item: pytest.Item) -> bool:
+    return not {"raftkv_env", "raftkv_cluster", "raftkv_store"}.isdisjoint(getattr(item, "fixturenames", ()))
 
 
 def _make_cluster(nodes: int) -> _Cluster:

@@ -10,20 +10,23 @@ import gc
 import os
 import sys
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from traceback import walk_stack
+from types import NoneType
 from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
 import pytest
 
+from raftkv.client.addresses import RPC_OBSERVERS
 from raftkv.client.handles import ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
 from raftkv.client.programs.engine import Engine
 from raftkv.errors import LockNotHeld
 from raftkv.node_urls import TEST_CLUSTERS, nodes_in
+from raftkv.testing.pytest_variables import AddressChanges
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables
 
 _Cluster: TypeAlias = TemporaryCluster[Any]
@@ -44,6 +47,11 @@ class Redirection:
         config.add_cleanup(self._resources.close)
         ENGINE_OBSERVERS.append(self._note_client)
         self._resources.callback(ENGINE_OBSERVERS.remove, self._note_client)
+        RPC_OBSERVERS.append(self._note_native_client)
+        self._resources.callback(RPC_OBSERVERS.remove, self._note_native_client)
+        self._is_redirected = True
+        self._changes = AddressChanges(lambda: self._is_redirected)
+        config.pluginmanager.register(self._changes)
         # Registered last, so that it runs before the application's exit handlers.
         stopped = dict.fromkeys(("RAFTKV_ADDRESSES", TEST_CLUSTERS), _NO_NODE)
         self._resources.callback(atexit.register, os.environ.update, stopped)
@@ -51,10 +59,12 @@ class Redirection:
     def _note_client(self, engine: Engine) -> None:
         """Warn of a new client that does not use the nodes of a test."""
         if not _is_for_tests(engine):
-            modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe())]
-            level = next((place for place, name in enumerate(modules, 1) if not name.startswith("raftkv.")), 1)
-            message = f"the raftkv client for {_targets([engine])} does not use the tests' nodes; {_USE_FROM_ENV}"
-            warnings.warn(message, pytest.PytestWarning, stacklevel=level)
+            advice = _USE_OPTION if _addresses(engine) & nodes_in(os.environ) else _USE_FROM_ENV
+            _warn(f"the raftkv client for {_targets([engine])} does not use the tests' nodes; {advice}")
+
+    def _note_native_client(self, addresses: set[str]) -> None:
+        if self._is_redirected and (foreign := addresses - TEST_ADDRESSES):
+            _warn(f"the NativeClient for {', '.join(sorted(foreign))} does not use the tests' nodes")
 
 
 class RunRedirection(Redirection):
@@ -65,7 +75,6 @@ class RunRedirection(Redirection):
         self._cluster = self._resources.enter_context(cluster)
         self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
         self._resources.enter_context(cluster.environment())
-        self._overwritten: set[str] = set()  # addresses that were in the variable, so the application may have them
         self._lasting_locks: dict[_Fixture | None, _Locks] = {}  # by their fixture; None for the imports
 
     def note_imports(self) -> None:
@@ -87,7 +96,6 @@ class RunRedirection(Redirection):
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: _Fixture) -> Iterator[None]:
         """Note the locks of a fixture that outlives its test."""
-        self._overwritten |= nodes_in(os.environ)
         before = self._locks() if self._lasting_locks and fixturedef.scope != "function" else None
         yield
         if before is not None:
@@ -104,7 +112,7 @@ class RunRedirection(Redirection):
             return {(lock.name, lock.token) for lock in client.locks()}
 
     def _note_client(self, engine: Engine) -> None:
-        if (self._overwritten | nodes_in(os.environ)) & _addresses(engine) - TEST_ADDRESSES:
+        if self._changes.foreign & _addresses(engine) - TEST_ADDRESSES:
             pytest.fail(
                 f"RAFTKV_ADDRESSES was overwritten, so a client would use {_targets([engine])}; {_USE_FROM_ENV}"
             )
@@ -116,8 +124,18 @@ class _Cleanup:
     """The end of a fixture. ``environment`` is entered before its finalizers, and closed after them."""
 
     request: pytest.FixtureRequest
+    has_real_client: bool  #: whether the setup has created one
+    has_variables: bool  #: whether the setup has changed the real ones, which the cleanup must then see
     environment: ExitStack = field(default_factory=ExitStack)
     has_begun: bool = False
+
+    def check_client(self, engine: Engine) -> None:
+        """Refuse a new client with the real addresses of the variables, and warn if real keys may remain."""
+        fixture = f"the fixture {self.request.fixturename} has served a test with raftkv_env"
+        if _addresses(engine) & nodes_in(os.environ) - TEST_ADDRESSES:
+            pytest.fail(f"{fixture}, so its cleanup must not use {_targets([engine])}; {_USE_FROM_ENV}")
+        if self.has_real_client and _is_for_tests(engine):
+            _warn(f"{fixture}, so it is cleaned up on a test node; use a separate fixture for the real cluster")
 
 
 class SingleRedirection(Redirection):
@@ -162,13 +180,16 @@ class SingleRedirection(Redirection):
                     cleanup.request.addfinalizer(partial(self._begin_cleanup, cleanup))
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_fixture_setup(self, fixturedef: _Fixture, request: pytest.FixtureRequest) -> Iterator[None]:
-        """Note a fixture, unless its cleanup has to revert changes of the real cluster or its variables."""
-        before = self._real_clients, own_variables()
-        yield
-        is_real = not self._is_redirected and before != (self._real_clients, own_variables())
-        if not is_real and fixturedef.argname not in _WITHOUT_CLEANUP:
-            self._cleanups[fixturedef] = _Cleanup(request)
+    def pytest_fixture_setup(self, fixturedef: _Fixture, request: pytest.FixtureRequest) -> Generator[None, Any, None]:
+        """Note a fixture, unless its cleanup concerns only the real cluster."""
+        real_clients, variables = self._real_clients, own_variables()
+        outcome = yield
+        has_real_client = real_clients != self._real_clients
+        # Through a plain value, a later test cannot add anything to the cleanup.
+        is_plain = outcome.excinfo is not None or type(outcome.get_result()) in (NoneType, bool, int, str)
+        if not (has_real_client and is_plain) and fixturedef.argname not in _WITHOUT_CLEANUP:
+            has_variables = not self._is_redirected and variables != own_variables()
+            self._cleanups[fixturedef] = _Cleanup(request, has_real_client, has_variables)
 
     def pytest_fixture_post_finalizer(self, fixturedef: _Fixture) -> None:
         """End the redirection of a cleanup."""
@@ -193,12 +214,18 @@ class SingleRedirection(Redirection):
         return self._resources.enter_context(self._make_cluster())
 
     def _begin_cleanup(self, cleanup: _Cleanup) -> None:
-        if not cleanup.has_begun:
-            cleanup.has_begun = True
-            # pytest runs the other finalizers even if the node does not start.
-            cleanup.environment.enter_context(pytest.MonkeyPatch.context()).setenv("RAFTKV_ADDRESSES", _NO_NODE)
-            cleanup.environment.enter_context(self._spare_cluster.environment())
-            cleanup.environment.callback(_forget_clients_of, self._spare_cluster)
+        if cleanup.has_begun:
+            return
+        cleanup.has_begun = True
+        patch = cleanup.environment.enter_context(pytest.MonkeyPatch.context())
+        patch.setenv(TEST_CLUSTERS, _NO_NODE)  # pytest runs the other finalizers even if the node does not start
+        ENGINE_OBSERVERS.append(cleanup.check_client)
+        cleanup.environment.callback(ENGINE_OBSERVERS.remove, cleanup.check_client)
+        spare = self._spare_cluster
+        patch.setenv(TEST_CLUSTERS, " ".join([*spare.addresses, *nodes_in(os.environ) & TEST_ADDRESSES]))
+        if not cleanup.has_variables:
+            cleanup.environment.enter_context(spare.environment())
+        cleanup.environment.callback(_forget_clients_of, spare)
 
     def _note_client(self, engine: Engine) -> None:
         if not self._is_redirected:
@@ -209,12 +236,19 @@ class SingleRedirection(Redirection):
             self._of_this_test.add(engine)
 
 
+def _warn(message: str) -> None:
+    """Warn at the line that has called raftkv."""
+    modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe())]
+    level = next((place for place, name in enumerate(modules, 1) if not name.startswith("raftkv.")), 1)
+    warnings.warn(message, pytest.PytestWarning, stacklevel=level)
+
+
 def _addresses(engine: Engine) -> set[str]:
     return set(engine._parts.core.route.addresses)  # engine.core would bind the client to the running event loop
 
 
 def _is_for_tests(engine: Engine) -> bool:
-    return set() < _addresses(engine) <= TEST_ADDRESSES
+    return (_addresses(engine) or {os.environ.get("RAFTKV_DISCOVER", "")}) <= TEST_ADDRESSES
 
 
 def _targets(engines: Iterable[Engine]) -> str:

@@ -145,6 +145,104 @@ def test_other_test_nodes(raftkv_cluster, raftkv_store, monkeypatch):
     KVClient.from_env().set("other", "1")
     assert (raftkv_cluster.client().get("other"), raftkv_store.client().get("other")) == ("1", None)
 """
+_CHOSEN = """
+import os, subprocess, sys
+from unittest import mock
+import pytest
+import loader
+from raftkv.client.sync import KVClient
+from raftkv.errors import RaftKVError
+
+@pytest.fixture
+def dead():
+    return loader.dead_address()
+
+@pytest.mark.parametrize("way", ["monkeypatch", "mock", "assignment"])
+def test_outage(raftkv_env, monkeypatch, request, dead, way):
+    if way == "monkeypatch":
+        monkeypatch.setenv("RAFTKV_ADDRESSES", dead)
+    elif way == "mock":
+        patch = mock.patch.dict(os.environ, RAFTKV_ADDRESSES=dead)
+        patch.start()
+        request.addfinalizer(patch.stop)
+    else:
+        os.environ["RAFTKV_ADDRESSES"] = dead
+    for client in KVClient.from_env(), KVClient(f"http://{dead}"):
+        with client, pytest.raises(RaftKVError):
+            client.get("order", timeout=0.2)
+
+def test_command(raftkv_env, dead):
+    command = [sys.executable, "-m", "raftkv.cli", "set", "order", "1", "--timeout", "1"]
+    done = subprocess.run(command, env={**os.environ, "RAFTKV_ADDRESSES": dead}, capture_output=True, text=True)
+    assert dead in done.stderr
+
+@pytest.mark.parametrize("is_plugin", [False, True])
+def test_not_chosen(raftkv_env, monkeypatch, dead, is_plugin):
+    monkeypatch.setattr(loader, "__file__", "site-packages/loader.py" if is_plugin else "loader.py")
+    loader.load(dead, monkeypatch.setenv if is_plugin else os.environ.__setitem__)
+    with mock.patch.dict(os.environ):  # its end sets each variable again
+        pass
+    with KVClient.from_env() as client:
+        client.set("order", "1")
+"""
+_LOADER = """
+import atexit, contextlib, os
+from raftkv.free_ports import reserve_port
+
+ports = contextlib.ExitStack()
+atexit.register(ports.close)
+
+def dead_address():
+    return f"127.0.0.1:{reserve_port('127.0.0.1', ports)}"
+
+def load(address, setenv):
+    setenv("RAFTKV_ADDRESSES", address)
+"""
+_MIXED_FIXTURES = """
+import os
+import pytest
+from raftkv.client.sync import KVClient
+
+def clean_up(keys):
+    with KVClient.from_env() as client:
+        client.set(keys.pop(), "")
+
+@pytest.fixture(scope="session")
+def with_client():
+    KVClient.from_env().close()
+    yield (keys := [])
+    clean_up(keys)
+
+@pytest.fixture(scope="session")
+def with_variable():
+    os.environ["RAFTKV_TOKEN"] = "own"
+    yield (keys := [])
+    clean_up(keys)
+    del os.environ["RAFTKV_TOKEN"]
+
+@pytest.fixture(scope="session")
+def with_dotenv():
+    yield (keys := [])
+    os.environ["RAFTKV_ADDRESSES"] = os.environ["REAL"]
+    clean_up(keys)
+
+def test_before(with_client, with_variable):
+    pass
+
+def test_keys(raftkv_env, with_client, with_variable, with_dotenv):
+    for keys in with_client, with_variable, with_dotenv:
+        keys.append("order")
+"""
+_NATIVE = """
+import pytest
+import loader
+from raftkv.client.native import NativeClient
+
+def test_native(raftkv_env):
+    NativeClient(raftkv_env.rpc_addresses)
+    with pytest.warns(pytest.PytestWarning, match=(address := loader.dead_address())):
+        NativeClient(address)
+"""
 _SHARED = """
 import functools
 from raftkv.client.sync import KVClient
@@ -301,6 +399,16 @@ class FixtureTests(FunctionalTestCase):
         """With the option, the variables lead only to the tests' nodes."""
         self.assertIn(" 4 passed in", self.pytest("-o", "raftkv_session=true", test_it=_DOTENV))
 
+    def test_chosen_addresses(self) -> None:
+        """A test may point the variables at a dead port or a mock, without a warning. Other code may not."""
+        options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
+        self.assertIn("= 7 passed", self.pytest(*options, loader=_LOADER, test_it=_CHOSEN + _NATIVE))
+
+    def test_mixed_fixtures(self) -> None:
+        """A fixture that has served both clusters is cleaned up on a test node; one with a real client warns."""
+        output = self.pytest(test_it=_MIXED_FIXTURES)
+        self.assertRegex(output, "(?s)the fixture with_client .* 2 passed, 1 warning in")
+
     def test_address_in_the_code(self) -> None:
         """Such a client is reported with its address. The option would not help, so it is not advised."""
         shop = "import os" + _SHOP.replace(".from_env()", '(os.environ["REAL"])')
@@ -324,7 +432,7 @@ class FixtureTests(FunctionalTestCase):
         """Nodes and clients keep the real time under freezegun and time-machine."""
         require_package("freezegun")
         require_package("time_machine")
-        self.assertIn("= 8 passed", self.pytest("--tb=short", test_it=_FROZEN))
+        self.assertIn("= 8 passed in", self.pytest("--tb=short", test_it=_FROZEN))
 
     def test_fastapi(self) -> None:
         """The manual's first example passes."""

@@ -113,7 +113,7 @@ MUTANTS = (
         name="fixture-cleans-up-the-real-cluster",
         rule="A fixture that outlives a test with raftkv_env is cleaned up on a test node.",
         reference="our design",
-        edits=(Edit("raftkv/testing/pytest_redirection.py", "if not cleanup.has_begun:", "if False:"),),
+        edits=(Edit("raftkv/testing/pytest_redirection.py", "if cleanup.has_begun:", "if True:"),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
