@@ -344,11 +344,13 @@ class LeaseNotFound(RaftKVError):
 class LockHeld(RaftKVError):
     """The lock was not acquired within the time that the caller would wait.
 
-    :ivar name: of the lock.
+    :ivar name: of the lock, or of the election.
+    :ivar lock_prefix: what precedes ``name`` in the name of the lock; ``elections/`` in the calls of an election.
     :ivar token: the holder's fencing token; 0 if the lock is free and the wait was cancelled.
     """
 
     code = "lock_held"
+    lock_prefix = ""
     fields = (("name", bytes), ("token", int))
     json_fields = ("token",)
 
@@ -358,7 +360,7 @@ class LockHeld(RaftKVError):
         self.token = token
 
     def __str__(self) -> str:
-        name = self.name.decode("utf-8", "backslashreplace")
+        name = self.lock_prefix + self.name.decode("utf-8", "backslashreplace")
         if not self.token:
             return f"the wait for the lock {name!r} has ended, and the lock is free"
         return f"the lock {name!r} is held, with token {self.token}"
@@ -367,11 +369,12 @@ class LockHeld(RaftKVError):
 class LockNotHeld(RaftKVError):
     """The lock is not held with the fencing token of the request.
 
-    :ivar name: of the lock.
+    :ivar name: as in :class:`LockHeld`; likewise ``lock_prefix``.
     :ivar token: the current holder's; 0 if the lock is free.
     """
 
     code = "lock_not_held"
+    lock_prefix = ""
     fields = (("name", bytes), ("token", int))
     json_fields = ("token",)
 
@@ -382,7 +385,8 @@ class LockNotHeld(RaftKVError):
 
     def __str__(self) -> str:
         holder = f"the holder's token is {self.token}" if self.token else "it is free"
-        return f"the lock {self.name.decode('utf-8', 'backslashreplace')!r} is not held with this token: {holder}"
+        name = self.lock_prefix + self.name.decode("utf-8", "backslashreplace")
+        return f"the lock {name!r} is not held with this token: {holder}"
 
 
 class AnswerNotKept(RaftKVError):

@@ -26,7 +26,7 @@ from raftkv.client.handles import (
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.iteration import Iteration
-from raftkv.client.programs.lead_program import CandidateProgram
+from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
 from raftkv.client.programs.watch_program import WatchProgram
@@ -191,7 +191,8 @@ class Election(ElectionHandle):
         :param value: the value to publish.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return await self._lead(work, value, ttl=ttl, label=label, timeout=timeout).lead()
+        program: LeadProgram[T] = self._lead(work, value, ttl=ttl, label=label, timeout=timeout)
+        return await program.lead()
 
     def run(
         self,

@@ -121,7 +121,7 @@ class AsyncioRuntime:
             return None
 
         def cancel() -> None:
-            task.is_cancelled |= bool(witness.cancelling()) or running.cancel()
+            task.is_cancelled |= bool(witness.cancelling()) or running.cancel(task.cancel_message)
 
         def end(_: object) -> None:
             if running.cancelled():

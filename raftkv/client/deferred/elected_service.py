@@ -86,7 +86,8 @@ class ElectedService(MultiService):
         for child in list(self):
             term.start(child)
         # A cancellation ends this wait without an error. So does a child that resigns.
-        await DeferredList([term.failed, leadership.wait_for_stop()], fireOnOneCallback=True, consumeErrors=True)
+        reasons: list[Deferred[Any]] = [term.failed, leadership.wait_for_stop()]
+        await DeferredList(reasons, fireOnOneCallback=True, consumeErrors=True)
         self._term = None
         await term.stop()
 

@@ -37,8 +37,6 @@ from raftkv.client.operations.operation import (
 from raftkv.client.results import name_bytes, text_bytes, value_bytes
 from raftkv.client.validation import lease_number, positive, seconds_number
 
-ELECTIONS = "elections/"  #: the prefix of the locks and keys of all elections
-
 
 def grant_lease(ttl: float) -> Operation[GrantedLease]:
     """Grant a lease."""
@@ -214,7 +212,7 @@ def campaign(
     :param value: the value to publish once elected.
     """
     document = dict(value_fields(value_bytes(value)))
-    return _ask("/v1/elections/", name, document, ttl=ttl, lease=lease, wait=wait, label=label, lock_prefix=ELECTIONS)
+    return _ask("/v1/elections/", name, document, ttl=ttl, lease=lease, wait=wait, label=label)
 
 
 def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[int]:
@@ -229,7 +227,7 @@ def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=ELECTIONS.encode() + encoded,
+        lock=encoded,
     )
 
 
@@ -243,7 +241,7 @@ def resign(name: str | bytes, *, token: int) -> Operation[Unlocked]:
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=ELECTIONS.encode() + encoded,
+        lock=encoded,
     )
 
 
@@ -255,7 +253,7 @@ def election_info(name: str | bytes) -> Operation[ElectionInfo]:
         target="/v1/elections/" + path_segment(encoded),
         read=_read_election,
         prefer_leader=True,
-        lock=ELECTIONS.encode() + encoded,
+        lock=encoded,
     )
 
 
@@ -268,7 +266,6 @@ def _ask(
     lease: LeaseLike | None,
     wait: float,
     label: str | None,
-    lock_prefix: str = "",
 ) -> Operation[HeldLock]:
     encoded = name_bytes(name)
     number = 0 if lease is None else lease_number(lease)
@@ -287,7 +284,7 @@ def _ask(
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=lock_prefix.encode() + encoded,
+        lock=encoded,
         lease=number,
         queues=wait <= 0,
         wait_seconds=wait,

@@ -13,11 +13,13 @@ from urllib.parse import quote, urlencode
 from raftkv.client.answers import Answer, Fields, error_of
 from raftkv.client.results import Record, UnexpectedAnswer
 from raftkv.client.validation import CheckedFence, Edges, Reading
+from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
 from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
+ELECTIONS: Final = "elections/"  #: the prefix of the locks and keys of all elections
 RAW: Final = "application/octet-stream"
 JSON_HEADERS: Final[Mapping[str, str]] = {"Content-Type": "application/json"}
 Query = list[tuple[str, str | bytes]]  #: the query parameters of a request, in order
@@ -76,7 +78,7 @@ class Operation(Generic[T_co]):
         :raises raftkv.errors.RaftKVError: the server's error, or that the response is malformed.
         """
         if answer.status != 200:
-            raise error_of(answer, is_write=self.is_write, key=self.key, lock=self.lock, lease=self.lease)
+            raise self._error_of(answer)
         try:
             return self.read(answer)
         except UnexpectedAnswer as unexpected:
@@ -87,6 +89,12 @@ class Operation(Generic[T_co]):
         """Carry it out; see :class:`raftkv.client.key_calls.Request`."""
         sending: Awaitable[T_co] = engine.call(self, timeout_seconds=timeout)
         return sending
+
+    def _error_of(self, answer: Answer) -> RaftKVError:
+        error = error_of(answer, is_write=self.is_write, key=self.key, lock=self.lock, lease=self.lease)
+        if isinstance(error, LockHeld | LockNotHeld) and self.target.startswith("/v1/elections/"):
+            error.lock_prefix = ELECTIONS
+        return error
 
 
 # -- requests ----------------------------------------------------------------------------------------------------------

@@ -141,10 +141,13 @@ class LeadProgram(Generic[T]):
                 is_woken = await wait_for_any(runtime, [task.ended, *reasons], deadline - runtime.now())
             except runtime.cancellation as error:
                 cancellation = error
+                task.cancel_message = next(iter(error.args), None)
                 is_woken = True
             if not is_woken:
                 gives_up = is_stopping and not runtime.waits_for_work
                 self._engine.reporter.overdue(self._what, STOP_SECONDS, gives_up=gives_up)
+                if not task.is_cancelled:
+                    task.cancel()
                 if gives_up:
                     break
                 deadline = math.inf
@@ -153,7 +156,9 @@ class LeadProgram(Generic[T]):
                 if not is_stopping:
                     deadline = runtime.now() + STOP_SECONDS
                 is_stopping = cancellation is not None or closing.is_set
-                task.cancel()  # first, or it would hit the cleanup of a function that the next line has woken
+                # A function that has resigned may be closing the client itself, so it has time until the deadline.
+                if lock.is_in_use or cancellation is not None:
+                    task.cancel()  # first, or it would hit the cleanup of a function that the next line has woken
                 lock.stopping.set()
         return cancellation
 
@@ -186,6 +191,8 @@ class LeadProgram(Generic[T]):
             with suppress(RaftKVError):  # it ends with its lease in any case
                 await lock.release()
         if not repeats:
+            if isinstance(error, self._engine.runtime.cancellation):  # which lead() would take for a clean stop
+                self._recovery.ended(error)
             raise error
         await self._recovery.slow_down(cause)
 

@@ -25,7 +25,7 @@ from typing import Final
 from raftkv.client import operations
 from raftkv.client.model import ElectionInfo, Fence, GrantedLease, HeldLock, Leader, LeaseLike
 from raftkv.client.operations import Operation
-from raftkv.client.operations.lease_operations import ELECTIONS
+from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import Engine, Tenure
 from raftkv.client.programs.grants import give_back, take

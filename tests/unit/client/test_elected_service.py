@@ -85,6 +85,14 @@ class LeadTests(ElectedTestCase):
             self.failureResultOf(leading, CancelledError)
         self.assertEqual((self.warnings, self.clock.getDelayedCalls()), ([], []))
 
+    def test_inner_cancellation(self) -> None:
+        """A cancellation within the function is no request to stop, so the end that it causes is logged."""
+        pending: Deferred[None] = Deferred()
+        leading = self.election.lead(lambda _: pending, "me")
+        pending.cancel()
+        self.failureResultOf(leading, CancelledError)
+        self.assertEqual(["has ended with CancelledError" in line for line in self.warnings], [True])
+
     def test_repeats_slow_down(self) -> None:
         """The pauses double up to eight seconds. The function can cancel ``lead`` in its first step."""
 

@@ -246,12 +246,27 @@ class LeadTests(LeadingTestCase):
         self.assertEqual(["has lost its leadership" in line for line, _ in self.lines], [True, True])
 
     def test_errors_name_the_lock(self) -> None:
-        """An election's errors have the name that ``unlock`` takes."""
+        """An election's errors have its name, and in their messages the name that ``unlock`` takes."""
         held = self.run_call(self.election.campaign("me", ttl=90).campaign)
         refusal = self.fails(errors.LockHeld, self.election.campaign("other", wait=0).campaign)
         self.assertIn("the lock 'elections/e' is held", str(refusal))
-        self.run_call(lambda: self.client.unlock(refusal.name))
-        self.assertEqual(self.fails(errors.LockNotHeld, lambda: held.proclaim("v")).name, b"elections/e")
+        self.run_call(lambda: self.client.unlock("elections/e"))
+        late = self.fails(errors.LockNotHeld, lambda: held.proclaim("v"))
+        fenced = self.fails(errors.LockNotHeld, lambda: self.client.set("k", "v", lock=held))
+        self.assertEqual((refusal.name, late.name, fenced.name), (b"e", b"e", b"elections/e"))
+        for error in (late, fenced):
+            self.assertIn("the lock 'elections/e' is not held", str(error))
+
+    def test_own_close(self) -> None:
+        """It returns the result of a function that resigns, closes the client, and completes its work."""
+
+        async def work(leadership: Any) -> str:
+            await awaited(leadership.resign)
+            await awaited(self.client.close)
+            await self.until(partial(next, iter((False, False, True))))
+            return "done"
+
+        self.assertEqual((self.lead(work).result(20), self.lines), ("done", []))
 
     def test_exports(self) -> None:
         """The flavour's module has the classes of its objects."""
@@ -479,17 +494,31 @@ class LoopTests(LeadingTestCase):
         self.assertIsInstance(leading.result(20), expected)
 
     def test_handled_cancellation(self) -> None:
-        """``lead`` returns the result of a function that handles its cancellation."""
+        """``lead`` passes on the message of its cancellation, and returns the result of a function that handles it."""
 
         async def work(_: Any) -> Any:
             try:
                 await self.until(bool)
-            except asyncio.CancelledError:
-                return "partial"
+            except asyncio.CancelledError as error:
+                return error.args
 
         leading = self.lead(work)
-        self.request("cancel")
-        self.assertEqual(leading.result(20), "partial")
+        self.cluster.wait_for(lambda: self.terms)
+        self.run_call(lambda: self.cancel("reload"))
+        self.assertEqual(leading.result(20), ("reload",))
+
+    def test_close_after_resignation(self) -> None:
+        """Closing the client also ends a function that has resigned, and does not return."""
+        self.patch(lead_program, "STOP_SECONDS", 0.01)
+
+        async def work(leadership: Any) -> None:
+            self.steps.append(await leadership.resign())
+            await self.until(bool)
+
+        leading = self.lead(work)
+        self.cluster.wait_for(lambda: self.steps)
+        expected = self.request("close")
+        self.assertIsInstance(leading.result(20), expected)
 
 
 in_all_flavours(globals(), LeadTests, RunTests)
