@@ -371,10 +371,14 @@ class Store:
             return records.revision if records.is_open else 0
         return revision
 
-    def check_scans(self, command: Command, limits: CommandLimits | Limits) -> None:
-        """Raise :exc:`BadRequest` if a valid command is a transaction that would delay other writes for too long."""
+    def check_not_discarded(self) -> None:
+        """Raise :exc:`StateDiscarded` if the records and the history are being freed."""
         if self._is_discarded:
             raise StateDiscarded()
+
+    def check_scans(self, command: Command, limits: CommandLimits | Limits) -> None:
+        """Raise :exc:`BadRequest` if a valid command is a transaction that would delay other writes for too long."""
+        self.check_not_discarded()
         check_scans(self._records, command, limits)
 
     def read_transaction(self, command: Command) -> Steps[Result]:

@@ -260,6 +260,7 @@ class LaggingWatches:
         store = self._store()
         if self._revision < store.compact_revision and not self._drop_compacted(store.compact_revision):
             return _NAMESPACE_WORK
+        store.check_not_discarded()
         if store.records.history.load_towards(self._revision):
             return _NAMESPACE_WORK
         self._found, self._held = self._held, {}

@@ -57,3 +57,12 @@ class ValuesOnDiskTests(WatchTestCase):
         reader = self.world.watch(WatchRequest(from_revision=41))
         self.assertEqual(self.received(reader), [])
         self.assertIsInstance(reader.error, BaseUnreadable)
+
+    def test_discarded_state(self) -> None:
+        """So does a lagging watch if the node frees its state to load a snapshot."""
+        reader = self.world.watch(WatchRequest(from_revision=1))
+        while self.world.store.discard_records(1000):
+            pass
+        self.assertEqual(self.received(reader), [])
+        self.assertIsInstance(reader.error, BaseUnreadable)
+        self.world.readers.clear()
