@@ -7,12 +7,18 @@ import socket
 from typing import Any
 
 from raftkv.errors import NoRoom
+from tests.acceptance.bystander import Bystander
 from tests.functional.processes import Node, free_port
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
 from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase, released_program
 from tests.unit.engine.engine_stores import real_engine
 
 MIB = 1024 * 1024
+#: Each of these activities begins with a put or a new lease.
+FULL_DISK = dict.fromkeys(
+    [f"{activity}: DiskFull" for activity in ("expiry", "delete", "queue", "large put")],
+    "Too many nodes have a full disk. Reads, deletes and keepalives still work.",
+)
 
 
 def value_of(number: int, size_bytes: int) -> bytes:
@@ -71,11 +77,12 @@ class FullDiskTests(LargeValuesTestCase):
         def is_stuck() -> bool:
             return not write() and {"disk_full", "snapshot_failed"} <= set(node.status()["alarms"])
 
-        self.wait_until(is_stuck, "a disk without room for a snapshot", 300)
-        keys = len(written)
-        revision = self.call(node, "DELETE", "/v1/kv?prefix=big/").json["revision"]
-        self.call(node, "POST", "/v1/compact", {"revision": revision})
-        self.wait_until(lambda: not node.status()["alarms"] and write(), "a write", 60)
+        with Bystander([node], expects=FULL_DISK):
+            self.wait_until(is_stuck, "a disk without room for a snapshot", 300)
+            keys = len(written)
+            revision = self.call(node, "DELETE", "/v1/kv?prefix=big/").json["revision"]
+            self.call(node, "POST", "/v1/compact", {"revision": revision})
+            self.wait_until(lambda: not node.status()["alarms"] and write(), "a write", 60)
         self.assertEqual(self.deletes_from(node, revision), keys)
         node.kill()
         if not node.wrapper:  # otherwise the disk has ended with the process
@@ -171,7 +178,8 @@ class ReleasedTests(LargeValuesTestCase):
 
         before = self.load(old, 50, 200_000)
         checksums()
-        self.call(old, "DELETE", "/v1/kv?prefix=big/")
+        with Bystander(nodes):
+            self.call(old, "DELETE", "/v1/kv?prefix=big/")
         self.wait_until(lambda: len(checksums()) == 1, "equal snapshots", 120)
         for programs in ((None, SECOND_RELEASE, SECOND_RELEASE), (SECOND_RELEASE, None, None)):
             for node, program in zip(nodes, programs, strict=True):
