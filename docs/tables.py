@@ -137,8 +137,8 @@ def error_table() -> str:
 
 def command_table() -> str:
     """Return the table of the commands, in the order of ``raftkv --help``."""
-    rows = (f"| `{name}` | {summary} |\n" for section in COMMANDS.values() for name, (_, summary) in section.items())
-    return "\n| `raftkv …` | effect |\n| --- | --- |\n" + "".join(rows) + "\n"
+    rows = (f"| {section} | `{'`, `'.join(names)}` |\n" for section, names in COMMANDS.items())
+    return "\n| subject | `raftkv …` |\n| --- | --- |\n" + "".join(rows) + "\n"
 
 
 def with_tables(page: str, *tables: str) -> str:
