@@ -11,18 +11,19 @@ from tests.functional.processes import FunctionalTestCase, environment
 SHORT_RUNS = {
     "__main__": ["--quick --peer raftkv --only put-1"],
     "reactor_pause": ["--keys 1000 --rounds 1 --seconds 0.1", "--keys 1000 --rounds 1 --delete range"],
-    "recovery": ["--keys 1000 --entries 1000 --log-keys 100"],
-    "watchers": ["--watchers 10"],
 }
 #: ``make acceptance`` runs these: they take ten seconds or more.
 LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
-    "costs": ["--no-etcd"],
+    "costs": ["--no-etcd keepalive idle"],
     "crowds": [
         "pauses --nodes 1 --clients 50 --tls --protocol rpc",
         "endings --nodes 1 --clients 50",
         "elections --clients 50 --bursts 1",
         "return --clients 50",
+        "holders --nodes 1 --clients 50 --protocol http",
+        "large --nodes 1 --clients 50",
+        "sessions --nodes 1 --clients 50",
     ],
     "encrypted_put": ["--rounds 1", "--rounds 1 --engine lmdb --keys 1000"],
     "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
