@@ -177,11 +177,6 @@ def _leader_first(cluster: Cluster, address: Callable[[int], str]) -> tuple[str,
     return tuple(address(which) for which in (leader, *others))
 
 
-def _library(peer: Peer) -> str:
-    """Return the name of the Python client for a system."""
-    return RaftKV.name if isinstance(peer, RaftKV) else peer.name
-
-
 def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths) -> Load:
     addresses = _leader_first(cluster, cluster.native_address)
     return Load(
@@ -270,9 +265,9 @@ def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, length
     load = replace(
         _native_load(peer, cluster, work, lengths),
         generator=work.kind,
-        protocol=_library(peer),
+        protocol=RaftKV.name if isinstance(peer, RaftKV) else work.etcd_client,
         addresses=_leader_first(cluster, address),
-        reads=0.5,
+        reads=0.5 if work.operation == "mixed" else 0.0,
     )
     return generate(load, cluster)
 

@@ -57,6 +57,7 @@ class Workload:
     :ivar tls: whether clients and members connect with TLS.
     :ivar streams: of gRPC, which the watchers share; 0 if each has a connection, with the system's own protocol.
     :ivar engine: of raftkv; empty for the default.
+    :ivar etcd_client: the module with which Python calls etcd.
     :ivar chart: name of the chart that the workload is a point of, and its horizontal position.
     """
 
@@ -79,6 +80,7 @@ class Workload:
     tls: bool = False
     streams: int = 0
     engine: str = ""
+    etcd_client: Literal["grpc", "etcd3gw"] = "grpc"
     chart: tuple[str, int] | None = None
 
     @property
@@ -151,9 +153,14 @@ def _mix_works() -> Iterator[Workload]:
     yield replace(small, name="past", title="1,000 keys, 50 versions ago", kind="past_reads", measures=reads)
     cycle = Measure(figure="cycle_p50_ms", better="lower")
     yield replace(small, name="lock", title="gRPC: take and release a lock", kind="lock_cycles", measures=(cycle,))
-    free = Workload(name="python-lock", title="Python: take and release a lock", kind="python_locks", measures=(cycle,))
+    free = Workload(
+        name="python-lock", title="Python: a free lock, beside two bare calls", kind="python_locks", measures=(cycle,)
+    )
     yield free
-    yield replace(free, name="python-hand-over", title="Python: hand a lock over among ten", outstanding=10)
+    yield replace(free, name="python-etcd3gw", title="Python: a free lock, beside etcd3gw's", etcd_client="etcd3gw")
+    yield replace(
+        free, name="python-hand-over", title="Python: hand a lock over among ten, beside bare calls", outstanding=10
+    )
     yield replace(
         _MIX, name="pages", title="first read of a page of 500 keys", kind="pages", keys=20_000, weight=_MAJOR
     )
@@ -171,10 +178,13 @@ def _peak_works() -> Iterator[Workload]:
     yield replace(overload, outstanding=600, seconds=12.0, weight=_ONCE)
     yield Workload(
         name="crowd",
-        title="10,000 gRPC clients send a swap at once: the last response",
+        title="10,000 gRPC clients with leases swap at once",
         kind="crowd",
         weight=_MINOR,
-        measures=(Measure(figure="burst_seconds", better="lower"),),
+        measures=(
+            Measure(figure="burst_seconds", better="lower", label="the last response"),
+            Measure(figure="refused", better="lower", label="refused"),
+        ),
     )
 
 
@@ -197,7 +207,9 @@ def _full_load_works() -> Iterator[Workload]:
     yield replace(_WATCH, name="watch-grpc", title=f"gRPC: {_WATCH.title}", streams=100)
     yield _for_a_minute(replace(_native("puts, 1,000 outstanding", "put", 1000), keys=200_000))
     yield _native("reads, 1,000 outstanding", "get", 1000)
-    yield _native("one put at a time", "put", 1, (Measure(figure="p50_ms", better="lower", label="delay"), _CPU))
+    delay = Measure(figure="p50_ms", better="lower", label="delay")
+    yield _native("one put at a time, native protocols", "put", 1, (delay, _CPU))
+    yield Workload(name="python-set", title="Python: one put at a time", kind="threads", measures=(delay,))
     threads = _native("blocking Python client, 50 threads", "mixed", 50)
     yield _for_a_minute(replace(threads, name="threads-50", kind="threads"))
     yield _with_protocol("http", "HTTP", _native("puts", "put", 64))

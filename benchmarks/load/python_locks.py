@@ -1,7 +1,8 @@
 """Python threads take one lock in turn and release it at once, each with a blocking client of its own.
 
 For raftkv that is ``with client.lock()``, with its defaults. For etcd it is ``grpcio`` on the lock service, with one
-lease for all of a thread's requests, which is less work than any etcd client does.
+lease for all of a thread's requests, which is less work than any etcd client does; or ``with client.lock()`` of
+etcd3gw, which grants a lease for each lock, but neither renews it nor waits for a lock that is held.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
+from importlib import import_module
 from itertools import pairwise
 from typing import Any, Final
 
@@ -28,9 +30,10 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
     """Measure the time from one acquisition to the next; each counts as one request."""
     acquired: list[tuple[float, int]] = []
     is_over = False
+    import_module(load.protocol)  # etcd3gw may import eventlet, and a thread that does so cannot be joined
 
     def contend(number: int) -> None:
-        with {"raftkv": _raftkv, "etcd": _etcd}[load.protocol](load.addresses[0]) as lock:
+        with {"raftkv": _raftkv, "grpc": _etcd, "etcd3gw": _etcd3gw}[load.protocol](load.addresses[0]) as lock:
             while not is_over:
                 with lock():
                     acquired.append((time.monotonic(), number))
@@ -58,6 +61,16 @@ def _raftkv(address: str) -> Iterator[Lock]:
     from raftkv.client.sync import KVClient
 
     with KVClient(f"http://{address}") as client:
+        yield lambda: client.lock("lock")
+
+
+@contextmanager
+def _etcd3gw(address: str) -> Iterator[Lock]:
+    from etcd3gw.client import Etcd3Client
+
+    host, _, port = address.rpartition(":")
+    client = Etcd3Client(host, int(port))
+    with client.session:
         yield lambda: client.lock("lock")
 
 

@@ -39,7 +39,7 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
             else:
                 recorder.answered(sent)
 
-    with {"raftkv": _raftkv, "etcd": _etcd}[load.protocol](load) as calls:
+    with {"raftkv": _raftkv, "grpc": _etcd}[load.protocol](load) as calls:
         recorder = ResponseRecorder(load, LocalMonitor(begun))  # the warm-up begins after the client's imports
         threads = [threading.Thread(target=work, args=calls) for _ in range(load.outstanding)]
         for thread in threads:

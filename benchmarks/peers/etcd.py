@@ -38,8 +38,8 @@ class Etcd:
 
     def refusal(self, work: Workload) -> str:
         """Return missing tools."""
-        if work.kind in ("threads", "python_locks") and find_spec("grpc") is None:
-            return "no grpcio, which its client in Python needs: pip install 'raftkv[bench]'"
+        if work.kind in ("threads", "python_locks") and find_spec(work.etcd_client) is None:
+            return f"no module {work.etcd_client}, its client in Python: pip install 'raftkv[bench,dev]'"
         if work.kind == "snapshot" and not self.program.with_name("etcdctl").exists():
             return "no etcdctl, which takes the snapshot"
         return ""

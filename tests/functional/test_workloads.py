@@ -35,7 +35,7 @@ class GeneratorTests(SynchronousTestCase):
                 runs.append((fanout, watch))
             swaps = replace(grpc, operation="cas", requests=100)
             runs.append((closed, replace(swaps, outstanding=2, connections=2, hosts=2)))
-            clients = ("raftkv", "etcd") if find_spec("grpc") else ("raftkv",)
+            clients = ("raftkv", "grpc") if find_spec("grpc") else ("raftkv",)
             runs += [(python_locks, replace(grpc, protocol=client, outstanding=2)) for client in clients]
             if wrk.is_installed():
                 runs.append((wrk, replace(rpc, addresses=http, interface="PUT /v1/kv/", outstanding=4)))
