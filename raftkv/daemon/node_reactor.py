@@ -8,9 +8,11 @@ clients to its :class:`~raftkv.transport.scheduler.Scheduler` when a turn has be
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import select
 import sys
+import termios
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -31,6 +33,7 @@ _EPOLLIN: Final = select.EPOLLIN
 _EPOLLOUT: Final = select.EPOLLOUT
 MAX_EVENTS: Final = 2048  #: of one poll; even passing them to the scheduler takes some milliseconds
 _FURTHER_POLLS: Final = 8  # in one iteration, while each finds new events
+_REMAINDER_SECONDS: Final = 0.005  # for further reads of one request in the same step
 # Private names of Twisted's reactors that are used here.
 _PRIVATE_NAMES: Final = (
     *("_pendingTimedCalls", "_newTimedCalls", "_justStopped"),
@@ -166,6 +169,19 @@ class NodeReactor(EPollReactor):
             self._poller.modify(descriptor, wanted)
             if event := event & (wanted | select.EPOLLHUP | select.EPOLLERR):
                 self._dispatch(selectable, descriptor, event)
+                if place.expects_remainder:
+                    self._read_remainder(selectable, descriptor, place)
+
+    def _read_remainder(self, selectable: Any, descriptor: int, place: Place) -> None:
+        """Read what has arrived of an incomplete request: with one read in each turn, a megabyte needs 16 turns."""
+        ends = self.seconds() + _REMAINDER_SECONDS
+        while place.expects_remainder and self._has_input(selectable, descriptor) and self.seconds() < ends:
+            place.expects_remainder = False
+            self._dispatch(selectable, descriptor, _EPOLLIN)
+
+    def _has_input(self, selectable: Any, descriptor: int) -> bool:
+        is_reading = descriptor in self._reads and self._selectables.get(descriptor) is selectable
+        return is_reading and any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
 
     def _dispatch(self, selectable: Any, descriptor: int, event: int) -> None:
         try:

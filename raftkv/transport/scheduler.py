@@ -25,13 +25,16 @@ _Item = TypeVar("_Item")
 
 
 class Lane(IntEnum):
-    """The queues of a scheduler. Output may use a whole turn; the other lanes get equal shares of the rest."""
+    """The queues of a scheduler. Output may use a whole turn, and renewals half of the rest; the others share."""
 
     OUTPUT = 0  #: responses, and other work that the node has begun
     RENEWALS = 1  #: events of connections that renew leases
     REMAINDERS = 2  #: further reads of a request or a handshake that has had its turn
     ARRIVALS = 3  #: new connections, and their handshakes
     REQUESTS = 4  #: events of all other connections
+
+
+_MAX_SHARES: Final = {Lane.OUTPUT: 1, Lane.RENEWALS: 2}
 
 
 @dataclass(slots=True)
@@ -175,7 +178,7 @@ class Scheduler:
         self.is_serving = True
         try:
             for number, lane in enumerate(busy):
-                shares, now = 1 if lane is Lane.OUTPUT else len(busy) - number, self._seconds()
+                shares, now = min(_MAX_SHARES.get(lane, len(busy)), len(busy) - number), self._seconds()
                 steps_left -= self._serve(lane, steps_left // shares, now + (ends - now) / shares)
         finally:
             self.is_serving, self.waited_seconds = False, 0.0

@@ -505,7 +505,8 @@ class HttpConnection(Protocol):
         """Count our buffered input in the total of all connections, and reject the request if that is too much."""
         buffered_bytes = len(self._buffer) + (len(self._body.data) if self._body is not None else 0)
         before_bytes, self._counted_bytes = self._counted_bytes, buffered_bytes
-        place_of(self._tcp).expects_remainder = buffered_bytes >= before_bytes and self._read != self._await_response
+        has_grown = buffered_bytes > before_bytes or not before_bytes  # also by headers whose body is still to come
+        place_of(self._tcp).expects_remainder = has_grown and self._read != self._await_response
         if before_bytes == buffered_bytes or not (limit := self._site.count_buffered(before_bytes, buffered_bytes)):
             return
         if self._read == self._await_response:

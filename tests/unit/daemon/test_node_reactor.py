@@ -176,6 +176,28 @@ class NodeReactorTests(SynchronousTestCase):
             self.iterate()
         self.assertEqual(len(closed.lost), 1)
 
+    def test_remainder(self) -> None:
+        """A step reads on, unless the request is complete, input is missing, the reader is paused, or time is up."""
+        now = 0.0
+
+        def read(reader):
+            nonlocal now
+            byte = reader.near.recv(1, socket.MSG_DONTWAIT)
+            reader.place.expects_remainder = byte != b"."
+            now += byte == b"s"
+            if byte == b"p":
+                self.reactor.removeReader(reader)
+
+        self.reactor.seconds = lambda: now
+        for rest in (b"x.x", b"xx", b"xpx", b"xsx"):
+            *_, reader = self.crowd(8)
+            reader.read = read
+            reader.far.send(rest)
+            while not reader.reads:
+                self.iterate()
+            self.assertEqual(reader.reads, 3, rest)
+            reader.close()
+
     def chain(self, length, *, wants_turn):
         """Add readers, each of which gets its data while the previous one is read, and at once has more."""
 

@@ -47,6 +47,7 @@ class LargeRequestTests(ServedClusterTestCase):
             self.patch(scheduler, name, value)
         node, transport, reactor, reads = self.node, ClientSocket(peer=REMOTE), NodeReactor(), []
         self.addCleanup(reactor._poller.close)
+        reactor.seconds = self.cluster.clock.seconds
         node.api.access_log, transport.place = False, Place()
         if has_worker:
             MemoryWorker(node.site, node.clock).accept(transport)
@@ -60,7 +61,7 @@ class LargeRequestTests(ServedClusterTestCase):
         pieces = [data[start : start + 2**16] for start in range(0, len(data), 2**16)]
 
         def read():
-            transport.send(pieces.pop(0))
+            transport.send(pieces.pop(0) if pieces else b"")
             self.advance(0.01)
 
         for _ in range(100):

@@ -72,6 +72,12 @@ class SchedulerTests(SynchronousTestCase):
         self.assertIn(counts[Lane.ARRIVALS], (5, 6))
         self.assertIn(counts[Lane.REQUESTS], range(39, 52))
 
+    def test_share_of_renewals(self):
+        """Lease holders get half of a turn, however many other lanes are busy."""
+        for lane in {*Lane} - {Lane.OUTPUT}:
+            self.add(lane, 1000)
+        self.assertEqual(self.turn().count(Lane.RENEWALS), TURN_STEPS // 2)
+
     def test_output_first(self):
         """Hardly any input is read while responses wait, so that they cannot pile up."""
         self.add(Lane.REQUESTS, 10)
