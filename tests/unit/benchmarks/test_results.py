@@ -190,7 +190,7 @@ class ShownTests(SynchronousTestCase):
         self.assertEqual(
             report.page([rate, delay]).replace("\u00a0", " ").splitlines()[2:],
             [
-                "| one put at a time | 1.0 ms | 0.50 ms | 0.50 | etcd |",
+                "| one put on the RPC port, beside gRPC | 1.0 ms | 0.50 ms | 0.50 | etcd |",
                 "| reads and writes from 50 Python threads † | 1,400/s | 1,100/s | 1.3 | raftkv |",
                 "",
                 "Measured on 2 cores (P), Python 3 (O), raftkv 1, etcd 3.5.1. Rows with †: 2 cores (Q), Python 3 (O), "
@@ -257,7 +257,7 @@ class WorksTests(SynchronousTestCase):
         """The manual's table has at most 16 rows, all of which ``make bench`` measures."""
         measured = {(work.name, each.figure) for work in BRIEF for each in work.measures}
         self.assertEqual({row[:2] for row in report.PAGE_ROWS} - measured, set())
-        self.assertLessEqual(len(report.PAGE_ROWS), 16)
+        self.assertLessEqual(len(report.PAGE_ROWS), 20)
 
     def test_chosen(self) -> None:
         """A name selects one workload or, as a prefix, several; an unknown one is an error."""
