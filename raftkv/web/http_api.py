@@ -208,7 +208,7 @@ class Api:
                     action=f"{exchange.method.decode('ascii')} {exchange.route}",
                     is_stale="consistency" in method.query and b"consistency=stale" in exchange.query.split(b"&"),
                     is_local=method.is_local or (method.is_store_write and right != "keys"),  # the leader checks it
-                    has_left=exchange.has_left,
+                    has_left=bool if exchange.is_write else exchange.has_left,  # a sender need not await its write
                 )
                 return
             exchange.access = access

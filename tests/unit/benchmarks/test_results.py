@@ -254,7 +254,7 @@ class WorksTests(SynchronousTestCase):
         self.assertEqual(len({work.name for work in WORKLOADS}), len(WORKLOADS))
 
     def test_short_table(self) -> None:
-        """The manual's table has at most 16 rows, all of which ``make bench`` measures."""
+        """The manual's table has at most 20 rows, all of which ``make bench`` measures."""
         measured = {(work.name, each.figure) for work in BRIEF for each in work.measures}
         self.assertEqual({row[:2] for row in report.PAGE_ROWS} - measured, set())
         self.assertLessEqual(len(report.PAGE_ROWS), 20)

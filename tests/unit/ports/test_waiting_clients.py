@@ -135,6 +135,11 @@ class AbandonedLoginTests(ServedClusterTestCase):
         """The shared check is made for the remaining client, and only that one gets a token."""
         self.assertEqual(self.costs(lambda: self.log_in()[:-1]), (1, 1))
 
+    def test_write(self):
+        """A write whose sender does not wait for the response is applied, as it is with a token."""
+        self.assertEqual(self.costs(lambda: [self.http("PUT", "/v1/kv/sent", basic("root"), body=b"v")]), (1, 0))
+        self.expect(200, "GET /v1/kv/sent", basic("root"))
+
     def test_full_queue(self):
         """A whole queue of abandoned logins is skipped."""
         headers = [basic(f"user{number}") for number in range(passwords.MAX_QUEUED)]
