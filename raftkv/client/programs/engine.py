@@ -192,6 +192,11 @@ class Engine:
 
     # -- for locks and leases that may have to be returned, see `grants` -----------------------------------------------
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether :meth:`close` has stopped waiting, so that :meth:`insist` cannot send either."""
+        return self._parts.over.is_set
+
     def tenure(self, lock: str, token: int) -> Tenure:
         """Return what the client knows about a token of a lock."""
         parts = self._here()

@@ -68,6 +68,22 @@ async def give_back(engine: Engine, make: Callable[[], Operation[T]], *, timeout
             engine.end(call)
 
 
+async def give_back_at_exit(
+    engine: Engine, release: Callable[[], Awaitable[object]], operation: Operation[object]
+) -> None:
+    """Wait up to two seconds for ``release``. If the client is closed meanwhile, send ``operation`` in its place."""
+    deadline = engine.runtime.now() + SETTLING_SECONDS
+
+    async def run() -> None:
+        try:
+            await release()
+        except RaftKVError:
+            if engine.closing.is_set and (now := engine.runtime.now()) < deadline:
+                await engine.insist(engine.core.call(operation, timeout_seconds=deadline - now, now=now))
+
+    await see_through(engine, run())
+
+
 async def _give_back(
     engine: Engine, repeat: HTTPCall[T], granted: list[T], give_back: Callable[[T], Operation[object] | None]
 ) -> None:

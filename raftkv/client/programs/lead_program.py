@@ -10,14 +10,13 @@ import _thread
 import math
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.programs.engine import Engine
-from raftkv.client.programs.grants import see_through
 from raftkv.client.programs.lock_program import CampaignProgram
 from raftkv.client.programs.recovery import Recovery
 from raftkv.client.remedies import Remedy, remedy_of
@@ -62,6 +61,7 @@ class LeadProgram(Generic[T]):
         self._persists = persists
         self._recovery = Recovery(engine, what)
         self._recovery.is_accepted = persists  # no caller would receive a refusal
+        self._settling = ExitStack()  # after a cancellation, lets the client's close() wait for the resignation
         self._handled: BaseException | None = None  # by the code around ``lead``, so no request to stop it
 
     async def lead(self) -> T:
@@ -71,8 +71,9 @@ class LeadProgram(Generic[T]):
                 lock = self._campaign()
                 lock.recovery = self._recovery
                 handle = self._leadership(self._engine, lock)  # kept here, since its collection ends the keepalives
-                if await self._is_elected(lock) and (results := await self._serve(lock, handle)):
-                    return results[0]
+                with self._settling:
+                    if await self._is_elected(lock) and (results := await self._serve(lock, handle)):
+                        return results[0]
         except _EXITS as error:
             if self._persists:  # the process may continue
                 self._recovery.ended(error)
@@ -140,6 +141,8 @@ class LeadProgram(Generic[T]):
             try:
                 is_woken = await wait_for_any(runtime, [task.ended, *reasons], deadline - runtime.now())
             except runtime.cancellation as error:
+                if cancellation is None:
+                    self._settling.enter_context(self._engine.settling())
                 cancellation = error
                 task.cancel_message = next(iter(error.args), None)
                 is_woken = True
@@ -164,14 +167,15 @@ class LeadProgram(Generic[T]):
 
     async def _end(self, task: Task[T], lock: CampaignProgram, stop: BaseException) -> T:
         """Resign after a request to stop. Raise it, unless the function has a result or an error of its own."""
+        is_closed = isinstance(stop, ClientClosed) or self._engine.is_closed
         has_result = task.results and task.is_cancelled and not lock.keeper.is_lost
         if task.error is not None and task.error is not stop and not isinstance(task.error, Stopped):
             if self._persists or _is_of_client(task.error):
                 self._report_cleanup(task.error)
             else:
                 stop = task.error
-        if lock.is_in_use:
-            await see_through(self._engine, lock.release())  # an outage must not delay the exit
+        if lock.is_in_use and not is_closed:
+            await lock.release_at_exit()
         if has_result and not self._persists:
             return task.results[0]
         raise stop

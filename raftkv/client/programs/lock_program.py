@@ -28,7 +28,7 @@ from raftkv.client.operations import Operation
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import Engine, Tenure
-from raftkv.client.programs.grants import give_back, take
+from raftkv.client.programs.grants import give_back, give_back_at_exit, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.recovery import Recovery
@@ -163,6 +163,10 @@ class LockProgram:
         except (LockNotHeld, LeaseNotFound):
             return False
         return not was_lost
+
+    async def release_at_exit(self) -> None:
+        """Release the lock such that an outage does not delay the exit, and closing the client does not prevent it."""
+        await give_back_at_exit(self._engine, self.release, self._give_back(self.taken.token))
 
     async def release_after_work(self, *, has_failed: bool) -> bool:
         """Release the lock, and return whether it was lost during the work that it has protected.

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 import raftkv.client
 from raftkv import errors
 from raftkv.client import ClientClosed, aio, deferred, sync
-from raftkv.client.programs import grants, lead_program
+from raftkv.client.programs import engine, grants, lead_program
 from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore import commands
 from tests.unit.client.flavour_drivers import (
@@ -482,6 +482,24 @@ class LoopTests(LeadingTestCase):
                 await asyncio.sleep(20)
 
         self.assertEqual((self.assertRaises(SystemExit, asyncio.run, main()).code, self.is_held()), (3, False))
+
+    def test_close_during_a_stop(self) -> None:
+        """A cancelled ``lead`` resigns even if the program closes the client without waiting for it."""
+
+        async def main(turns: int) -> None:
+            leading = asyncio.create_task(self.election.lead(self.counted(lambda _: asyncio.sleep(90)), "me", ttl=90))
+            await self.until(lambda: self.terms)
+            for _ in range(turns):
+                leading.cancel()  # in each turn, as anyio does
+                await asyncio.sleep(0)
+            await self.client.close()
+
+        for module in (engine, grants):
+            self.patch(module, "SETTLING_SECONDS", 20)
+        for turns in range(1, 10):
+            self.next_case()
+            asyncio.run(main(turns))
+            self.assertEqual((self.is_held(), self.lines), (False, []), turns)
 
     def test_slow_cleanup(self) -> None:
         """A slow cleanup is logged, and interrupted only by a second cancellation."""
