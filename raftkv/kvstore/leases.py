@@ -140,6 +140,7 @@ class Leases:
         "_detached",
         "_keys",
         "_ordered",
+        "_ordered_bytes",
         "changing",
         "deadlines",
         "foreign_keys",
@@ -157,6 +158,7 @@ class Leases:
         self._by_owner: dict[int, dict[int, OrderedKeys]] = {}  # the numbers as bytes, by namespace and user
         self._keys: dict[int, set[bytes]] = {}  # for leases that have keys
         self._ordered: dict[int, OrderedKeys] = {}  # the same keys, for leases that have had many
+        self._ordered_bytes: dict[int, int] = {}  # the sum of their lengths
         self.changing: set[int] = set()
         self.foreign_keys: dict[bytes, int] = {}
         self._detached: list[bytes] = []  # foreign keys that the incomplete revision has changed; it may be undone
@@ -203,6 +205,10 @@ class Leases:
     def key_count(self, number: int) -> int:
         """Return the number of keys of a lease."""
         return len(self._keys.get(number, ()))
+
+    def total_key_bytes(self, number: int) -> int:
+        """Return the sum of the lengths of a lease's keys; only a few are visited."""
+        return self._ordered_bytes.get(number) or sum(map(len, self.unordered_keys(number)))
 
     def largest(self) -> int:
         """Return the lease with the most keys; 0 if all have only a few."""
@@ -294,9 +300,11 @@ class Leases:
         keys.add(key)
         if (ordered := self._ordered.get(number)) is not None:
             ordered.add(key)
+            self._ordered_bytes[number] += len(key)
         elif len(keys) > FEW_KEYS:
             ordered = self._ordered[number] = OrderedKeys()
             ordered.extend(sorted(keys))
+            self._ordered_bytes[number] = sum(map(len, keys))
 
     def detach(self, number: int, key: bytes) -> None:
         """Remove a key from a lease; :meth:`remove_without_key` must follow."""
@@ -307,9 +315,11 @@ class Leases:
             self._detached.append(key)
         if not keys:
             del self._keys[number]
-            self._ordered.pop(number, None)
+            if number in self._ordered:
+                del self._ordered[number], self._ordered_bytes[number]
         elif (ordered := self._ordered.get(number)) is not None:
             ordered.remove(key)
+            self._ordered_bytes[number] -= len(key)
 
     def remove_without_key(self) -> None:
         """End a command: remove the leases that were created for a key and have lost it."""

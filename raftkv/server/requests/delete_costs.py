@@ -37,7 +37,7 @@ def lease_cost(store: Store, lease: int) -> DeleteCost:
     """Return the cost of a lease's end. It does not depend on the values, which can be overwritten at any time."""
     keys = store.lease_table.key_count(lease)
     if keys * key_bytes(b"") <= BULK_BYTES:  # a sample could let a lease with long keys pass as a small one
-        return DeleteCost(keys, sum(map(key_bytes, store.lease_table.unordered_keys(lease))))
+        return DeleteCost(keys, keys * key_bytes(b"") + _KEY_COPIES * store.lease_table.total_key_bytes(lease))
     return DeleteCost(keys, keys * lease_key_bytes(store, lease))
 
 

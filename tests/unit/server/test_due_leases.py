@@ -8,9 +8,10 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import remove_namespace, set_namespace
 from raftkv.kvstore.callers import NODE, NODE_USER
 from raftkv.kvstore.commands import delete, grant, lock, pack_batch, put, set_feature_level, transaction
-from raftkv.server.requests.delete_costs import key_bytes
+from raftkv.server.requests.delete_costs import key_bytes, lease_cost
 from raftkv.server.requests.delete_memory import TIME_MARK
 from raftkv.server.state.due_leases import ends_out_of_turn, next_portion
+from tests.support.executed_lines import executed_lines
 from tests.unit.kvstore.helpers import apply
 
 NOW_MS = 1000
@@ -30,6 +31,22 @@ class DueTestCase(SynchronousTestCase):
         [(_, lease)] = apply(self.store, grant(ttl_ms))
         apply(self.store, transaction([], [put(b"%d/%03d" % (lease, each), b"", lease=lease) for each in range(keys)]))
         return lease
+
+
+class CostTests(DueTestCase):
+    def test_each_key_counts(self):
+        """The cost of a lease that may be small is exact, while it grows, shrinks, and after it was empty."""
+        lease, keys = self.lease(0), [b"k" * length for length in range(1, 541)]
+        for count in (64, 65, 540, 70, 3, 66, 0, 2):
+            apply(self.store, *[put(key, b"", lease=lease) for key in keys[:count]], *map(delete, keys[count:]))
+            self.assertEqual(lease_cost(self.store, lease), (count, sum(map(key_bytes, keys[:count]))))
+
+    def test_visits_no_keys(self):
+        """More keys take no more work, since the leader asks for each waiting lease in each tick."""
+        few, many = self.lease(65), self.lease(500)
+        self.assertEqual(
+            executed_lines(lambda: lease_cost(self.store, many)), executed_lines(lambda: lease_cost(self.store, few))
+        )
 
 
 class PortionTests(DueTestCase):
@@ -91,6 +108,14 @@ class OutOfTurnTests(DueTestCase):
         self.assertEqual(self.store.key_count, 3)
         self.carry_out(self.ends())
         self.assertEqual((self.store.key_count, self.store.get(b"1/001")[0]), (1, b"new"))
+
+    def test_rewritten_last_key(self):
+        """That also holds for the last of more keys than a client's transaction may compare."""
+        self.lease(SMALL)
+        ends = self.ends()
+        apply(self.store, put(b"1/%03d" % (SMALL - 1), b"new"), at_ms=NOW_MS)
+        self.carry_out(ends)
+        self.assertEqual(self.store.key_count, SMALL)
 
     def test_deleted_key(self):
         """A key that a client deletes first does not delay the others."""
