@@ -27,6 +27,7 @@ from raftkv.raft.ready import Role, SoftState
 from raftkv.server.delete_room import DeleteRoom
 from raftkv.server.requests.delete_costs import DeleteCost, key_bytes
 from raftkv.server.requests.delete_memory import TIME_MARK, DeleteMemory
+from raftkv.server.state.leader_tasks import LastRevisionCleanup
 from tests.unit.kvstore.helpers import apply
 from tests.unit.server.fakes import FakeNode
 
@@ -162,6 +163,18 @@ class HistoryTests(AdmissionTestCase):
         self.hold(1)
         self.assertEqual(self.deletes.due_compaction(), revisions[10])
 
+    def test_last_revision_is_counted(self):
+        """The compaction of a delete that was the last revision counts as an early one."""
+        [large] = self.hold(700)
+        apply(self.store, compact(large))
+        LastRevisionCleanup(
+            node=self.node,
+            store=lambda: self.store,
+            submit=lambda commands, done: done(apply(self.store, *commands)),
+            deletes=self.deletes,
+        ).tick()
+        self.assertEqual((self.store.compact_revision, self.deletes.counters()["early_compactions"]), (large + 1, 1))
+
     def test_counted_and_logged(self):
         """Each early compaction counts once, and a waiting cleanup does not hide the line."""
         self.room(unfreed=601)
@@ -267,13 +280,16 @@ class DeleteTests(AdmissionTestCase):
         self.assertEqual((type(refusal), str(refusal).endswith("run 'raftkv compact'")), (LimitReached, True))
 
     def test_voter_is_down(self):
-        """Each refusal in its name says so."""
+        """Each refusal in its name says so, like the line about a waiting cleanup."""
         self.down.add("b")
         self.room(unfreed=1000)
         refusals = [self.refusal(first(BULK)), self.refusal(first(TOO_MANY))]
         self.deletes.may_compact = False
         refusals += [self.refusal(first(BULK)), self.refusal(put(b"k", b"", lease=self.lease(200)))]
-        for refusal in refusals:
+        with capturedLogs() as events:
+            self.deletes.admits_cleanup(KB)
+        [line] = map(formatEvent, events)
+        for refusal in (*refusals, line):
             self.assertRegex(str(refusal), "; b is down, .* start it or remove it$")
 
 

@@ -26,6 +26,7 @@ from raftkv.kvstore.commands import (
     transaction,
 )
 from raftkv.server import memory_monitor
+from raftkv.server.requests.delete_memory import DeleteMemory
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster, simulated_engine
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine, SimulatedTable
@@ -334,6 +335,14 @@ class SlowCommitTests(DeleteTestCase):
         self.assert_survived(10)
         self.assertIsNone(store.lease(small))
 
+    def test_large_holder_passes(self):
+        """The lock of a large lease ends on time, although no bulk delete may begin."""
+        holder, other = self.fill_leases(2, 200)
+        self.call(lock(b"lock", lease=holder))
+        self.patch(DeleteMemory, "_may_begin_bulk", lambda *_: False)
+        self.run_for(31)
+        self.assertEqual((self.store.lock(b"lock"), self.store.lease_table.key_count(other)), (None, 200))
+
     def test_commit_waits(self):
         """A full node begins no commit while its deleted records wait for a compaction, and then for a trim."""
         self.fill(range(1500))
@@ -355,6 +364,19 @@ class SlowCommitTests(DeleteTestCase):
         self.wait(lambda: snapshotter.is_busy)
         self.assertEqual(self.memories["n2"].untrimmed_keys, 0)
         self.wait(lambda: snapshotter.taken > taken)
+
+    def test_commit_waits_for_freeing(self):
+        """On a node that is only nearly full, the wait is also long while compacted records are not freed yet."""
+        unfreed = self.patch(memory_monitor.MemoryMonitor, "_unfreed_bytes", lambda monitor: 4 * MIB)
+        self.memories["n2"].buffer_bytes = int(0.61 * LIMIT_BYTES)
+        self.run_for(2)
+        replica = self.replica("n2")
+        taken = replica.snapshotter.taken
+        self.fill(range(1000))
+        self.run_for(6)
+        self.assertEqual((replica.status()["alarms"], replica.snapshotter.taken), (["memory_nearly_full"], taken))
+        unfreed.restore()
+        self.wait(lambda: replica.snapshotter.taken > taken, seconds=3)
 
     def test_no_compaction_comes(self):
         """The leader may not count a node, as one of 0.5.0 does not. That node commits after a while all the same."""
