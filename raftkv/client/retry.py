@@ -50,6 +50,7 @@ AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it fail
 _UNPROVEN_SECONDS: Final = 30.0  # likewise for an advertised address that has never worked, as behind a tunnel
 NOT_VERIFIED: Final = "the server at this advertised address did not show that it belongs to the cluster"
 _MAX_HANDSHAKE_DOUBLINGS: Final = 3
+_LATE_SECONDS: Final = 10.0  # after a late handshake, new calls get its limit; more than the back-off between calls
 
 
 class LateHandshakes(dict[str, int]):
@@ -87,7 +88,7 @@ class Route:
     :ivar history: the identity of the cluster's history; empty until a given address has reported one.
     :ivar replacements: how often another history has replaced it.
     :ivar warn: called with a message if the given addresses report several histories.
-    :ivar late_handshakes: with which a new call over HTTP begins.
+    :ivar late_handshakes: with which a new call over HTTP begins, up to the time ``late_until``.
     """
 
     refusal_seconds = 0.0  #: for how long all addresses have to refuse a certificate before a call ends
@@ -105,6 +106,7 @@ class Route:
         self.history = ""
         self.replacements = 0
         self.late_handshakes = LateHandshakes()
+        self.late_until = 0.0
         self.warn: Callable[[str], None] = lambda _: None
         self._history_source = ""  # the address that has introduced it
         self._seen_histories: set[str] = set()
@@ -437,7 +439,10 @@ class RetryState:
             return GiveUp(self.timed_out())
         address = self._route.choose(now, prefer_leader=self._prefer_leader, backoff_until=self._backoff_until)
         self.attempted(address, now)
-        if address not in (late := self._late or self._route.late_handshakes):
+        late = self._late or self._route.late_handshakes
+        if late and now > self._route.late_until:
+            self._route.late_handshakes.clear()
+        if address not in late:
             return Attempt(address, min(self._attempt_timeout_seconds, self.deadline - now))
         self._late = LateHandshakes(late)
         factor = late.factor(address, self._random)
@@ -576,6 +581,7 @@ class RetryState:
             self._late = self._late or LateHandshakes({**self._route.late_handshakes, address: 0})
             self._late.timed_out(address)
             self._route.late_handshakes[address] = self._late[address]
+            self._route.late_until = now + _LATE_SECONDS
         self._failures[address] = failures = self._failures.get(address, 0) + 1
         wait = max(self._policy.backoff_seconds(failures, self._random), error.retry_after_seconds or 0.0)
         if isinstance(error, Overloaded):

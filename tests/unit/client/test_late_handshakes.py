@@ -62,6 +62,13 @@ class SilentNodesTests(SynchronousTestCase):
         self.assertEqual(self.waits(client.get("k")), [1, 1, 1, 2, 2, 2, 1])
         self.assertEqual(self.waits(client.get("k")), [4, 4, 2])
 
+    def test_later_call(self):
+        """Some time after an outage, a node that is still frozen does not take all the time of a short call."""
+        client = self.client(1, 2, 3)
+        self.waits(client.get("k"))
+        self.reactor.advance(11)
+        self.assertEqual(self.waits(client.get("k", timeout=3)), [1, 1, 1])
+
     def test_native(self):
         """The native client has the same limits."""
         client = NativeClient("127.0.0.1:1", "127.0.0.1:2", tls=True, reactor=self.reactor, random=FixedRandom())
