@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import http.client
+import re
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
 import time
@@ -204,12 +206,15 @@ class ProxyScenarios:
 class HaproxyTests(ProxyScenarios, FunctionalTestCase):
     configuration, command = "haproxy.cfg", ("haproxy", "-db", "-f", "/etc/haproxy/haproxy.cfg")
 
-    def test_busy_nodes(self) -> None:
-        """Nodes that serve their connections but take no new ones stay in use, even after they have missed a check."""
-        time.sleep(2)  # for the first check of each node
+    def drop_new_connections(self) -> None:
         for node in self.members:  # a full backlog has the same effect
             rule = "chain input { type filter hook input priority 0; tcp dport 8080 tcp flags == syn drop; }"
             self.network.run(node.name, "nft", f"table inet busy {{ {rule}; }}")
+
+    def test_busy_nodes(self) -> None:
+        """Nodes that serve their connections but take no new ones stay in use, even after they have missed a check."""
+        time.sleep(2)  # for the first check of each node
+        self.drop_new_connections()
         follower = next(node for node in self.members if node.control("GET", "/v1/status").json["role"] == "follower")
         follower.signal(signal.SIGSTOP)
         time.sleep(2.5)
@@ -217,6 +222,21 @@ class HaproxyTests(ProxyScenarios, FunctionalTestCase):
         time.sleep(12)
         self.assertNotIn("is DOWN", self.proxy.log())
         self.assertEqual(self.client.get("k"), "v")
+
+    def test_full_proxy(self) -> None:
+        """With as many clients as the proxy accepts, its checks succeed and need no new connections."""
+        self.proxy.stop()
+        path = self.folder / "etc/haproxy.cfg"
+        path.write_text(re.sub(r"(?<=maxconn )\d+", lambda limit: str(int(limit[0]) - 7850), path.read_text()))
+        self.proxy.start()
+        self.client.get("k")
+        context, host = ssl.create_default_context(cafile=self.ca), self.network.addresses["kv"]
+        with self.assertRaises(TimeoutError):
+            for _ in range(151):
+                self.enterContext(context.wrap_socket(socket.create_connection((host, 8080), 3), server_hostname=host))
+        self.drop_new_connections()
+        time.sleep(12)
+        self.assertNotIn("is DOWN", self.proxy.log())
 
     def test_grpc(self) -> None:
         """etcd's clients work."""
