@@ -43,9 +43,29 @@ class DowngradeGuideTests(OperatorTestCase):
 
     def test_new_settings(self) -> None:
         """The other tests use every setting that a release lacks, so its guide has to name them all."""
-        for revision, lacking in (("d4a9355", set(NEW_SETTINGS)), ("b7feff2", set()), ("5b46097", set())):
+        for revision in ("d4a9355", "b7feff2", "5b46097", "d37e823"):
+            lacking = set(NEW_SETTINGS) if revision == "d4a9355" else set()
             known = Path(released_program(revision), "raftkv/config/settings_table.py").read_text()
             self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, lacking)
+
+    async def test_back_to_0_6(self) -> None:
+        """The cluster keeps its level, its settings, its encrypted engines, its backups and its newer clients."""
+        async with self.going_back("0.6.0", "899bc14", level=7) as nodes:
+            await self.type("raftkv feature-level 7 -a node1.example", "raftkv snapshot save backup -a node1.example")
+            self.assertIn("early_compactions", metrics_of(nodes[0]))
+            for step in steps_back_to("0.6.0"):
+                await self.type(*commands_in(step))
+            for node in nodes:
+                self.assertNotIn("early_compactions", metrics_of(node))
+                self.assertEqual((node.status()["feature_level"], node.status()["encryption"]["in_use"]), (7, ["k1"]))
+            with (
+                sync.KVClient(nodes[0].url, token=self.variables["RAFTKV_TOKEN"]) as client,
+                client.election("job").run(lambda leadership: leadership.wait_for_stop()) as candidate,
+            ):
+                self.wait_until(lambda: candidate.is_leader, "the election")
+            restore = "raftkv snapshot restore backup --config node0.yaml"
+            await self.type(f"rm -r data/node0; PYTHONPATH=node1/installed {restore}")
+            await self.type("raftkv user set blue --etcd-namespace default -a node1.example")
 
     async def test_back_to_0_5(self) -> None:
         """A new cluster with standbys keeps level 7, its settings, its encrypted engines and its newer clients."""
