@@ -63,6 +63,8 @@ class DowngradeGuideTests(OperatorTestCase):
                 client.election("job").run(lambda leadership: leadership.wait_for_stop()) as candidate,
             ):
                 self.wait_until(lambda: candidate.is_leader, "the election")
+            self.assertEqual([each["id"] for each in members(nodes[0]) if each.get("former")], ["node0"])
+            await self.type("raftkv member remove node0 -a node1.example")
             restore = "raftkv snapshot restore backup --config node0.yaml"
             await self.type(f"rm -r data/node0; PYTHONPATH=node1/installed {restore}")
             await self.type("raftkv user set blue --etcd-namespace default -a node1.example")
