@@ -8,7 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.protocol import Protocol
+from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 from twisted.web.client import ResponseDone
 from twisted.web.http_headers import Headers
@@ -18,6 +20,26 @@ from zope.interface import implementer
 A = "http://a:8080"
 B = "http://b:8080"
 C = "http://c:8080"
+
+
+class Wire(StringTransport):
+    """A connection to a fake server. Like a real one, it closes one turn after loseConnection()."""
+
+    def __init__(self, reactor: MemoryReactorClock) -> None:
+        super().__init__()
+        self.connected = True
+        self._reactor = reactor
+
+    def loseConnection(self) -> None:
+        self._reactor.callLater(0, self.drop, ConnectionDone())
+
+    def abortConnection(self) -> None:
+        self._reactor.callLater(0, self.drop, ConnectionLost())
+
+    def drop(self, reason: Exception) -> None:
+        if self.connected:
+            self.connected = False
+            self.protocol.connectionLost(Failure(reason))
 
 
 class FixedRandom:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.error import ConnectError, ConnectionDone, ConnectionLost
-from twisted.internet.testing import MemoryReactorClock, StringTransport
+from twisted.internet.error import ConnectError, ConnectionLost
+from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import LogEvent, globalLogPublisher
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
@@ -14,26 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import errors
 from raftkv.client import KVClient, Written
 from raftkv.client.deferred.http_transport import ExchangeFailed, HTTPTransport
-
-
-class Wire(StringTransport):
-    """A connection to a fake server. Like a real one, it closes one turn after loseConnection()."""
-
-    def __init__(self, reactor: MemoryReactorClock) -> None:
-        super().__init__()
-        self.connected = True
-        self._reactor = reactor
-
-    def loseConnection(self) -> None:
-        self._reactor.callLater(0, self.drop, ConnectionDone())
-
-    def abortConnection(self) -> None:
-        self._reactor.callLater(0, self.drop, ConnectionLost())
-
-    def drop(self, reason: Exception) -> None:
-        if self.connected:
-            self.connected = False
-            self.protocol.connectionLost(Failure(reason))
+from tests.unit.client.fakes import Wire
 
 
 class WireTestCase(SynchronousTestCase):

@@ -12,10 +12,9 @@ from raftkv.client import KVClient, NativeClient, NotReached
 from raftkv.client.retry import RetryPolicy, RetryState, Route
 from raftkv.dialing.host_names import NO_CONNECTION, NO_HANDSHAKE
 from raftkv.errors import RequestTimeout
-from tests.unit.client.fakes import FixedRandom
+from tests.unit.client.fakes import FixedRandom, Wire
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.native_cases import A, B, NativeTestCase
-from tests.unit.client.test_http_transport import Wire
 
 STEP = 1 / 64
 
