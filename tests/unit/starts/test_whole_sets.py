@@ -252,6 +252,13 @@ class NewSettingTests(ReplacementTestCase):
         self.join("n4", discovery_voters=3)
         self.assertTrue(self.machines.run(4, lambda: self.machines.are_ready(*NEW)))
 
+    def test_doctor_counts_failures(self) -> None:
+        """The warning names the fewest failures that leave the stated voters without a majority."""
+        statuses = {name: each.node.status() for name, each in self.machines.running.items()}
+        statuses["n4"]["discovery_voters"] = statuses["n5"]["discovery_voters"] = 4
+        (found,) = (each for each in check_cluster(self.leader().local_cluster(), statuses) if each.check == "voters")
+        self.assertIn("only 4 with a vote, so 2 failures", found.message)
+
     def test_doctor(self) -> None:
         """The lowest setting counts, and only running voters and standbys. The finding is no problem."""
 
