@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import raftkv.web.http_api  # noqa: F401  # declares all routes
-from raftkv.alarms import ALARMS
+from raftkv.alarms import ALARMS, Alarm
 from raftkv.cli import COMMANDS
 from raftkv.config import SETTINGS, Limits, Setting
 from raftkv.config.value_text import number_text
@@ -81,12 +81,17 @@ def as_code(text: str) -> str:
     )
 
 
+def advice_text(alarm: Alarm) -> str:
+    """Return what to do about an alarm: only a link if it takes several steps that Troubleshooting lists."""
+    page, _, anchor = alarm.page.partition("#")
+    if page == "troubleshooting.md" and ". " in alarm.advice:
+        return f"see [{anchor.replace('-', ' ').capitalize()}]({alarm.page})"
+    return f"{as_code(alarm.advice)} ([details]({alarm.page}))"
+
+
 def alarm_table() -> str:
     """Return the table of all alarms."""
-    rows = (
-        f"| `{alarm.name}` | {as_code(alarm.meaning)} | {as_code(alarm.advice)} ([details]({alarm.page})) |\n"
-        for alarm in ALARMS
-    )
+    rows = (f"| `{alarm.name}` | {as_code(alarm.meaning)} | {advice_text(alarm)} |\n" for alarm in ALARMS)
     return "\n| alarm | meaning | what to do |\n| --- | --- | --- |\n" + "".join(rows) + "\n"
 
 

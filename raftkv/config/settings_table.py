@@ -317,7 +317,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="engine_overlay_bytes",
         kind=Size(MIB, 64 * GIB),
         unit="bytes",
-        doc="Memory for changes not yet in the engine, up to 1/16 of the memory limit. Near it, writes slow down.",
+        doc="Memory for changes not yet in the engine; less on a small node. Writes slow down when it is nearly full.",
     ),
     Setting(
         key="raft.snapshotRateLimit",
@@ -331,8 +331,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="log_cache_bytes",
         kind=Size(MIB, 64 * GIB),
         unit="bytes",
-        doc="Size of the end of the log that is kept in memory, besides uncommitted and unsynced entries. "
-        "Older entries are read from disk.",
+        doc="Size of the end of the log that is kept in memory. Older entries are read from disk.",
     ),
     Setting(
         key="raft.logSegmentBytes",
@@ -346,8 +345,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="quick_sync_seconds",
         kind=Seconds(0, 0.02),
         unit="seconds",
-        doc="If a sync takes at most this on average, a follower or a cluster of one node syncs small writes in its"
-        " main thread. 0: always use the log thread. See [disks](sizing.md#disks).",
+        doc="A disk that syncs within this time may be written from the main thread, which is faster. 0: never."
+        " See [disks](sizing.md#disks).",
     ),
     Setting(
         key="raft.diskReserve",
@@ -454,8 +453,9 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="bytes",
         derived="`64MiB`, or an eighth of a memory limit below 512 MiB",
         doc="Approximate memory of the history that can be read and watched; older revisions are compacted. Deleted "
-        "and overwritten values count after five minutes; [with an engine](sizing.md#deletes-with-an-engine), deleted "
-        "ones may go earlier. Up to four times as much is kept while a range is read page by page. 0: unlimited.",
+        "and overwritten values count only after five minutes, unless "
+        "[memory is short](sizing.md#deletes-with-an-engine). "
+        "Up to four times as much is kept while a range is read page by page. 0: unlimited.",
     ),
     Setting(
         key="history.maxAge",
@@ -470,8 +470,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Size(0, 2**40),
         unit="bytes",
         derived="`1GiB`, or 0 if another of these is set",
-        doc="Replaces the other limits while a client such as Kubernetes compacts regularly through etcd's API; a "
-        "revision counts as at least 640 bytes. 0: the other limits always apply.",
+        doc="Replaces the other limits while a client such as Kubernetes compacts regularly through etcd's API. "
+        "0: the other limits always apply.",
     ),
     # -- auth and audit: logins, and the records of this node
     Setting(
@@ -557,8 +557,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="max_body_bytes",
         kind=Size(KIB, GIB),
         unit="bytes",
-        doc="Maximum size of the body of an HTTP request; beyond it `413 too_large`. JSON can need six bytes "
-        "for one byte of a value, so this is well above `limits.maxValueBytes`.",
+        doc="Maximum size of the body of an HTTP request; beyond it `413 too_large`. Keep it above six times "
+        "`limits.maxValueBytes`, for JSON.",
     ),
     Setting(
         key="limits.maxBufferedBodyBytes",
@@ -574,7 +574,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         kind=Size(MIB, 2**40),
         unit="bytes",
         doc="Memory for unread responses of all HTTP connections, and separately of all RPC connections. "
-        "Reads of etcd's API wait for it. Beyond it, the connection that has not read for the longest time is closed. "
+        "Beyond it, the connection that has not read for the longest time is closed. "
         "See [memory](decisions/overload.md#memory-of-clients).",
     ),
     Setting(
@@ -666,9 +666,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="max_pending_bytes",
         kind=Size(KIB, 2**40),
         unit="bytes",
-        doc="Maximum size of the writes on one node that wait to be committed; beyond it `429 overloaded`. "
-        "Each command, and each operation or comparison of a transaction, counts as 256 bytes in addition"
-        " to its keys and values.",
+        doc="Maximum size of the writes on one node that wait to be committed; beyond it `429 overloaded`.",
     ),
     Setting(
         key="limits.maxMemoryBytes",
@@ -677,15 +675,14 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         unit="bytes",
         derived="the limit of the cgroup, or the machine's memory",
         doc="Memory of the node with its child processes. Before a majority reaches it, writes that need space get "
-        "`507 disk_full`. Requests share what is left of it. 0: no [protection](sizing.md#memory-and-disk).",
+        "`507 disk_full`. 0: no [protection](sizing.md#memory-and-disk).",
     ),
     Setting(
         key="limits.maxSessions",
         field="max_sessions",
         kind=Integer(1, 10_000_000),
         doc="Maximum number of clients with exactly-once writes within `limits.sessionTTL`; beyond it `429 "
-        "overloaded`. The leader's value applies. For each client, a node keeps the results of the last 1,024 "
-        "writes in memory. The default allows 150,000 new clients an hour, if the memory limit has room for them.",
+        "overloaded`. The leader's value applies. The default allows 150,000 new clients an hour, memory permitting.",
     ),
     Setting(
         key="limits.sessionTTL",
@@ -783,8 +780,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="watch_buffer_bytes",
         kind=Size(KIB, 64 * MIB),
         unit="bytes",
-        doc="Size of the unread events in memory for each stream; later ones wait in the history. A single "
-        "revision may exceed it. Full buffers count towards `limits.maxUnreadBytes`.",
+        doc="Size of the unread events in memory for each stream; later ones wait in the history.",
     ),
 )
 
