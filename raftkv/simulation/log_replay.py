@@ -115,7 +115,7 @@ class LogReplay:
         return self._moments[index]
 
     def moments_within(self, index: int) -> list[Moment]:
-        """Return the states that may be read in the middle of an entry: those before its commands on ranges."""
+        """Return the states that may be read in the middle of an entry: those before its commands with steps."""
         return self._within.get(index, [])
 
     def time(self, index: int) -> float:
@@ -156,7 +156,7 @@ class LogReplay:
         _check_levels(commands, self.reference.feature_level, entry.index)
         results = self.reference.apply(cluster_time_ms, ())
         for command in commands:
-            if innermost(command)[0] in (TXN, DELETE_RANGE):
+            if innermost(command)[0] in (TXN, DELETE_RANGE, COMPACT):
                 self._within.setdefault(entry.index, []).append(Moment.of(self.reference))
             results += self.reference.apply(cluster_time_ms, (command,))
         self._results.append(results)
