@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
+import signal
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
+from raftkv.client.sync import KVClient
+from tests.acceptance.bystander import MOST_KEYS, Bystander
 from tests.functional.processes import RAFTKV, Node, environment
 from tests.support.released.programs import released_program
 from tests.support.supervised_nodes import MIB, SMALL_KEYS, TIMING, SupervisedTestCase, Supervisor
+from tests.tools.rehearsal.machine import family
 
 LIMIT_MIB = int(os.environ.get("RAFTKV_LIMIT_MIB", "512"))
 VALUE = "v" * 900
@@ -24,6 +31,12 @@ UNBOUNDED_RELEASE = "5b46097"  # the last one that bounds each delete alone
 
 
 class DeletesTestCase(SupervisedTestCase):
+    def supervise(self) -> None:
+        self.supervisor = Supervisor(self.nodes)
+        self.supervisor.start()
+        self.addCleanup(self.supervisor.join)
+        self.addCleanup(self.supervisor.ended.set)
+
     def add_namespace(self, name: str) -> None:
         self.wait_until(lambda: self.nodes[0].control("PUT", f"/v1/namespaces/{name}", {}).status < 300, name)
 
@@ -121,7 +134,7 @@ class AllWaysTests(DeletesTestCase):
             self.load(prefix, writes)
         self.load_namespace(7 * part)
         leases: list[int] = []
-        written = [time.monotonic()]
+        refused = [0]  # the number of attempts that failed in a row, before each write
 
         def renew() -> None:
             for lease in leases:
@@ -129,7 +142,9 @@ class AllWaysTests(DeletesTestCase):
 
         def write_other() -> None:
             if first.request("PUT", "/ns/other/v1/kv/k", "v", limit=60).status == 200:
-                written.append(time.monotonic())
+                refused.append(0)
+            else:
+                refused[-1] += 1
 
         with self.repeating(renew, 2), self.repeating(self.start_mirror, 1):
             writes = 15 * part + singles
@@ -139,8 +154,12 @@ class AllWaysTests(DeletesTestCase):
             self.report(f"filled, with {len(leases)} leases")
             self.assertIn("lease_keys_nearly_full", self.alarms(first))
         time.sleep(LEASE_SECONDS / 2)
-        written[0] = time.monotonic()
-        with self.repeating(write_other, 0.1), self.repeating(self.start_mirror, 1), ThreadPoolExecutor(8) as pool:
+        with (
+            Bystander(self.nodes),
+            self.repeating(write_other, 0.1),
+            self.repeating(self.start_mirror, 1),
+            ThreadPoolExecutor(8) as pool,
+        ):
             ways = [
                 pool.submit(self.revoke, leases[0]),
                 pool.submit(self.remove_shop),
@@ -151,23 +170,109 @@ class AllWaysTests(DeletesTestCase):
             ]
             for way in ways:
                 way.result()
+            self.wait_for_keys(2 + MOST_KEYS)
+        with self.repeating(self.start_mirror, 1):
             self.wait_for_keys(2)  # the other namespace's, and the mirror's checkpoint
-        longest = max(later - earlier for earlier, later in zip(written, [*written[1:], time.monotonic()], strict=True))
-        self.report(f"deleted in {written[-1] - written[0]:.0f} s; longest time without a write: {longest:.1f} s")
-        self.assertLess(longest, 10)
+        self.report(f"deleted beside {len(refused) - 1} writes; {sum(refused)} failed, at most {max(refused)} in a row")
+        self.assertLess(max(refused), min(100, len(refused)))  # ten seconds of refusals
         self.assert_same_state(self.nodes)
         logs = "".join(node.log() for node in self.nodes)
         self.assertIn("are compacted early", logs)
         self.assertNotIn("Traceback", logs)
 
 
-class UpgradeTests(DeletesTestCase):
-    def supervise(self) -> None:
-        self.supervisor = Supervisor(self.nodes)
-        self.supervisor.start()
-        self.addCleanup(self.supervisor.join)
-        self.addCleanup(self.supervisor.ended.set)
+class AmpleMemoryTests(DeletesTestCase):
+    """Clients suffer nothing while memory is free. The first node runs the newest release."""
 
+    def start_mixed(self) -> list[Node]:
+        self.supervise()
+        nodes = self.make_mixed_cluster(limits={"maxMemoryBytes": 512 * MIB}, engine="rocksdb", **TIMING)
+        self.make_leader(nodes[1])
+        return nodes
+
+    def stall_commit(self, node: Node, until: ExitStack) -> None:
+        def resume(pid: int) -> None:
+            with contextlib.suppress(ProcessLookupError):  # its node has cancelled it
+                os.kill(pid, signal.SIGCONT)
+
+        def stop_child() -> bool:
+            for pid in family(node.process.pid):
+                if b"rocksdb_engine" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                    os.kill(pid, signal.SIGSTOP)
+                    until.callback(resume, pid)
+                    return True
+            return False
+
+        self.wait_until(stop_child, f"a commit of {node.name}")
+
+    def test_watched_delete(self) -> None:
+        """A delete that nearly fills the room reaches its watches, and can be undone."""
+        _, leader, follower = self.start_mixed()
+        self.load("data/", writes := 2188, value="v" * 100)
+        with (
+            Bystander(self.nodes),
+            KVClient(leader.url) as client,
+            client.watch(prefix="data/") as of_all,
+            client.watch(last := f"data/{writes - 1:06}/000") as of_one,
+        ):
+            first = 0
+            for _ in range(5):  # the room depends on the node's other memory, so a refusal names the size
+                answer = leader.request("DELETE", f"/v1/kv?start=data/{first:06}&end=data0", limit=120)
+                if not (most := re.search(rb"delete at most (\d+)", answer.body)):
+                    break
+                first = writes - int(most[1]) * 98 // 100 // SMALL_KEYS
+            self.assertIn(answer.status, (200, 504), answer.body)
+            events = 0
+            while events < (writes - first) * SMALL_KEYS:
+                events += len(of_all.next_batch(timeout=120))
+            [event] = of_one.next_batch(timeout=120)
+            self.call(follower, "POST", "/v1/snapshots")
+        for node in self.nodes:
+            self.call(node, "GET", f"/v1/kv/{last}?revision={event.revision - 1}")
+        self.report(f"watched {events} deletes")
+
+    def test_stalled_commit(self) -> None:
+        """Small deletes and leases pass a cleanup and a large lease that wait for a follower's commit."""
+        old, leader, follower = self.start_mixed()
+        self.load_namespace(2344)
+        with ExitStack() as stall:
+            self.remove_shop()
+            self.stall_commit(follower, stall)
+            self.wait_until(lambda: "are compacted early" in leader.log(), "the end of the room")
+            with Bystander(self.nodes, leader.url):
+                for prefix, writes in (("large/", 8), ("small/", 4)):
+                    self.load(prefix, writes, lease=self.call(leader, "POST", "/v1/leases", {"ttl": 15}).json["lease"])
+                revision = leader.status(60)["revision"]
+                time.sleep(20)
+            path = f"/v1/watch?prefix=small/&filter=delete&from_revision={revision}&poll=60"
+            events = self.call(old, "GET", path).json["events"]
+            self.assertEqual((len(events), len({each["kv"]["mod_revision"] for each in events})), (4 * SMALL_KEYS, 1))
+            self.assertEqual(self.call(old, "GET", "/v1/kv?prefix=large/&count_only=true").json["count"], 1024)
+            self.report("stalled")
+        self.make_leader(old)  # it ends the cleanup, with the reports of this program
+        self.wait_for_keys(0)
+        self.assert_same_state(self.nodes)
+        self.assertNotIn("Traceback", "".join(node.log() for node in self.nodes))
+        self.report("deleted")
+
+    def test_sum_of_small_deletes(self) -> None:
+        """Small deletes that together exceed the limit pass a follower's stalled commit, and kill no node."""
+        old, leader, follower = self.start_mixed()
+        self.load("data/", writes := 3600)
+
+        def delete(number: int) -> None:
+            self.call(leader, "DELETE", f"/v1/kv?start=data/{number:06}&end=data/{number + 4:06}")
+
+        with ThreadPoolExecutor(8) as pool, ExitStack() as stall, Bystander(self.nodes, leader.url):
+            deleted = pool.map(delete, range(0, writes, 4))
+            self.stall_commit(follower, stall)
+            list(deleted)
+        self.wait_for_keys(0)
+        self.assert_same_state([old, leader, follower])
+        self.report("deleted")
+
+
+class UpgradeTests(DeletesTestCase):
     def test_left_dying(self) -> None:
         """A node that the earlier release kills at each start, by the keys of a removed namespace, survives."""
         node = self.make_node(limits={"maxMemoryBytes": LIMIT_MIB * MIB}, engine="rocksdb", **TIMING)
@@ -198,7 +303,9 @@ class UpgradeTests(DeletesTestCase):
         self.make_leader(old)
         self.load_namespace(500)
         self.make_leader(new)
-        self.remove_shop()
+        with Bystander(self.nodes):
+            self.remove_shop()
+            self.wait_for_keys(MOST_KEYS)
         self.wait_for_keys(0)
         self.assertIn("are compacted early", new.log())
         self.restart_with(new, UNBOUNDED_RELEASE)
