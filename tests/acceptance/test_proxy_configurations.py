@@ -217,7 +217,7 @@ class HaproxyTests(ProxyScenarios, FunctionalTestCase):
         self.drop_new_connections()
         follower = next(node for node in self.members if node.control("GET", "/v1/status").json["role"] == "follower")
         follower.signal(signal.SIGSTOP)
-        time.sleep(2.5)
+        time.sleep(4.5)
         follower.signal(signal.SIGCONT)
         time.sleep(12)
         self.assertNotIn("is DOWN", self.proxy.log())
