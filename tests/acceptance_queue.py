@@ -20,6 +20,7 @@ from tests.module_inputs import ModuleInputs
 
 RESULTS = ".acceptance.json"  #: in the checkout, and not in ``_trial_temp``, which trial replaces
 _LONGEST = 10
+_ALONE = {"test_fleet"}  # need two cores, so they run after the others
 
 
 class Record(TypedDict):
@@ -98,7 +99,8 @@ def main(arguments: list[str] | None = None) -> int:
     kept = {name for name, last in records.items() if last["passed"] and last["inputs"] == digests.get(name)}
     due = {name: digest for name, digest in digests.items() if options.all or name not in kept}
     print(f"{len(due)} modules are due; {len(names) - len(due)} have passed with the same inputs", flush=True)
-    run_queue(due, records, options.jobs)
+    run_queue({name: due[name] for name in due if name not in _ALONE}, records, options.jobs)
+    run_queue({name: due[name] for name in due if name in _ALONE}, records, 1)
     print("the longest modules:")
     for name in sorted(names, key=lambda name: -records[name]["seconds"])[:_LONGEST]:
         print(f"{records[name]['seconds']:6.0f} s {records[name]['cpu_seconds']:6.0f} s of CPU  {name}")

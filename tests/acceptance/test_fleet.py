@@ -1,0 +1,124 @@
+"""A thousand Python clients with default settings start together, lose their node, and lose the leader.
+
+The nodes have default settings too. See :mod:`tests.acceptance.fleet_clients` for what each client does.
+All processes share two cores, so that a larger machine is strained too. Nothing else may load these cores.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import signal
+import sys
+import time
+
+from twisted.trial.unittest import SkipTest
+
+from tests.acceptance.bystander import Bystander
+from tests.functional.closed_node import ClosedNodeTestCase
+from tests.functional.processes import PATIENCE_SECONDS, ROOT, Node, free_port
+
+# A blocking client has two threads. Many of them would take the processors from all other processes.
+PROCESSES = [("blocking", 40), *[("asyncio", 200)] * 4, ("twisted", 160)]
+CLIENTS = sum(count for _, count in PROCESSES)
+_EXPECTED_HARM = dict.fromkeys(
+    ("lock: LockNotHeld", "*: RequestTimeout", "*: WriteTimeout"),
+    "While many clients connect at once, calls can time out, and leases and locks can expire.",
+)
+
+
+class FleetTests(ClosedNodeTestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.addCleanup(os.sched_setaffinity, 0, cores := os.sched_getaffinity(0))
+        os.sched_setaffinity(0, sorted(cores)[:2])
+        peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
+        self.members = [self.make_node(name, peers=peers, tls=True) for name in peers]
+        for node in self.members:
+            node.configure(raft={key: node.settings["raft"][key] for key in ("nodeID", "bindAddr", "dataDir", "peers")})
+            node.start()
+        self.wait_ready(*self.members)
+        leader = self.leader(self.members)
+        self.members.sort(key=lambda node: node is leader)  # watches stay at a client's first address
+        self.administer("PUT", "/v1/auth/roles/app", {"grants": [{"prefix": "", "rights": ["read", "write", "lock"]}]})
+        self.administer("PUT", "/v1/auth/users/app", {"roles": ["app"]})
+        self.close_cluster()
+        self.ca = str(self.certs.authority_path)
+
+    def test_direct(self) -> None:
+        """All clients are served after each fault, and only the loss of the leader costs an election."""
+        self.check_fleet(*(node.url for node in self.members))
+
+    def test_haproxy(self) -> None:
+        """The same holds behind HAProxy, which takes no busy node for a dead one."""
+        proxy = self.start_haproxy()
+        self.check_fleet(f"https://127.0.0.1:{proxy.http_port}")
+        self.assertEqual(re.findall(r"raftkv/(\w+) is DOWN", proxy.log()), ["node1", "node3"], proxy.log())
+
+    def start_haproxy(self) -> Node:
+        """Run the shipped file, with the addresses and the path of this test."""
+        if not shutil.which("haproxy"):
+            raise SkipTest("haproxy is not installed")
+        proxy = self.make_node("haproxy")
+        text = (ROOT / "deploy/proxies/haproxy.cfg").read_text().replace("8079", str(proxy.rpc_port))
+        for number, node in enumerate(self.members, 1):
+            text = text.replace(f"node{number}.example:8080", f"127.0.0.1:{node.http_port}")
+        text = text.replace("bind :8080", f"bind 127.0.0.1:{proxy.http_port}").replace("/etc/haproxy/ca.crt", self.ca)
+        (self.folder / "haproxy.cfg").write_text(text)
+        proxy.command, proxy.tls = ("haproxy", "-db", "-f", "haproxy.cfg"), self.members[0].tls
+        proxy.start()
+        self.wait_ready(proxy)
+        return proxy
+
+    def new_token(self) -> str:
+        return self.administer("POST", "/v1/auth/tokens", {"user": "app"})["token"]
+
+    def start_clients(self, flavour: str, count: int, addresses: tuple[str, ...]) -> Node:
+        process = self.make_node(f"{flavour}{len(self.nodes)}")
+        variables = {"ADDRESSES": ",".join(addresses), "TOKEN": self.new_token()}
+        process.wrapper = ("env", *(f"RAFTKV_{name}={value}" for name, value in variables.items()))
+        process.command = (sys.executable, "-m", "tests.acceptance.fleet_clients", flavour, str(count), self.ca)
+        process.start()
+        return process
+
+    def check_fleet(self, *addresses: str) -> None:
+        follower, _, leader = self.members
+        fleet = [self.start_clients(flavour, count, addresses) for flavour, count in PROCESSES]
+        for process in fleet:
+            self.wait_logged(process, "waiting")
+        term = self.status()["term"]
+        with Bystander(self.members, *addresses, expects=_EXPECTED_HARM, ca=self.ca, token=self.new_token()):
+            for process in fleet:
+                process.signal(signal.SIGUSR1)
+            self.check_served("start", term)
+            follower.kill()
+            self.check_served("lost-follower", term)
+            follower.start()
+            self.wait_ready(follower)
+            self.assertEqual(self.status()["term"], term)
+            leader.kill()
+            self.wait_until(lambda: self.status()["leader"] not in (None, leader.name), "another leader")
+            self.check_served("lost-leader", self.status()["term"])
+        won = [int(each) for node in self.members for each in re.findall(r"is leader in term (\d+)", node.log())]
+        self.assertEqual(sum(each > term for each in won), 1, self.logs())
+        for process in fleet:
+            self.assertNotIn("Traceback", process.log())
+
+    def status(self) -> dict:
+        return self.members[1].control("GET", "/v1/status").json
+
+    def check_served(self, stage: str, term: int) -> None:
+        """Check that each client sees a new setting, confirms it, and is registered, without an election."""
+        node, began = self.members[1], time.monotonic()
+        self.wait_until(lambda: node.control("PUT", "/v1/kv/settings/stage", stage).status == 200, "the setting")
+        counts = []
+        while counts != [CLIENTS, CLIENTS]:
+            self.assertLess(time.monotonic() - began, PATIENCE_SECONDS, f"{stage}: served and registered: {counts}")
+            time.sleep(1)
+            counts = [
+                node.control("GET", f"/v1/kv?prefix={prefix}/&count_only=true&consistency=stale").json.get("count")
+                for prefix in (f"seen/{stage}", "services")
+            ]
+        print(f"\n      {stage}: all served after {time.monotonic() - began:.0f} s ", end="")
+        self.assertEqual(self.status()["term"], term, self.logs())
