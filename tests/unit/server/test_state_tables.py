@@ -53,7 +53,8 @@ GROWING = {
     ),
     # max_leases; their keys count as records
     "leases": Table(
-        "Leases._by_number Leases._by_owner Leases._counts Leases.deadlines Leases._keys Leases._ordered Leases.owners",
+        "Leases._by_number Leases._by_owner Leases._counts Leases.deadlines Leases._keys Leases._ordered "
+        "Leases._ordered_bytes Leases.owners",
         lambda n: [c.grant(HOUR_MS), c.put(_name(n), b"", ttl_ms=HOUR_MS)],
     ),
     # max_locks and max_lock_bytes; the value of a candidate counts against max_bytes
