@@ -112,6 +112,7 @@ class TransactionExecution:
         self._is_logged = read_revision is None
         self._revision = self._oldest_read = read_revision or 0
         self._read_bytes = 0
+        self._has_counted = False
         self._written: set[bytes] = set()  # without the keys of deleted ranges
         self._attached: list[tuple[bytes, int]] = []  # keys and leases of the puts that name one
         self._has_deleted_range = False
@@ -352,7 +353,9 @@ class TransactionExecution:
         if revision:
             self._check_revision(revision)
         revision = revision or self._revision
-        count = yield from self._count(start, end, revision)
+        # A mutex of etcd reads one short range. At the full price, a turn would accept more of them than it applies.
+        is_free, self._has_counted = not (self._has_counted or flags & COUNT_ONLY), True
+        count = yield from self._count(start, end, revision, 0 if is_free else _COUNT_KEYS)
         if flags & COUNT_ONLY:
             return (RANGE, (), count, None)
         if flags & COMPLETE:
@@ -367,10 +370,11 @@ class TransactionExecution:
         self._count_read(sum([len(key) + len(record[0]) for key, record in items]))
         return (RANGE, tuple(items), count, place)
 
-    def _count(self, start: bytes, end: bytes, revision: int) -> Steps[int]:
+    def _count(self, start: bytes, end: bytes, revision: int, price_keys: int) -> Steps[int]:
         count = yield from ranges.count(self._records, start, end or None, revision, self._budget)
         self._budget.note_reads(self._records.read_work)
-        yield from self._budget.spend(_COUNT_KEYS + count // _COUNTED_AS_KEY)
+        self._budget.note_unsplit(_COUNT_KEYS - price_keys)
+        yield from self._budget.spend(price_keys + count // _COUNTED_AS_KEY)
         return count
 
     def _page(

@@ -41,6 +41,20 @@ def visible(store: Store) -> tuple[Any, ...]:
     )
 
 
+class ShortRangeTests(SynchronousTestCase):
+    def test_one_step(self) -> None:
+        """A step takes 80 transactions with a short range, but not any number, nor as many counts or further ranges."""
+        owner, count = c.sorted_range(b"a", b"b", 1), c.range_of(b"a", b"b", 1, c.COUNT_ONLY)
+        for operations, times, fits in (
+            ([owner], 80, True),
+            ([owner], 200, False),
+            ([count], 80, False),
+            ([owner] * 2, 40, False),
+        ):
+            payload = c.pack_batch(0, 0, [c.transaction([], operations, [])] * times)
+            self.assertEqual(Store().begin(1, payload) is not None, fits, (operations, times))
+
+
 class RandomLogTests(SynchronousTestCase):
     def test_as_earlier_releases(self) -> None:
         """Results, digests and snapshots are those of revision fb1ed04, which applies each entry at once."""
