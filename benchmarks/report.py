@@ -24,16 +24,16 @@ _Row = tuple[str, str, str]  # workload, figure, and raftkv's interface
 
 #: The table of the manual.
 PAGE_ROWS: Final[Mapping[_Row, str]] = {
-    ("python-set", "p50_ms", ""): "one `client.set`, beside a bare put",
-    ("put-1", "p50_ms", ""): "one put on the RPC port, beside gRPC",
+    ("python-set", "p50_ms", ""): "one `client.set`, compared with a bare put",
+    ("put-1", "p50_ms", ""): "one put on the RPC port, compared with gRPC",
     ("mix-50", "swap_p50_ms", ""): "a swap in the mix at 50 requests a second",
     ("mix-2000", "swap_p50_ms", ""): "a swap in the mix at 2,000",
     ("mix-500", "keepalive_p50_ms", ""): "a keepalive in the mix at 500",
     ("mix-500", "cpu_us", ""): "CPU time of a request in the mix at 500",
     ("lock", "cycle_p50_ms", ""): "take and release a free lock of etcd's API",
-    ("python-etcd3gw", "cycle_p50_ms", ""): "`with client.lock()`, beside that of etcd3gw",
-    ("python-lock", "cycle_p50_ms", ""): "`with client.lock()`, beside two bare calls on a shared lease",
-    ("python-hand-over", "cycle_p50_ms", ""): "hand a lock over among ten Python clients, beside bare calls",
+    ("python-etcd3gw", "cycle_p50_ms", ""): "`with client.lock()`, compared with that of etcd3gw",
+    ("python-lock", "cycle_p50_ms", ""): "`with client.lock()`, compared with two bare calls on a shared lease",
+    ("python-hand-over", "cycle_p50_ms", ""): "hand a lock over among ten Python clients, compared with bare calls",
     ("past", "cpu_us", ""): "CPU time to read 1,000 keys, 50 versions ago",
     ("http-put-64", "per_second", "POST /set"): "`POST /set` on 64 connections",
     ("grpc-cas-64", "per_second", ""): "swaps over gRPC, 64 at a time",

@@ -190,7 +190,7 @@ class ShownTests(SynchronousTestCase):
         self.assertEqual(
             report.page([rate, delay]).replace("\u00a0", " ").splitlines()[2:],
             [
-                "| one put on the RPC port, beside gRPC | 1.0 ms | 0.50 ms | 0.50 | etcd |",
+                "| one put on the RPC port, compared with gRPC | 1.0 ms | 0.50 ms | 0.50 | etcd |",
                 "| reads and writes from 50 Python threads † | 1,400/s | 1,100/s | 1.3 | raftkv |",
                 "",
                 "Measured on 2 cores (P), Python 3 (O), raftkv 1, etcd 3.5.1. Rows with †: 2 cores (Q), Python 3 (O), "
