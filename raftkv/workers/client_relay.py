@@ -121,7 +121,7 @@ class ClientRelay(Protocol):
             (self.transport.resumeProducing if should_read else self.transport.pauseProducing)()
 
     def on_confirm(self, size_bytes: int) -> None:
-        """The node has processed this much input, and wants more."""
+        """The node has processed or expects this much input, and wants more."""
         self._unconfirmed_bytes -= size_bytes
         self._choose_to_read()
 

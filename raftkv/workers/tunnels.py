@@ -23,6 +23,7 @@ from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, OUTPUT_WINDOW_BYTES, 
 _DRAINS_PER_BUFFER: Final = 4  # asks early, so that a client that keeps up is not paused
 _SHARED_WINDOWS: Final = 4  # of the largest size, that the tunnels of a link may fill together
 _RELAYED_DIVISOR: Final = 8  # of the account's share for responses, for those of all links
+_ADVANCE_BYTES: Final = 4 * 1024 * 1024  # of bodies, that the tunnels of a link may confirm before they arrive
 
 
 class Tunnel:
@@ -53,7 +54,7 @@ class Tunnel:
         self._peer = peer
         self._host = host
         self._is_reading = True
-        self._unconfirmed_bytes = 0
+        self._unconfirmed_bytes = 0  # negative after a confirmation in advance
         self._producer: IPushProducer | None = None
         self._is_choked = False
         self._unsent_bytes = 0
@@ -111,6 +112,8 @@ class Tunnel:
 
     def _pass_on(self, data: bytes) -> None:
         if not self.disconnecting:
+            if self._unconfirmed_bytes < 0:
+                self._link.spare_input_bytes += min(len(data), -self._unconfirmed_bytes)
             self._unconfirmed_bytes += len(data)
             self.connection.dataReceived(data)
             self._confirm()
@@ -124,8 +127,13 @@ class Tunnel:
 
     def _confirm(self) -> None:
         if self._is_reading and self._unconfirmed_bytes >= INPUT_WINDOW_BYTES // 2:
-            self.send("confirm", self._unconfirmed_bytes)
-            self._unconfirmed_bytes = 0
+            # Otherwise each window of a large body would wait in the link, after the requests of all other clients.
+            advance_bytes = (
+                0 if self.disconnecting else min(self.connection.missing_bytes, self._link.spare_input_bytes)
+            )
+            self._link.spare_input_bytes -= advance_bytes
+            self.send("confirm", self._unconfirmed_bytes + advance_bytes)
+            self._unconfirmed_bytes = -advance_bytes
 
     # -- output -------------------------------------------------------------------------------------------------------
 
@@ -209,6 +217,7 @@ class Tunnel:
         self.disconnecting, self.backlog, self._producer = True, None, None
         self._drained_bytes = 0
         self._borrow(0)
+        self._link.spare_input_bytes += max(-self._unconfirmed_bytes, 0)
         del self._link.connections[self.number]
         self._link.scheduler.run(self._report_lost)
 
@@ -222,12 +231,14 @@ class TunnelLink(LinkEnd[Tunnel]):
 
     :ivar backlogged: the tunnels that wait for room in the link.
     :ivar spare_bytes: how much more output its tunnels may have on the way, beyond their ``bufferSize``.
+    :ivar spare_input_bytes: how much more input they may confirm in advance.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
         super().__init__(clock)
         self.backlogged: deque[Tunnel] = deque()
         self.spare_bytes = _SHARED_WINDOWS * OUTPUT_WINDOW_BYTES
+        self.spare_input_bytes = _ADVANCE_BYTES
         self._last_number = 0
 
     def open_tunnel(self, site: ApiSite, peer: IAddress, host: IAddress) -> None:

@@ -321,6 +321,11 @@ class HttpConnection(Protocol):
         """Whether the client does not read its responses."""
         return self._is_choked
 
+    @property
+    def missing_bytes(self) -> int:
+        """How much of the present request's body is certain to follow."""
+        return 0 if self._body is None else self._body.missing_bytes
+
     # -- time ---------------------------------------------------------------------------------------------------------
 
     def _wait(self, seconds: float, expired: Callable[[], None]) -> None:

@@ -179,6 +179,11 @@ class IncomingBody:
         self._limit = limit
         self._decoder = ChunkedDecoder() if length is None else None
 
+    @property
+    def missing_bytes(self) -> int:
+        """How much is certain to follow; 0 for a chunked body."""
+        return 0 if self._length is None else self._length - len(self.data)
+
     def read(self, data: bytes, position: int) -> tuple[int, bool]:
         """Read the part of the body that is in ``data[position:]``.
 

@@ -82,6 +82,32 @@ class TunnelTests(SynchronousTestCase):
         self.assertEqual(client.value(), plain.received())
         self.assertGreater(server.operations, 20)
 
+    def taken_at_once(self) -> tuple[ClientSocket, int]:
+        """Begin a large put; return how much more the worker then reads without a reply from the node."""
+        data = request("PUT", "/v1/kv/k", body=bytes(MIB))
+        (client,) = self.send(data[: 2**16])
+        client.send(data[2**16 :])
+        return client, len(data) - 2**16 - len(client.unread)
+
+    def test_large_body_queues_once(self) -> None:
+        """The rest of a body waits for no further reply, which would queue behind the requests of all other clients."""
+        self.start()
+        for _ in range(8):  # more than fit at a time
+            client, taken_bytes = self.taken_at_once()
+            self.assertGreater(taken_bytes, MIB - 2**16)
+            self.assertEqual(self.statuses(client), [200])
+
+    def test_stalled_bodies(self) -> None:
+        """The sum of such bodies is bounded. Beyond it, a put is served window by window, until others leave."""
+        self.start()
+        stalled = self.send(*[request("PUT", "/v1/kv/k", body=bytes(MIB))[: 2**16]] * 8)
+        client, taken_bytes = self.taken_at_once()
+        self.assertLessEqual(taken_bytes, 2**17)
+        self.assertEqual(self.statuses(client), [200])
+        for each in stalled:
+            each.hang_up()
+        self.assertGreater(self.taken_at_once()[1], MIB - 2**16)
+
     def test_browsers(self) -> None:
         """The node sees the headers of a browser, whose Host and Origin it checks."""
         server = self.start()
