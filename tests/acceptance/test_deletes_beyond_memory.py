@@ -154,8 +154,9 @@ class AllWaysTests(DeletesTestCase):
             self.report(f"filled, with {len(leases)} leases")
             self.assertIn("lease_keys_nearly_full", self.alarms(first))
         time.sleep(LEASE_SECONDS / 2)
+        large_lease = "When a lease of that size ends, other requests and expiries can wait for several seconds."
         with (
-            Bystander(self.nodes),
+            Bystander(self.nodes, expects={"expiry: Late": large_lease}),
             self.repeating(write_other, 0.1),
             self.repeating(self.start_mirror, 1),
             ThreadPoolExecutor(8) as pool,
