@@ -57,4 +57,5 @@ def use_running_time(case: SynchronousTestCase) -> None:
     case.patch(time, "monotonic", clock.seconds)
     case.patch(time, "sleep", clock.sleep)
     if hasattr(time, "clock_gettime"):
-        case.patch(time, "clock_gettime", lambda which: clock.seconds())
+        real, wall = time.clock_gettime, time.CLOCK_REALTIME
+        case.patch(time, "clock_gettime", lambda which: real(which) if which == wall else clock.seconds())
