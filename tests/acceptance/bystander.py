@@ -171,12 +171,13 @@ class Bystander:
 
     def _let_lease_expire(self) -> None:
         prefix, asked = f"{PREFIX}leased/", time.monotonic()
-        lease = self._client.grant_lease(_LEASE_SECONDS).id
-        end = time.monotonic() + _LEASE_SECONDS
+        end = asked + _LEASE_SECONDS
         try:
+            lease = self._client.grant_lease(_LEASE_SECONDS).id
+            end = time.monotonic() + _LEASE_SECONDS
             for part in "ab":
                 self._put_batch(prefix + part, lease)
-        except LeaseNotFound:  # a write may take longer than this short lease
+        except LeaseNotFound:  # a write, or a repeated grant, may take longer than this short lease
             if time.monotonic() < asked + _LEASE_SECONDS:
                 raise
         time.sleep(max(end - time.monotonic(), 0))
