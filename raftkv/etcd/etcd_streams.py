@@ -222,7 +222,9 @@ class _Renewals:
         arrived, self._arrived = self._arrived, []
         if len(self._leases) < 2:
             self._leases.update(islice(set(arrived), 2))
-        self._renew([*zip(arrived, repeat(1))])
+        # Go's client repeats a late keepalive twice a second. If each cost a command, a busy node would fall further
+        # behind. With several leases, merging would change the order of the responses.
+        self._renew([(arrived[0], len(arrived))] if len(self._leases) == 1 else [*zip(arrived, repeat(1))])
 
     def _repeat_refused(self) -> None:
         refused, self._refused, self._repeat = self._refused, Counter(), None

@@ -19,6 +19,8 @@ UNTIMED_STEPS: Final = 32  #: between two turns that are timed, so that a quiet 
 TURN_STEPS: Final = 256  #: also bounds the work that steps leave to the end of their turn, such as sending
 TURN_SECONDS: Final = 0.02
 SPARED_REQUESTS: Final = 4  #: of one read in a lane with a strict order, whose wait is no reason to refuse them
+LATE_RENEWAL_SECONDS: Final = 1.0  #: after this wait in their lane, keepalives overtake the calls on their connections
+POSTPONED_STEPS: Final = 4  #: such calls that still begin in each turn
 
 Step = Callable[[], object]
 _Item = TypeVar("_Item")
@@ -32,6 +34,7 @@ class Lane(IntEnum):
     REMAINDERS = 2  #: further reads of a request or a handshake that has had its turn
     ARRIVALS = 3  #: new connections, and their handshakes
     REQUESTS = 4  #: events of all other connections
+    POSTPONED = 5  #: calls that were read while renewals were late
 
 
 _MAX_SHARES: Final = {Lane.OUTPUT: 1, Lane.RENEWALS: 2}
@@ -91,7 +94,7 @@ class Scheduler:
     @property
     def waiting_requests(self) -> int:
         """The number of connections whose input waits. Those that renew leases have other requests too."""
-        return len(self._lanes[Lane.REQUESTS]) + len(self._lanes[Lane.RENEWALS])
+        return sum(len(self._lanes[lane]) for lane in (Lane.REQUESTS, Lane.RENEWALS, Lane.POSTPONED))
 
     def count_request(self) -> float:
         """Count a request of the running step, and return the wait for which it may be refused.
@@ -191,6 +194,9 @@ class Scheduler:
         queue, count, now = self._lanes[lane], 0, self._seconds()
         late_seconds = (lane is Lane.REQUESTS and self.max_wait_seconds()) or inf
         spared_requests = 0 if lane is Lane.REQUESTS else SPARED_REQUESTS
+        renewals = self._lanes[Lane.RENEWALS]
+        if lane is Lane.POSTPONED and renewals and now - renewals[0][0] > LATE_RENEWAL_SECONDS:
+            max_steps = POSTPONED_STEPS
         while queue and (not count or (count < max_steps and now <= ends)):
             # A refusal costs half as much as a small request. In strict order, there may be time for nothing else.
             takes_newest = count % 3 and now - queue[0][0] > late_seconds

@@ -37,7 +37,7 @@ from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
 from raftkv.http2.http2_session import PIECE_BYTES, Http2Session, Http2Stream
 from raftkv.reading.turn_budget import TurnBudget
-from raftkv.transport.scheduler import Lane, Place
+from raftkv.transport.scheduler import LATE_RENEWAL_SECONDS, Lane, Place
 from raftkv.web.etcd_gateway import HTTP_STATUSES
 from raftkv.web.http.exchange import READING_METHODS, Exchange, HttpResponse
 from raftkv.web.http_api import Api
@@ -105,6 +105,7 @@ class CallHost(Protocol):
     :ivar encoded_bytes: of the long responses that are being encoded.
     :ivar records_at_once: a response with more is encoded in steps; 0 while much output waits.
     :ivar interrupted: the call that has more messages than fitted into the last turn.
+    :ivar postponed: begins the call that waits for the keepalives of other connections.
     :ivar refuses_waits: whether it begins no call that may never end, since the server is stopping.
     :ivar is_closed: whether it has stopped serving. The socket may still be open.
     """
@@ -122,10 +123,15 @@ class CallHost(Protocol):
     encoded_bytes: int
     records_at_once: int
     interrupted: GrpcCall | None
+    postponed: Callable[[], None] | None
     refuses_waits: bool
     is_closed: bool
 
     def check_turn(self) -> None: ...
+
+    def postpone(self, begin: Callable[[], None]) -> None: ...
+
+    def begin_postponed(self) -> None: ...
 
     def flush(self) -> None: ...
 
@@ -398,11 +404,17 @@ class GrpcCall(Http2Stream):
         self._arrived, self._request_bytes = connection.received_seconds, len(message)
         connection.incomplete_bytes -= self._counted_bytes
         self._counted_bytes = 0
+        if connection.postponed is not None:
+            connection.begin_postponed()
         refuses, passes = connection.api.overload.refuses, partial(self._is_release, message)
         if not passes_overload(self.route, message) and refuses(id(connection), 1, connection.waited_seconds, passes):
             self._finish(_OVERLOADED, HTTP_STATUSES[codes.RESOURCE_EXHAUSTED])
         elif len(message) <= SMALL_REQUEST_BYTES:
-            self._call(message)
+            is_late = connection.api.scheduler.waited_seconds > LATE_RENEWAL_SECONDS
+            if is_late and connection.place.lane is Lane.RENEWALS and not passes_overload(self.route, message):
+                connection.postpone(partial(self._call_unless_over, message))
+            else:
+                self._call(message)
         else:
             abandon = connection.etcd.admit_large(self.route, len(message), self._context, partial(self._call, message))
             if not self._is_over and self._abandon is None:
@@ -411,6 +423,10 @@ class GrpcCall(Http2Stream):
 
     def _is_release(self, message: bytes) -> bool:
         return is_release(self._method, message, self._method.request.decode, self._connection.limits)
+
+    def _call_unless_over(self, message: bytes) -> None:
+        if not self._is_over:
+            self._call(message)
 
     def _call(self, message: bytes, refusal: EtcdError | None = None) -> None:
         if refusal is not None:

@@ -27,7 +27,7 @@ from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session
 from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import SHORTAGE
-from raftkv.transport.scheduler import place_of
+from raftkv.transport.scheduler import Lane, place_of
 from raftkv.transport.sending import limit_silence, send_at_once
 from raftkv.web.http.grpc_call import STEP_BYTES, STOPPED, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
@@ -82,6 +82,8 @@ class GrpcConnection(Protocol):
         # input
         self.incomplete_bytes = 0
         self.interrupted: GrpcCall | None = None
+        self.postponed: Callable[[], None] | None = None
+        self._has_step = False  # in the lane for that call
         self._counted_bytes = 0  # in the total of the site
         self._is_reading = True
         self.waited_seconds = 0.0
@@ -180,6 +182,26 @@ class GrpcConnection(Protocol):
         """Leave the remaining input to the next turn if this one is used up: one read can hold 10,000 requests."""
         if self._seconds() - self.received_seconds > TURN_SECONDS:
             self.session.is_paused = True
+
+    def postpone(self, begin: Callable[[], None]) -> None:
+        """Let a call wait while keepalives are late, since reading it takes a fraction of the time of serving it.
+
+        The next call of this connection ends the wait, so calls keep their order and do not pile up.
+        """
+        self.postponed = begin
+        if not self._has_step:
+            self._has_step = True
+            self.api.scheduler.add(self._take_step, Lane.POSTPONED)
+
+    def _take_step(self) -> None:
+        self._has_step = False
+        self.begin_postponed()
+
+    def begin_postponed(self) -> None:
+        """Begin the call that waits, if there is one."""
+        begin, self.postponed = self.postponed, None
+        if begin is not None and not self.is_closed:
+            begin()
 
     def flush_soon(self) -> None:
         """Send the output together with the other responses of this turn."""

@@ -101,7 +101,13 @@ MUTANTS = (
     _mutant(
         "burst-of-lease-holders-is-refused",
         "A burst is no overload, also on connections that renew leases.",
-        Edit(SCHEDULER, " + len(self._lanes[Lane.RENEWALS])", ""),
+        Edit(SCHEDULER, "Lane.REQUESTS, Lane.RENEWALS, ", "Lane.REQUESTS, "),
+        "tests.unit.transport.test_scheduler",
+    ),
+    _mutant(
+        "calls-delay-late-keepalives",
+        "While keepalives are late, few postponed calls begin.",
+        Edit(SCHEDULER, "max_steps = POSTPONED_STEPS", "pass"),
         "tests.unit.transport.test_scheduler",
     ),
     _mutant(

@@ -246,6 +246,17 @@ class KeepaliveTests(BatchTestCase):
         self.assertCountEqual([(each.ID, each.TTL) for each in stream.responses], expected)
         self.assertEqual((self.sizes, stream.ends), ([8, 1], [None]))
 
+    def test_repeats(self) -> None:
+        """The repeats of a late keepalive share one command, and each gets a response."""
+        self.call("LeaseGrant", ID=1, TTL=100)
+        stream = self.open("LeaseKeepAlive")
+        self.sizes.clear()
+        for _ in range(5):
+            stream.request(ID=1)
+        stream.requests.half_close()
+        self.wait(lambda: stream.ends)
+        self.assertEqual((self.sizes, [each.TTL for each in stream.responses]), ([1], [100] * 5))
+
     def test_during_long_command(self) -> None:
         """Then each is written alone, so that a lease that has ended does not delay the responses for the others."""
         self.call("LeaseGrant", ID=1, TTL=100)

@@ -6,6 +6,7 @@ import json
 from functools import partial
 
 from raftkv.access.overload import overload_error
+from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.http2.http2_frames import PING
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
@@ -244,6 +245,66 @@ class ManyConnectionsTests(ServedClusterTestCase):
         self.assertEqual((held_bytes(), tunnel.connection.is_idle), (len(data), False))
         self.advance(0.1)
         self.assertEqual((self.node.replica.state().get(b"k")[0], held_bytes()), (b"2", 0))
+
+
+class LateKeepaliveTests(ServedClusterTestCase):
+    """Two gRPC clients renew leases on the connections of their other calls."""
+
+    size = 1
+    is_closed = False
+
+    def setUp(self):
+        super().setUp()
+        self.node.api.access_log = False
+        self.expect(200, "PUT /v1/kv/k", body=b"v")
+        self.first, self.second, self.served = GrpcClient(self.node), GrpcClient(self.node), []
+        for client in (self.first, self.second):
+            client.call(LEASE + "LeaseKeepAlive", ID=1)
+        self.advance(0.1)
+        call = EtcdApi.call
+
+        def record(api, method, request, *more):
+            self.served.append(request.key)
+            return call(api, method, request, *more)
+
+        self.patch(EtcdApi, "call", record)
+
+    def read_after(self, seconds, *sends):
+        """Return the keys of the calls in the order of their service, and ``None`` for the read of a last keepalive."""
+        self.node.clock.pause()
+        for send in (*sends, partial(self.served.append, None)):
+            self.node.api.scheduler.add(send, Lane.RENEWALS)
+        self.advance(seconds)
+        self.node.clock.resume()
+        self.advance(0.1)
+        return self.served
+
+    def test_short_wait(self):
+        """Usually, a call is served when it is read."""
+        self.assertEqual(self.read_after(0.9, partial(self.first.call, PUT, key=b"a")), [b"a", None])
+
+    def test_long_wait(self):
+        """Late keepalives overtake a write, but not a health check. The write is answered."""
+        sends = partial(self.first.call, PUT, key=b"a"), partial(self.second.call, KV + "Range", key=b"health")
+        self.assertEqual(self.read_after(2, *sends), [b"health", None, b"a"])
+        self.first.exchange()
+        self.assertEqual([*self.first.streams.values()][-1].status, (0, ""))
+
+    def test_order(self):
+        """Only the last call of a connection waits."""
+        sends = [partial(self.first.call, PUT, key=key) for key in (b"a", b"b", b"c")]
+        self.assertEqual(self.read_after(2, *sends), [b"a", b"b", None, b"c"])
+
+    def test_client_leaves(self):
+        """A call is dropped if it is cancelled during the wait, or if its connection ends."""
+
+        def leave():
+            self.first.h2.reset_stream(self.first.call(PUT, key=b"a").number)
+            self.first.exchange()
+            self.second.call(PUT, key=b"b")
+            self.second.connection.connectionLost(None)
+
+        self.assertEqual(self.read_after(2, leave), [None])
 
 
 class UnreadCallTests(GrpcTestCase):

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.access.overload import OverloadControl
 from raftkv.config import Limits
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.transport.scheduler import TURN_SECONDS, TURN_STEPS, UNTIMED_STEPS, Lane, Place, Scheduler
+from raftkv.transport.scheduler import POSTPONED_STEPS, TURN_SECONDS, TURN_STEPS, UNTIMED_STEPS, Lane, Place, Scheduler
 
 
 class SchedulerTests(SynchronousTestCase):
@@ -55,6 +55,15 @@ class SchedulerTests(SynchronousTestCase):
         self.add(Lane.REQUESTS, 1)
         self.turn()
         self.assertFalse(self.scheduler.must_wait())
+
+    def test_postponed_calls(self):
+        """They get a few steps in each turn while renewals are late, and otherwise their share."""
+        self.add(Lane.RENEWALS, 2 * TURN_STEPS)
+        self.add(Lane.POSTPONED, 2 * TURN_STEPS)
+        self.assertEqual(self.turn().count(Lane.POSTPONED), TURN_STEPS // 2)
+        self.now += 2
+        counts = [self.turn().count(Lane.POSTPONED) for _ in range(4)]
+        self.assertEqual(counts, [POSTPONED_STEPS, POSTPONED_STEPS, TURN_STEPS // 2, TURN_STEPS - 2 * POSTPONED_STEPS])
 
     def test_time(self):
         """A long turn takes no further steps."""
@@ -125,7 +134,7 @@ class SchedulerTests(SynchronousTestCase):
         self.add(Lane.REQUESTS, 1)
         for lane in (Lane.ARRIVALS, Lane.RENEWALS):
             self.scheduler.add_event(partial(self.step, lane), Place(lane, expects_remainder=True))
-        self.assertEqual({*self.turn()}, {*Lane} - {Lane.OUTPUT})
+        self.assertEqual({*self.turn()}, {*Lane} - {Lane.OUTPUT, Lane.POSTPONED})
 
     def test_error(self):
         """An error reaches the reactor, and the other steps run in the next turn."""
