@@ -16,6 +16,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
@@ -53,6 +54,7 @@ class ForkedTwistd:
         self.args = ["twistd", *arguments]
         self.returncode: int | None = None
         self._pid: int | None = None
+        self._pid_lock, self._status_lock = threading.Lock(), threading.Lock()  # only one thread may read each line
         reading, writing = os.pipe()
         self._reports = os.fdopen(reading, "rb", buffering=0)  # a line with the pid, and one with the exit status
         with output.open("ab") as log:
@@ -63,10 +65,11 @@ class ForkedTwistd:
     @property
     def pid(self) -> int:
         """Read at its first use, so that the parents of a cluster import side by side."""
-        if self._pid is None:
-            line = self._reports.readline()
-            assert line, "the parent of the nodes has ended; RAFTKV_REAL_STARTS=1 shows the error in the node's log"
-            self._pid = int(line)
+        with self._pid_lock:
+            if self._pid is None:
+                line = self._reports.readline()
+                assert line, "the parent of the nodes has ended; RAFTKV_REAL_STARTS=1 shows the error in a node's log"
+                self._pid = int(line)
         return self._pid
 
     def poll(self) -> int | None:
@@ -75,14 +78,23 @@ class ForkedTwistd:
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
+        pid = self.pid
+        if self._status_lock.acquire(timeout=-1 if timeout is None else timeout):
+            try:
+                self._read_status(timeout)
+            finally:
+                self._status_lock.release()
         if self.returncode is None:
-            pid, ended = self.pid, select.poll()
-            ended.register(self._reports)
-            if not ended.poll(timeout and timeout * 1000):
-                raise subprocess.TimeoutExpired(f"twistd with pid {pid}", timeout)
-            with self._reports:
-                self.returncode = int(self._reports.readline())
+            raise subprocess.TimeoutExpired(f"twistd with pid {pid}", timeout)
         return self.returncode
+
+    def _read_status(self, timeout: float | None) -> None:
+        if self.returncode is None:
+            ended = select.poll()
+            ended.register(self._reports)
+            if ended.poll(timeout and timeout * 1000):
+                with self._reports:
+                    self.returncode = int(self._reports.readline())
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.functional.forked_nodes import can_fork
@@ -25,3 +26,14 @@ class ForkTests(FunctionalTestCase):
         killed.kill()
         self.assertEqual(killed.wait(), -signal.SIGKILL)
         self.assertRaises(subprocess.TimeoutExpired, running.wait, 0.01)
+
+    def test_threads(self) -> None:
+        """Several threads can ask for the pid and the exit status at once."""
+        node = self.make_node()
+        node.start()
+        pool = ThreadPoolExecutor(4)
+        self.addCleanup(pool.shutdown, wait=False)
+        self.assertEqual(len(set(pool.map(lambda _: node.process.pid, range(4), timeout=30))), 1)
+        statuses = [pool.submit(node.wait) for _ in range(4)]
+        node.kill()
+        self.assertEqual({each.result() for each in statuses}, {-signal.SIGKILL})
