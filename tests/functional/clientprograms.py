@@ -94,7 +94,7 @@ def interrupted() -> Any:
     reads = [0, 0, 0]
 
     def read(number: int) -> None:
-        while time.monotonic() < until:
+        while time.monotonic() < until or not reads[number]:
             client.get("calls")
             reads[number] += 1
 

@@ -49,9 +49,10 @@ class MixedTests(MixedClusterTestCase):
         self.assert_same_state(nodes)
 
         self.make_leader(old)
-        headers, end = self.log_in(other)
+        asked = time.time()
+        headers, _ = self.log_in(other)
         self.wait_until(lambda: not self.works(other, headers), "the end of the token")
-        self.assertGreater(time.time(), end - TTL_SECONDS / 2)  # the first renewal is tried after a quarter
+        self.assertGreater(time.time() - asked, TTL_SECONDS / 2)  # the first renewal is tried after a quarter
 
         self.restart_with(new, SECOND_RELEASE)
         self.assertEqual([node.status()["feature_level"] for node in nodes], [2] * 3)

@@ -212,14 +212,14 @@ class WaitTests(KeyValueTestCase):
         released.
         """
         began = time.monotonic()
-        lease = self.ask(self.first, "POST", "/v1/leases", {"ttl": 4})["lease"]
+        lease = self.ask(self.first, "POST", "/v1/leases", {"ttl": 10})["lease"]
         self.ask(self.followers[0], "PUT", f"/v1/kv/a?lease={lease}", b"x")
         token = self.ask(self.followers[0], "POST", "/v1/locks/l", {"lease": lease})["token"]
         waits = Waiting(self.followers[1], "/v1/locks/l", {"ttl": 60, "wait": 60})
         self.waiting(self.followers[0], "l", 1)
         self.first.kill()
         answer = waits.answer().json
-        self.assertGreaterEqual(time.monotonic() - began, 4.0)
+        self.assertGreaterEqual(time.monotonic() - began, 10)
         self.assertGreater(answer["token"], token)
         self.ask(self.followers[0], "GET", "/get?key=a", status=404)
         self.ask(self.followers[0], "POST", f"/v1/leases/{lease}/keepalive", status=404)
