@@ -9,6 +9,7 @@ from raftkv.simulation.shrinking import Reduction
 from raftkv.simulation.simulation import run_seed
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Scheduler
+from raftkv.web.http import grpc_call, grpc_connection
 
 
 class ShortTurnTests(SynchronousTestCase):
@@ -33,3 +34,11 @@ class ShortTurnTests(SynchronousTestCase):
         """So do the swaps, ranges and watches of Kubernetes."""
         self.assertEqual(run_kubernetes_seed(0).details, "")
         self.assertGreater(len(self.lanes), 20)
+
+    def test_postponed_calls(self) -> None:
+        """Calls of gRPC give way to keepalives, which are never late in a simulation: its work takes no time."""
+        self.patch(grpc_call, "LATE_RENEWAL_SECONDS", -1.0)
+        self.patch(grpc_connection, "place_of", lambda transport: scheduler.Place(scheduler.Lane.RENEWALS))
+        for seed in (1, 8):
+            self.assertEqual(run_kubernetes_seed(seed).details, "")
+        self.assertGreater(self.lanes.count(scheduler.Lane.POSTPONED), 20)
