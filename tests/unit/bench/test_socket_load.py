@@ -16,6 +16,7 @@ from raftkv.bench.generator_process import LocalMonitor
 from raftkv.bench.load import Load
 from raftkv.bench.measurements import Measurements
 from raftkv.bench.socket_load import CONNECTION_LOST, run_at_rate, run_closed_loop
+from tests.support.running_time import use_running_time
 from tests.unit.bench.scripted_server import Answer, Server, good
 
 
@@ -197,6 +198,8 @@ class FixedRateTests(LoopTestCase):
 
     def test_a_stall_at_the_end_is_not_hidden(self) -> None:
         """A request that was due in time and answered after the end counts, with its latency from the due time."""
+        use_running_time(self)
+        self.patch(time, "perf_counter", time.monotonic)
 
         def stall(server: Server, number: int, message: tuple[object, ...]) -> object:
             if number == 20:
