@@ -137,7 +137,7 @@ planted: $(VENV)/.installed ## Check that the simulator finds a seed for each pl
 mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
 
-bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in 45 idle minutes; needs "make components" and wrk (BENCH="--only put-1 --update")
+bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in an idle hour; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(PIP) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
