@@ -46,7 +46,8 @@ class Place:
 
     :ivar lane: ``None`` if they never wait, like those of a socket without a place.
     :ivar is_waiting: whether an event waits, so that the connection only seems idle.
-    :ivar expects_remainder: whether the next event continues what the last read has left incomplete.
+    :ivar expects_remainder: whether the next event continues what the last read has left incomplete, or a
+        series of health checks.
     """
 
     lane: Lane | None = Lane.REQUESTS

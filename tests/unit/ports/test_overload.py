@@ -180,6 +180,19 @@ class ManyConnectionsTests(ServedClusterTestCase):
         self.assert_late_ones_refused([self.http(each.dataReceived) for each in protocols])
         self.assertEqual([int(each.value().split()[1]) for each in transports], [429] * 10 + [200] * 20)
 
+    def test_repeated_health_check(self):
+        """A proxy's next check overtakes the waiting requests. After another request, the connection waits again."""
+        protocol = self.node.site.buildProtocol(None)
+        place = connect(protocol).place = Place()
+        for target, is_early in (("/health/ready", True), ("/health/ready", True), ("/v1/kv/k", False)):
+            protocol.dataReceived(request("GET", target))
+            self.advance(0.1)
+            served = []
+            self.scheduler.add(partial(served.append, "other"), Lane.REQUESTS, times=30)
+            self.scheduler.add_event(partial(served.append, "next"), place)
+            self.advance(0.1)
+            self.assertEqual(served.index("next"), 0 if is_early else 30)
+
     def test_lease_holders(self):
         """On no path is the single request of a lease holder refused for its wait, which that would not shorten."""
         http, grpc, rpc = self.node.site.buildProtocol(None), GrpcClient(self.node), RpcClient(self.node)
