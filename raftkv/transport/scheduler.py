@@ -21,6 +21,7 @@ TURN_SECONDS: Final = 0.02
 SPARED_REQUESTS: Final = 4  #: of one read in a lane with a strict order, whose wait is no reason to refuse them
 LATE_RENEWAL_SECONDS: Final = 1.0  #: after this wait in their lane, keepalives overtake the calls on their connections
 POSTPONED_STEPS: Final = 4  #: such calls that still begin in each turn
+MAX_WAITING_PROBES: Final = 16  #: further health checks wait like other requests, so that a flood of them gains little
 
 Step = Callable[[], object]
 _Item = TypeVar("_Item")
@@ -31,10 +32,11 @@ class Lane(IntEnum):
 
     OUTPUT = 0  #: responses, and other work that the node has begun
     RENEWALS = 1  #: events of connections that renew leases
-    REMAINDERS = 2  #: further reads of a request or a handshake that has had its turn
-    ARRIVALS = 3  #: new connections, and their handshakes
-    REQUESTS = 4  #: events of all other connections
-    POSTPONED = 5  #: calls that were read while renewals were late
+    PROBES = 2  #: events of connections whose last request was a health check
+    REMAINDERS = 3  #: further reads of a request or a handshake that has had its turn
+    ARRIVALS = 4  #: new connections, and their handshakes
+    REQUESTS = 5  #: events of all other connections
+    POSTPONED = 6  #: calls that were read while renewals were late
 
 
 _MAX_SHARES: Final = {Lane.OUTPUT: 1, Lane.RENEWALS: 2}
@@ -46,13 +48,14 @@ class Place:
 
     :ivar lane: ``None`` if they never wait, like those of a socket without a place.
     :ivar is_waiting: whether an event waits, so that the connection only seems idle.
-    :ivar expects_remainder: whether the next event continues what the last read has left incomplete, or a
-        series of health checks.
+    :ivar expects_remainder: whether the next event continues what the last read has left incomplete.
+    :ivar expects_probe: whether the next event follows a health check.
     """
 
     lane: Lane | None = Lane.REQUESTS
     is_waiting: bool = False
     expects_remainder: bool = False
+    expects_probe: bool = False
 
 
 def place_of(transport: object) -> Place:
@@ -133,6 +136,10 @@ class Scheduler:
         # The shorter one, so that many large requests delay neither a handshake nor a keepalive.
         if place.expects_remainder and len(self._lanes[Lane.REMAINDERS]) < len(self._lanes[lane]):
             lane = Lane.REMAINDERS
+        if place.expects_probe:
+            place.expects_probe = False
+            if len(self._lanes[Lane.PROBES]) < MAX_WAITING_PROBES:
+                lane = Lane.PROBES
         place.is_waiting, place.expects_remainder = True, False
         self.add(step, lane)
 

@@ -129,6 +129,10 @@ class ClientRelay(Protocol):
         """Let further input wait in the lane that the node has chosen for this connection."""
         place_of(self.transport).lane = Lane(lane)
 
+    def on_probe(self) -> None:
+        """The last request was a health check, so the next one may overtake the input of other connections."""
+        place_of(self.transport).expects_probe = True
+
     # -- the node's reply to an offer ---------------------------------------------------------------------------------
 
     def on_answer(self, outcome: Any, common: bytes, staleness: bytes, closing: bytes, counted_bytes: int = 0) -> None:

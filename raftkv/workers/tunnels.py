@@ -115,7 +115,10 @@ class Tunnel:
             if self._unconfirmed_bytes < 0:
                 self._link.spare_input_bytes += min(len(data), -self._unconfirmed_bytes)
             self._unconfirmed_bytes += len(data)
+            self.place.expects_probe = False
             self.connection.dataReceived(data)
+            if self.place.expects_probe:
+                self.send("probe")
             self._confirm()
 
     def pauseProducing(self) -> None:

@@ -546,7 +546,7 @@ class HttpConnection(Protocol):
         if path.endswith(b"/keepalive"):
             place_of(self._tcp).lane = Lane.RENEWALS
         elif path in site.api.probes:  # among late requests, a proxy's next check could wait until the node seems dead
-            place_of(self._tcp).expects_remainder = True
+            place_of(self._tcp).expects_probe = True
         app = site.api.app
         endpoint = app.direct_endpoint(self._method, path) if site.uses_direct_path else None
         if endpoint is not None:

@@ -244,6 +244,16 @@ class ManyConnectionsTests(ServedClusterTestCase):
             self.advance(0.1)
             self.assertIs(client.place.lane, lane)
 
+    def test_health_check_in_worker(self):
+        """A health check lets the next event of its socket overtake in the worker too; other requests do not."""
+        client = MemoryWorker(self.node.site, self.node.clock).accept(ClientSocket(peer=REMOTE))
+        self.advance(0.1)
+        for target, is_early in (("/health/ready", True), ("/health/ready", True), ("/v1/status", False)):
+            client.place = Place()
+            client.send(request("GET", target))
+            self.advance(0.1)
+            self.assertIs(client.place.expects_probe, is_early)
+
     def test_relayed_input(self):
         """Input from a worker that waits in the node keeps its order, counts as memory, and spares its connection."""
         worker = MemoryWorker(self.node.site, self.node.clock)

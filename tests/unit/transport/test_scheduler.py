@@ -11,7 +11,16 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.access.overload import OverloadControl
 from raftkv.config import Limits
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.transport.scheduler import POSTPONED_STEPS, TURN_SECONDS, TURN_STEPS, UNTIMED_STEPS, Lane, Place, Scheduler
+from raftkv.transport.scheduler import (
+    MAX_WAITING_PROBES,
+    POSTPONED_STEPS,
+    TURN_SECONDS,
+    TURN_STEPS,
+    UNTIMED_STEPS,
+    Lane,
+    Place,
+    Scheduler,
+)
 
 
 class SchedulerTests(SynchronousTestCase):
@@ -134,7 +143,15 @@ class SchedulerTests(SynchronousTestCase):
         self.add(Lane.REQUESTS, 1)
         for lane in (Lane.ARRIVALS, Lane.RENEWALS):
             self.scheduler.add_event(partial(self.step, lane), Place(lane, expects_remainder=True))
-        self.assertEqual({*self.turn()}, {*Lane} - {Lane.OUTPUT, Lane.POSTPONED})
+        self.assertEqual({*self.turn()}, {*Lane} - {Lane.OUTPUT, Lane.PROBES, Lane.POSTPONED})
+
+    def test_many_probes(self):
+        """A few health checks overtake small and large requests. The rest of a flood waits like other requests."""
+        self.add(Lane.REMAINDERS, 1000)
+        self.add(Lane.REQUESTS, 1000)
+        for _ in range(100):
+            self.scheduler.add_event(partial(self.step, "probe"), Place(expects_probe=True))
+        self.assertEqual(self.turn().count("probe"), MAX_WAITING_PROBES)
 
     def test_error(self):
         """An error reaches the reactor, and the other steps run in the next turn."""
