@@ -24,6 +24,11 @@ class AddressChangeTests(SynchronousTestCase):
         for what in ("move_all", "exchange", "outdated files"):
             self.assertGreater(counts[what], 1, counts)
 
+    def test_no_founder_left(self) -> None:
+        """A new learner that knows no member's address restarts with one in ``raft.join``, and catches up."""
+        outcome = run_seed(2193400021)
+        self.assertEqual(outcome.failure, "", outcome.details)
+
     def test_same_story(self) -> None:
         """The same seed gives the same run."""
         self.assertEqual(*(run_seed(3, features=["moves"]).digest for _ in range(2)))

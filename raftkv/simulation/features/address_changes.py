@@ -116,7 +116,7 @@ class AddressChanges(WeightedFaultSchedule):
         if set(voters).isdisjoint(cluster.founders):  # whose addresses are the only ones in the files
             self._join_names = voters
         for name in names:
-            if self._files[name] != self._hosts or name in self._join_names:
+            if self._files[name] != self._hosts or self._join_names:
                 cluster.crash(name, power_loss=False)
                 self._files[name] = dict(self._hosts)
                 cluster.start(name)
