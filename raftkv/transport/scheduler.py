@@ -22,6 +22,7 @@ SPARED_REQUESTS: Final = 4  #: of one read in a lane with a strict order, whose 
 LATE_RENEWAL_SECONDS: Final = 1.0  #: after this wait in their lane, keepalives overtake the calls on their connections
 POSTPONED_STEPS: Final = 4  #: such calls that still begin in each turn
 MAX_WAITING_PROBES: Final = 16  #: further health checks wait like other requests, so that a flood of them gains little
+PROBE_STEPS: Final = 2  #: health checks that overtake waiting requests in each turn
 
 Step = Callable[[], object]
 _Item = TypeVar("_Item")
@@ -32,7 +33,7 @@ class Lane(IntEnum):
 
     OUTPUT = 0  #: responses, and other work that the node has begun
     RENEWALS = 1  #: events of connections that renew leases
-    PROBES = 2  #: events of connections whose last request was a health check
+    PROBES = 2  #: events of connections that check the health
     REMAINDERS = 3  #: further reads of a request or a handshake that has had its turn
     ARRIVALS = 4  #: new connections, and their handshakes
     REQUESTS = 5  #: events of all other connections
@@ -49,7 +50,7 @@ class Place:
     :ivar lane: ``None`` if they never wait, like those of a socket without a place.
     :ivar is_waiting: whether an event waits, so that the connection only seems idle.
     :ivar expects_remainder: whether the next event continues what the last read has left incomplete.
-    :ivar expects_probe: whether the next event follows a health check.
+    :ivar expects_probe: whether there was a health check since an event last waited.
     """
 
     lane: Lane | None = Lane.REQUESTS
@@ -205,6 +206,8 @@ class Scheduler:
         renewals = self._lanes[Lane.RENEWALS]
         if lane is Lane.POSTPONED and renewals and now - renewals[0][0] > LATE_RENEWAL_SECONDS:
             max_steps = POSTPONED_STEPS
+        elif lane is Lane.PROBES and self.waiting_requests:
+            max_steps = PROBE_STEPS
         while queue and (not count or (count < max_steps and now <= ends)):
             # A refusal costs half as much as a small request. In strict order, there may be time for nothing else.
             takes_newest = count % 3 and now - queue[0][0] > late_seconds

@@ -283,6 +283,7 @@ class GrpcCall(Http2Stream):
             connection.session.end(self, b"" if self.has_responded else head)
             connection.flush_soon()
 
+        connection.place.expects_probe = True
         headers.setdefault(b"host", headers.get(b":authority", b""))
         peer = connection.last_context.peer
         connection.api.serve(route, Exchange(method, path, query, headers, b"", self._started, send, peer))

@@ -12,6 +12,7 @@ from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Lane, Place
+from raftkv.web.http import grpc_connection
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
 from tests.unit.ports import request_paths
 from tests.unit.ports.connections import GrpcClient, RpcClient, connect
@@ -192,6 +193,15 @@ class ManyConnectionsTests(ServedClusterTestCase):
             self.scheduler.add_event(partial(served.append, "next"), place)
             self.advance(0.1)
             self.assertEqual(served.index("next"), 0 if is_early else 30)
+
+    def test_health_check_over_http2(self):
+        """Its connection may overtake as well, but not after another request."""
+        place = Place()
+        self.patch(grpc_connection, "place_of", lambda transport: place)
+        client = GrpcClient(self.node)
+        for path, is_early in (("/v1/status", False), ("/health/ready", True)):
+            client.send(client.open(path, {":method": "GET", "content-type": "text/plain"}), b"", ends=True)
+            self.assertIs(place.expects_probe, is_early)
 
     def test_lease_holders(self):
         """On no path is the single request of a lease holder refused for its wait, which that would not shorten."""

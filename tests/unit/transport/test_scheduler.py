@@ -14,6 +14,7 @@ from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.scheduler import (
     MAX_WAITING_PROBES,
     POSTPONED_STEPS,
+    PROBE_STEPS,
     TURN_SECONDS,
     TURN_STEPS,
     UNTIMED_STEPS,
@@ -147,11 +148,17 @@ class SchedulerTests(SynchronousTestCase):
 
     def test_many_probes(self):
         """A few health checks overtake small and large requests. The rest of a flood waits like other requests."""
-        self.add(Lane.REMAINDERS, 1000)
-        self.add(Lane.REQUESTS, 1000)
+        self.add(Lane.REMAINDERS, 2000)
+        self.add(Lane.REQUESTS, 2000)
         for _ in range(100):
             self.scheduler.add_event(partial(self.step, "probe"), Place(expects_probe=True))
-        self.assertEqual(self.turn().count("probe"), MAX_WAITING_PROBES)
+        counts = [self.turn().count("probe") for _ in range(10)]
+        self.assertEqual((counts[0], sum(counts)), (PROBE_STEPS, MAX_WAITING_PROBES))
+
+    def test_probes_alone(self):
+        """If no request waits, all health checks are served in one turn."""
+        self.add(Lane.PROBES, MAX_WAITING_PROBES)
+        self.assertEqual(len(self.turn()), MAX_WAITING_PROBES)
 
     def test_error(self):
         """An error reaches the reactor, and the other steps run in the next turn."""
