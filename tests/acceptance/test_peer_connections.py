@@ -63,8 +63,9 @@ class PausedFollowerTests(PeerConnectionTestCase):
         leader = self.leader(nodes)
         follower, term = next(node for node in nodes if node is not leader), leader.status()["term"]
         self.wait_until(lambda: not any(node.status()["unreachable"] for node in nodes), "all connections")
-        # A new leader connects to the RPC ports too. This waits for these handshakes, which a pause would time out.
-        self.assertEqual(leader.request("GET", "/v1/cluster/status").status, 200)
+        # Voters connect to each other's RPC ports too. This waits for these handshakes, which a pause would time out.
+        for node in nodes:
+            self.assertEqual(node.request("GET", "/v1/cluster/status").status, 200)
         follower.signal(signal.SIGSTOP)
         self.put_megabytes(leader, 8)
         time.sleep(12)

@@ -172,6 +172,7 @@ class ProxyScenarios:
                 except OSError as error:
                     return repr(error)
 
+        time.sleep(2)  # if a node fails its very first check, HAProxy closes the connections to it at once
         # These would leave idle connections to every node, if the proxy kept any.
         self.assertEqual([*self.threads.map(read, range(30))], [200] * 30)
         self.silence("follower")
