@@ -50,9 +50,9 @@ class DiscoverySimulationTests(SynchronousTestCase):
             self.assertEqual(outcome.failure, "", f"seed {seed}: {outcome.details}")
 
     def test_promotion_without_limit(self) -> None:
-        """The simulator notices if a whole set of new machines votes beside the old one."""
+        """The simulator notices if a whole set of new machines votes beside the old one: it stays unready."""
         self.patch(voter_choice, "_whole_set", lambda configuration, voters, size: frozenset())
-        assert_caught(self, run_rollout_seed, "ready too early", start=4)
+        assert_caught(self, run_rollout_seed, "no progress: a new node is ready", start=4)
 
     def test_votes_not_returned(self) -> None:
         """The simulator notices if new machines stop with their votes."""
