@@ -58,6 +58,7 @@ class ManualTests(SynchronousTestCase):
     def test_keys(self) -> None:
         """The page about keys and watches."""
         self.check("python-client.md", at_least=20)
+        self.scope["watch"].close()  # the page does not start it, so it would warn during a later test
 
     def test_locks(self) -> None:
         """The page about locks and elections."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import subprocess
 import sys
 from collections.abc import Callable
@@ -30,6 +31,12 @@ ITERATORS: dict[str, Callable[[Any], Any]] = {
 
 class UnstartedTests(FlavouredTestCase):
     """The garbage collector is off, so each warning also shows that its object was in no reference cycle."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        gc.disable()
+        self.addCleanup(gc.enable)
+        self.flushWarnings()  # of the garbage of earlier tests
 
     def caught(self) -> list[dict[str, Any]]:
         return [each for each in self.flushWarnings() if each["category"] is RuntimeWarning]
