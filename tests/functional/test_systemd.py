@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
 import signal
 import subprocess
+from pathlib import Path
 from random import Random
 
-from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment
+from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, Node, environment
 from tests.unit.daemon.notify_socket import Receiver
 
 ANALYZE = shutil.which("systemd-analyze")
@@ -39,8 +41,26 @@ class SystemdTests(FunctionalTestCase):
             ["READY=1", "STATUS=leader in term 1", "STOPPING=1", "STATUS=stopping"],
         )
 
+    def hang(self, node: Node) -> None:
+        """Block the reactor in a read of the configuration, and wait until the other threads have finished their work.
+
+        Python reads the stacks without a lock, and can crash on that of a running thread.
+        """
+        node.path.unlink()
+        os.mkfifo(node.path)
+        self.addCleanup(os.close, os.open(node.path, os.O_RDWR))
+        node.signal(signal.SIGHUP)
+        threads = Path(f"/proc/{node.process.pid}/task")
+        samples: list[list[str]] = []
+
+        def is_asleep() -> bool:
+            samples.append([path.read_text() for path in threads.glob("*/status")])  # these count context switches
+            return samples[-5:] == samples[-1:] * 5 and all("State:\tS" in each for each in samples[-1])
+
+        self.wait_until(is_asleep, "all threads to sleep")
+
     def test_watchdog_trace(self) -> None:
-        """The watchdog's signal ends a node with the stacks of its threads, although LMDB takes over faulthandler."""
+        """The watchdog's signal ends a hanging node with its stacks, although LMDB takes over faulthandler."""
         name = (re.findall(r"(?m)^WatchdogSignal=(.*)", UNIT.read_text()) or ["SIGABRT"])[0]
         node = self.make_node(engine="lmdb")
         node.wrapper = ("prlimit", "--core=0", "env", "--default-signal")
@@ -48,9 +68,10 @@ class SystemdTests(FunctionalTestCase):
         self.wait_ready(node)
         node.set("a", "1")
         self.assertEqual(node.request("POST", "/v1/snapshots", limit=60).status, 200)
+        self.hang(node)
         node.signal(signal.Signals[name])
         self.assertEqual(node.wait(), -signal.Signals[name])
-        self.assertIn(" in mainLoop\n", node.log())
+        self.assertRegex(node.log(), r"(?s) in logged_reload\n.* in mainLoop\n")
         self.assertEqual({path.read_bytes().strip(b"\0") for path in node.data_dir.glob("engine/*/fault")}, {b""})
 
     def run_lines(self, unit: str, key: str) -> int:
