@@ -72,7 +72,7 @@ class S3Tests(CommandTestCase):
     def back_up(self, value: str, *, status: int) -> None:
         """Save and upload a backup as the unit does; the metric of the alert must agree with the exit status."""
         self.node.set("key", value)
-        self.type(f"raftkv snapshot rotate backups\n{self.upload}", status=status)
+        self.type(f"raftkv snapshot rotate backups --leave-free=0\n{self.upload}", status=status)
         (failed_at,) = re.findall(r"(?m)^raftkv_failed_backup_timestamp_seconds (.*)", metrics_of(self.node))
         self.assertEqual(float(failed_at) > 0, bool(status))
 
