@@ -62,7 +62,10 @@ groups:
           description: Check the disks, network and CPU load of the nodes, or raise raft.electionTimeout.
 
       - alert: RaftkvAlarm
-        expr: raftkv_alarm{alarm!~"cluster_full|digest_tie"} == 1
+        # The leader raises member_silent about another node. If a node is down, RaftkvNodeDown names that one instead.
+        expr: |
+          raftkv_alarm{alarm!~"cluster_full|digest_tie"} == 1
+            unless (raftkv_alarm{alarm="member_silent"} and on (job) max_over_time(up[2m]) == 0)
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -86,8 +89,12 @@ groups:
           description: Use a faster disk, or move other programs from it.
 
       - alert: RaftkvRequestsFailing
+        # A gRPC call that waits for a lock, an election or events counts as 504 at its client's deadline. That is no failure.
         expr: |
-          sum by (job) (rate(raftkv_http_requests_total{route!~"/|/health.*|/livez|/readyz|/grpc.health.*|/metrics", status=~"5..|429"}[2m]))
+          sum by (job) (
+            rate(raftkv_http_requests_total{route!~"/|/health.*|/livez|/readyz|/grpc.health.*|/metrics", status=~"5..|429"}[2m])
+              unless rate(raftkv_http_requests_total{status="504", route=~"/v3lockpb.Lock/Lock|/v3electionpb.Election/(Campaign|Observe)|/etcdserverpb.Watch/Watch"}[2m])
+          )
             / sum by (job) (rate(raftkv_http_requests_total{route!~"/|/health.*|/livez|/readyz|/grpc.health.*|/metrics"}[2m])) > 0.05
         for: 5m
         labels: {severity: warning}

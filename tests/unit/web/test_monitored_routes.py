@@ -16,7 +16,8 @@ class MonitoredRoutesTests(SynchronousTestCase):
     def test_patterns(self) -> None:
         """Response times and failures include the calls for keys, and no health checks."""
         text = (DEPLOY / "grafana" / "raftkv.json").read_text() + (DEPLOY / "prometheus" / "alerts.yml").read_text()
-        patterns = re.findall(r'route([=!])~"(.*?)"', text.replace("\\", ""))
+        # The exception for the deadlines of waiting calls is the subject of test_alert_rules.py.
+        patterns = re.findall(r'(?<!status="504", )route([=!])~"(.*?)"', text.replace("\\", ""))
         self.assertEqual({operator for operator, _ in patterns}, {"=", "!"})
         for operator, pattern in patterns:
             matched = [route for route in OF_KEYS + PROBES if re.fullmatch(pattern, route)]
