@@ -91,6 +91,7 @@ PROGRAMS = (
     "tests.functional.test_browser.BrowserTests.test_event_source_waits_for_a_leader",
     "tests.functional.test_dashboard.DashboardTests.test_editor",
     "tests.functional.test_dashboard.DashboardTests.test_long_names",
+    "tests.functional.test_dashboard.DashboardTests.test_requests_of_etcd_clients",
     "tests.functional.test_dashboard.DashboardTests.test_silent_member",
     "tests.functional.test_dashboard.DashboardTests.test_slow_requests",
     "tests.functional.test_discovery.SourceTests.test_consul",

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import signal
 
+import grpc
+
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
 
@@ -14,6 +16,12 @@ _CHOOSE_EMPTY_FILE = """(() => {
     field.files = chosen.files;
     field.dispatchEvent(new Event("change"));
 })()"""
+
+_SAMPLE_OF_ONE_SECOND = """async (before, after) => {
+    const { withSample } = await import(new URL("cluster.js", document.querySelector("script[src]").src));
+    const status = { node_id: "n1", revision: 0 };
+    return withSample(withSample([], { status, metrics: before }, 0), { status, metrics: after }, 1000).at(-1);
+}"""
 
 
 class DashboardTests(DashboardTestCase):
@@ -32,6 +40,24 @@ class DashboardTests(DashboardTestCase):
         node.request("POST", "/v1/txn", {"success": puts})
         self.see("Slow requests", "POST /v1/txn", "anonymous from 127.0.0.1", "Count", "What to do")
         self.assertNotIn("hidden/", self.text())
+
+    def test_requests_of_etcd_clients(self) -> None:
+        """The rate of requests includes puts over gRPC and the older gateway, but no health checks and no locks."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        browser = self.open(node)
+        before = node.request("GET", "/metrics").body.decode()
+        with grpc.insecure_channel(f"127.0.0.1:{node.http_port}") as channel:
+            for _ in range(10):
+                channel.unary_unary("/etcdserverpb.KV/Put")(b"\n\x01k", timeout=30)
+            channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=30)
+            channel.unary_unary("/v3lockpb.Lock/Lock")(b"\n\x01l", timeout=30)
+        self.assertEqual(node.request("POST", "/v3beta/kv/put", {"key": "aw=="}).status, 200)
+        after = node.request("GET", "/metrics").body.decode()
+        sample = browser.run(f"({_SAMPLE_OF_ONE_SECOND})(...{json.dumps([before, after])})")
+        self.assertEqual(sample["requestRate"], 11)
+        self.assertGreater(sample["milliseconds"], 0)
 
     def test_silent_member(self) -> None:
         """The page says what to check on a paused member, and how many failures the cluster tolerates."""

@@ -17,7 +17,7 @@ function requestsIn(metrics) {
   const total = { count: 0, sum: 0 };
   const lines = /^raftkv_http_request_duration_seconds_(count|sum)\{.*?route="([^"]*)"\} (\S+)$/gm;
   for (const [, kind, route, value] of metrics.matchAll(lines))
-    if (/^\/(get|set|delete|v3\/kv|v1\/(?!auth|namespaces|cluster|status|watch|locks|elections))/.test(route)) total[kind] += Number(value);
+    if (/^\/(get|set|delete|v3(beta)?\/kv|etcdserverpb\.KV\/|v1\/(?!auth|namespaces|cluster|status|watch|locks|elections))/.test(route)) total[kind] += Number(value);
   return total;
 }
 
