@@ -267,8 +267,8 @@ ALARMS: Final = (
         name="session_memory_nearly_full",
         meaning="memory is getting short, and the answers that sessions keep for repeats take much of it; further "
         "writes in sessions will be refused with 429 overloaded",
-        advice="run raftkv feature-level 7 if the level is lower. Otherwise let programs reuse their clients, lower "
-        "limits.sessionTTL, or add memory",
-        page="rolling-upgrades.md#feature-levels",
+        advice="add memory (raise limits.maxMemoryBytes if set). Against large answers, run raftkv feature-level 7 if "
+        "the level is lower. Against many short-lived clients, let programs reuse them, or lower limits.sessionTTL",
+        page="sizing.md#memory-and-disk",
     ),
 )
