@@ -313,11 +313,16 @@ class ElectionHandle(Handle[ElectionProgram]):
     def __init__(self, engine: Any, name: str | bytes | ElectionProgram) -> None:
         super().__init__(engine, name if isinstance(name, ElectionProgram) else ElectionProgram(engine, name))
 
-    def _lead(self, work: Callable[[Any], Awaitable[T] | T], value: str | bytes, **options: Any) -> LeadProgram[T]:
-        return self._leading(work, partial(self._program.campaign, value, **options), persists=False)
+    def _campaigning(self, value: str | bytes | None, **options: Any) -> Callable[[], CampaignProgram]:
+        return partial(self._program.campaign, socket.gethostname() if value is None else value, **options)
+
+    def _lead(
+        self, work: Callable[[Any], Awaitable[T] | T], value: str | bytes | None, **options: Any
+    ) -> LeadProgram[T]:
+        return self._leading(work, self._campaigning(value, **options), persists=False)
 
     def _run(self, work: Callable[[Any], object], value: str | bytes | None, **options: Any) -> CandidateProgram:
-        campaign = partial(self._program.campaign, socket.gethostname() if value is None else value, **options)
+        campaign = self._campaigning(value, **options)
         if not callable(work):
             raise TypeError(f"work: found {work!r}, expected a function that takes the leadership")
         campaign()  # raises here if an argument is invalid

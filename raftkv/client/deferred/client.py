@@ -192,7 +192,7 @@ class Election(ElectionHandle):
     def lead(
         self,
         work: Callable[[Leadership], Awaitable[T]],
-        value: str | bytes,
+        value: str | bytes | None = None,
         *,
         ttl: float = 10.0,
         label: str | None = None,
@@ -208,7 +208,7 @@ class Election(ElectionHandle):
         the start.
 
         :param work: called with the leadership.
-        :param value: the value to publish.
+        :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
         program: LeadProgram[T] = self._lead(work, value, ttl=ttl, label=label, timeout=timeout)

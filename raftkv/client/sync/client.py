@@ -228,7 +228,7 @@ class Election(ElectionHandle):
     def lead(
         self,
         work: Callable[[Leadership], T],
-        value: str | bytes,
+        value: str | bytes | None = None,
         *,
         ttl: float = 10.0,
         label: str | None = None,
@@ -244,7 +244,7 @@ class Election(ElectionHandle):
         the start.
 
         :param work: called with the leadership.
-        :param value: the value to publish.
+        :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
         return run(self._engine, self._lead(work, value, ttl=ttl, label=label, timeout=timeout).lead)

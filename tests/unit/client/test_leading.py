@@ -157,6 +157,15 @@ class LeadingTestCase(FlavouredTestCase):
 class LeadTests(LeadingTestCase):
     """``lead``."""
 
+    def test_value(self) -> None:
+        """Without a value, it publishes the name of the host. An empty value stays empty."""
+
+        async def work(_: Any) -> Any:
+            return (await awaited(self.election.info)).leader.text
+
+        for value, expected in (((), socket.gethostname()), (("",), ""), (("me",), "me")):
+            self.assertEqual(self.run_call(partial(self.election.lead, self.plain(work), *value)), expected)
+
     def test_stops(self) -> None:
         """Each request to stop ends it, whatever the cleanup raises. Only a failed cleanup is logged."""
         for stop, (error, is_deposed) in itertools.product(STOPS[self.is_blocking :], CLEANUPS):
