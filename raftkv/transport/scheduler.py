@@ -204,8 +204,8 @@ class Scheduler:
         late_seconds = (lane is Lane.REQUESTS and self.max_wait_seconds()) or inf
         spared_requests = 0 if lane is Lane.REQUESTS else SPARED_REQUESTS
         renewals = self._lanes[Lane.RENEWALS]
-        if lane is Lane.POSTPONED and renewals and now - renewals[0][0] > LATE_RENEWAL_SECONDS:
-            max_steps = POSTPONED_STEPS
+        if lane is Lane.POSTPONED and renewals and renewals[0][0] < min(now - LATE_RENEWAL_SECONDS, queue[0][0]):
+            max_steps = POSTPONED_STEPS  # only for earlier reads: under a lasting load, the renewals never catch up
         elif lane is Lane.PROBES and self.waiting_requests:
             max_steps = PROBE_STEPS
         while queue and (not count or (count < max_steps and now <= ends)):

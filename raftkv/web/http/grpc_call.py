@@ -407,12 +407,12 @@ class GrpcCall(Http2Stream):
         self._counted_bytes = 0
         if connection.postponed is not None:
             connection.begin_postponed()
-        refuses, passes = connection.api.overload.refuses, partial(self._is_release, message)
+        refuses, passes = connection.api.overload.refuses, partial(self._is_exempt, message)
         if not passes_overload(self.route, message) and refuses(id(connection), 1, connection.waited_seconds, passes):
             self._finish(_OVERLOADED, HTTP_STATUSES[codes.RESOURCE_EXHAUSTED])
         elif len(message) <= SMALL_REQUEST_BYTES:
             is_late = connection.api.scheduler.waited_seconds > LATE_RENEWAL_SECONDS
-            if is_late and connection.place.lane is Lane.RENEWALS and not passes_overload(self.route, message):
+            if is_late and connection.place.lane is Lane.RENEWALS and not passes():
                 connection.postpone(partial(self._call_unless_over, message))
             else:
                 self._call(message)
@@ -422,8 +422,10 @@ class GrpcCall(Http2Stream):
                 self._abandon = abandon
         connection.check_turn()
 
-    def _is_release(self, message: bytes) -> bool:
-        return is_release(self._method, message, self._method.request.decode, self._connection.limits)
+    def _is_exempt(self, message: bytes) -> bool:
+        """Return whether an overload neither refuses nor postpones it: a delay beyond its deadline is a refusal."""
+        method, limits = self._method, self._connection.limits
+        return passes_overload(self.route, message) or is_release(method, message, method.request.decode, limits)
 
     def _call_unless_over(self, message: bytes) -> None:
         if not self._is_over:

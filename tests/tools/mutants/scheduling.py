@@ -111,6 +111,18 @@ MUTANTS = (
         "tests.unit.transport.test_scheduler",
     ),
     _mutant(
+        "postponed-calls-wait-for-ever",
+        "A postponed call gives way only to reads that were already waiting.",
+        Edit(SCHEDULER, "min(now - LATE_RENEWAL_SECONDS, queue[0][0])", "now - LATE_RENEWAL_SECONDS"),
+        "tests.unit.transport.test_scheduler",
+    ),
+    _mutant(
+        "release-is-postponed",
+        "A call that an overload does not refuse is not postponed either.",
+        Edit("raftkv/web/http/grpc_call.py", "Lane.RENEWALS and not passes():", "Lane.RENEWALS:"),
+        "tests.unit.ports.test_overload",
+    ),
+    _mutant(
         "lease-holders-get-only-refusals",
         "A wait in a strict order is no reason to refuse the single request of a connection.",
         Edit(SCHEDULER, "0 if lane is Lane.REQUESTS else SPARED_REQUESTS", "0"),

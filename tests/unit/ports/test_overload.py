@@ -297,7 +297,7 @@ class LateKeepaliveTests(ServedClusterTestCase):
         call = EtcdApi.call
 
         def record(api, method, request, *more):
-            self.served.append(request.key)
+            self.served.append(getattr(request, "key", method))
             return call(api, method, request, *more)
 
         self.patch(EtcdApi, "call", record)
@@ -322,6 +322,70 @@ class LateKeepaliveTests(ServedClusterTestCase):
         self.assertEqual(self.read_after(2, *sends), [b"health", None, b"a"])
         self.first.exchange()
         self.assertEqual([*self.first.streams.values()][-1].status, (0, ""))
+
+    def is_postponed(self, method, **fields):
+        """Return whether a late keepalive overtakes a call, which has to succeed in either case."""
+        self.served.clear()
+        order = self.read_after(2, partial(self.first.call, method, **fields))
+        self.first.exchange()
+        self.assertEqual(([*self.first.streams.values()][-1].status, len(order)), ((0, ""), 2))
+        return order[0] is None
+
+    def answer(self, method, **fields):
+        call = self.first.call(method, **fields)
+        self.advance(0.1)
+        self.first.exchange()
+        return call.responses()[0]
+
+    def assert_released_at_once(self, method, **fields):
+        self.assertFalse(self.is_postponed(method, **fields))
+        self.assertEqual(self.answer(KV + "Range", key=b"lock", range_end=b"locl").count, 0)
+
+    def hold(self):
+        """Put the key of a lock, as etcd's client libraries do, and return its lease."""
+        lease = self.answer(LEASE + "LeaseGrant", TTL=60).ID
+        self.answer(PUT, key=b"lock/a", lease=lease)
+        return lease
+
+    def test_release_by_delete(self):
+        """The delete with which Go's ``Mutex`` unlocks does not wait."""
+        self.hold()
+        self.assert_released_at_once(KV + "DeleteRange", key=b"lock/a")
+
+    def test_release_by_transaction(self):
+        """The transaction with which Go's ``Election`` resigns does not wait."""
+        self.hold()
+        method, fields = resign("lock/a").etcd
+        self.assert_released_at_once(method, **fields)
+
+    def test_release_by_revocation(self):
+        """The end of a session does not wait."""
+        self.assert_released_at_once(LEASE + "LeaseRevoke", ID=self.hold())
+
+    def test_release_by_lock_service(self):
+        """``Unlock`` does not wait."""
+        key = self.answer("/v3lockpb.Lock/Lock", name=b"lock", lease=self.answer(LEASE + "LeaseGrant", TTL=60).ID).key
+        self.assert_released_at_once("/v3lockpb.Lock/Unlock", key=key)
+
+    def test_release_by_election_service(self):
+        """``Resign`` does not wait."""
+        lease = self.answer(LEASE + "LeaseGrant", TTL=60).ID
+        leader = self.answer("/v3electionpb.Election/Campaign", name=b"lock", lease=lease).leader
+        fields = {name: getattr(leader, name) for name in ("name", "key", "rev", "lease")}
+        self.assert_released_at_once("/v3electionpb.Election/Resign", leader=fields)
+
+    def test_search_for_predecessor(self):
+        """The read of a contender does not wait, since after an error it would leave its key behind."""
+        self.assertFalse(self.is_postponed(KV + "Range", key=b"a", range_end=b"b", limit=1, max_create_revision=3))
+
+    def test_calls_that_resemble_releases(self):
+        """A delete of a range, a transaction that may put, and another short range wait."""
+        for method, fields in (
+            (KV + "DeleteRange", {"key": b"a", "range_end": b"b"}),
+            resign("a", otherwise="put").etcd,
+            (KV + "Range", {"key": b"a", "range_end": b"b", "limit": 1}),
+        ):
+            self.assertTrue(self.is_postponed(method, **fields), method)
 
     def test_order(self):
         """Only the last call of a connection waits."""

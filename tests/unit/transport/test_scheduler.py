@@ -67,13 +67,30 @@ class SchedulerTests(SynchronousTestCase):
         self.assertFalse(self.scheduler.must_wait())
 
     def test_postponed_calls(self):
-        """They get a few steps in each turn while renewals are late, and otherwise their share."""
+        """They get a few steps in each turn while earlier renewals are late, and otherwise their share."""
         self.add(Lane.RENEWALS, 2 * TURN_STEPS)
+        self.now += 0.1
         self.add(Lane.POSTPONED, 2 * TURN_STEPS)
         self.assertEqual(self.turn().count(Lane.POSTPONED), TURN_STEPS // 2)
         self.now += 2
         counts = [self.turn().count(Lane.POSTPONED) for _ in range(4)]
         self.assertEqual(counts, [POSTPONED_STEPS, POSTPONED_STEPS, TURN_STEPS // 2, TURN_STEPS - 2 * POSTPONED_STEPS])
+
+    def test_postponed_calls_under_lasting_load(self):
+        """They do not give way to later reads, although busy lease holders keep the renewals late for ever."""
+
+        def read():
+            self.now += TURN_SECONDS / TURN_STEPS / 2
+            self.scheduler.add(read, Lane.RENEWALS)
+
+        self.scheduler.add(read, Lane.RENEWALS, times=10 * TURN_STEPS)
+        self.now += 0.1
+        self.add(Lane.POSTPONED, 10 * TURN_STEPS)
+        counts = []
+        for _ in range(22):
+            self.now += 2
+            counts.append(self.turn().count(Lane.POSTPONED))
+        self.assertEqual(counts, [POSTPONED_STEPS] * 19 + [TURN_STEPS // 2] * 3)
 
     def test_time(self):
         """A long turn takes no further steps."""
