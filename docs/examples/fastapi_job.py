@@ -1,9 +1,9 @@
-"""A job in one of all workers: ``uvicorn fastapi_job:app --workers 4``."""
+"""An hourly job in one of all workers: ``uvicorn fastapi_job:app --workers 4``."""
 
-import asyncio
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
+from periodic_async import every
 
 from raftkv.client.aio import KVClient
 
@@ -11,11 +11,9 @@ from raftkv.client.aio import KVClient
 @asynccontextmanager
 async def lifespan(app):
     async def send_mail(leadership):
-        while True:
-            await client.increment("shop/mails", lock=leadership)
-            await asyncio.sleep(1)
+        await client.increment("shop/mails", lock=leadership)
 
-    async with KVClient.from_env() as client, client.election("shop/mailer").run(send_mail):
+    async with KVClient.from_env() as client, every(3600, client, "shop/mailer", send_mail):
         yield
 
 

@@ -66,9 +66,11 @@ def log_increments(client_class):
     logging.info("job loaded")
 """,
     "observed_job": """
+import fastapi_job, periodic_async
 from fastapi_job import KVClient, app
 from logged_calls import log_increments
 
+fastapi_job.every = lambda seconds, *others: periodic_async.every(1, *others)
 log_increments(KVClient)
 """,
     "observed_timer": f"""

@@ -16,10 +16,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from raftkv.client.sync import KVClient
 from tests.acceptance.example_programs import Site
-from tests.functional.closed_node import ClosedNodeTestCase
-from tests.functional.commands import run_here
+from tests.acceptance.shop_account import ShopTestCase
 from tests.functional.processes import ROOT, environment
 
 EXAMPLES = ROOT / "docs" / "examples"
@@ -75,23 +73,8 @@ def next_working(callers: list[Caller]) -> Caller:
     return caller
 
 
-class RecipeTests(ClosedNodeTestCase):
+class RecipeTests(ShopTestCase):
     """One test for each file of ``docs/examples``, and for each recipe within a page."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        node = self.make_node()
-        node.start()
-        self.wait_ready(node)
-        self.variables = {"RAFTKV_ADDRESSES": node.url}
-        guide = (ROOT / "docs/production.md").read_text()
-        for command in re.findall(r"raftkv ((?:role|user|token) add shop[^>\n]*)", guide):
-            done = run_here(node.data_dir, *command.split(), "-a", "unix:control.sock")
-            self.assertEqual(done.returncode, 0, done.stderr)
-        self.variables["RAFTKV_TOKEN"] = done.stdout.strip()
-        self.close_cluster()
-        self.client = KVClient(node.url, token=self.variables["RAFTKV_TOKEN"])
-        self.addCleanup(self.client.close)
 
     def processes(self, *command: str) -> list[Caller]:
         options = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
@@ -117,6 +100,15 @@ class RecipeTests(ClosedNodeTestCase):
         next_working(callers).kill()
         return next_working(callers)
 
+    def complete_in_turn(self, callers: list[Caller]) -> None:
+        """Kill the first caller in its job, and let the job of the second fail. Only the third stores its run."""
+        next_working(callers).kill()
+        next_working(callers).send("1 / 0")
+        last = next_working(callers)
+        self.assertIsNone(self.client.get("shop/report"))
+        last.send("None")
+        self.wait_until(lambda: self.client.get("shop/report"), "the run to be stored", 120)
+
     def survivor(self, callers: list[Caller], expression: str, expected: Any) -> Caller:
         """Wait until all callers have a result. Then let one fail, kill one, and return the third."""
         for caller in callers:
@@ -138,6 +130,22 @@ class RecipeTests(ClosedNodeTestCase):
         last = self.last_in_turn(self.start(then="run_daily(client, 'report', step)"))
         self.assertEqual((last.ask("None"), last.ask("run_daily(client, 'report', step)")), (True, False))
 
+    def test_periodic(self) -> None:
+        """The third process completes the run after a killed and a failed one."""
+        job = "every(3600, client, 'shop/report', lambda leadership: step())"
+        self.complete_in_turn(self.start("import threading", f"with {job}: threading.Event().wait()"))
+
+    def test_periodic_async(self) -> None:
+        """With asyncio too, the third process completes the run after a killed and a failed one."""
+        callers = self.start(
+            "import raftkv.client.aio",
+            "async def main(client):",
+            " async with every(3600, client, 'shop/report', lambda leadership: asyncio.to_thread(step)):",
+            "  await asyncio.Event().wait()",
+            "asyncio.run(main(raftkv.client.aio.KVClient.from_env()))",
+        )
+        self.complete_in_turn(callers)
+
     def test_cron(self) -> None:
         """The shell script starts its job once, also if that run fails or is killed. It reports only real errors."""
         (script,) = re.findall(r"^output=.*?^esac$", (ROOT / "docs/examples.md").read_text(), re.MULTILINE | re.DOTALL)
@@ -147,6 +155,7 @@ class RecipeTests(ClosedNodeTestCase):
             self.assertEqual([each.communicate(timeout=120) for each in callers], [(b"", b"")] * 3)
             self.assertEqual(sorted(each.returncode for each in callers), sorted([0, 0, status]))
             self.assertEqual(self.client.delete_prefix("shop/").deleted, 1)
+        self.refusals_are_expected = True
         for refused in self.processes("sh", "-c", script.replace("shop/", "other/")):
             self.assertIn(b"Error: ", refused.communicate(timeout=120)[1])
             self.assertEqual(refused.returncode, 1)
@@ -174,7 +183,7 @@ class RecipeTests(ClosedNodeTestCase):
         """The job runs during the lifespan, whose end resigns."""
         callers = self.start("run, life = enter(asyncio.Runner()).run, app.router.lifespan_context(app)")
         for caller in callers:
-            self.client.delete("shop/mails")
+            self.client.delete_prefix("shop/mail")  # the counter, and the time of the last run
             caller.ask("run(life.__aenter__())")
             self.wait_for_result(caller, "run(asyncio.sleep(0.1)) or bool(client.get('shop/mails'))", True)
             caller.ask("run(life.__aexit__(None, None, None))")

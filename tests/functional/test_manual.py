@@ -55,13 +55,14 @@ class TranscriptTests(FunctionalTestCase):
         node.start()
         self.wait_ready(node)
         lines = page.read_text().splitlines()
+        path = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"  # for commands that raftkv itself starts
         found: list[tuple[Command, list[str]]] = []
         for command in commands_of(lines):
             text = command.text.replace(ADDRESS, f"127.0.0.1:{node.http_port}")
             done = subprocess.run(
                 ["bash", "-c", _COMMANDS + text],
                 cwd=self.folder,
-                env=environment({"RAFTKV_ADDRESSES": address or node.url, "PYTHON": sys.executable}),
+                env=environment({"RAFTKV_ADDRESSES": address or node.url, "PYTHON": sys.executable, "PATH": path}),
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 text=True,
