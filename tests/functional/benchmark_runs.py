@@ -24,6 +24,7 @@ LONG_RUNS = {
         "holders --nodes 1 --clients 50 --protocol http",
         "large --nodes 1 --clients 50",
         "sessions --nodes 1 --clients 50",
+        "releases --nodes 1 --clients 5",
     ],
     "encrypted_put": ["--rounds 1", "--rounds 1 --engine lmdb --keys 1000"],
     "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
@@ -38,6 +39,7 @@ LONG_RUNS = {
     "key_value": ["--keys 1000"],
     "kubernetes": ["--scale 0.001 --rounds 1"],
     "network": ["--only snapshot --only costs --scale 0.01"],
+    "python_programs": ["--rounds 1 --scale 0.05"],
     "storage_engine": ["--keys 1000 --snapshots"],
 }
 

@@ -1,0 +1,151 @@
+"""A Python program that measures itself, for :mod:`benchmarks.python_programs`.
+
+Each line of its input asks for a measurement, and each line of its output has the result; both are JSON. It imports
+nothing of ``benchmarks``, so that ``python -I`` can run it with any installation of raftkv.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import statistics
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import redirect_stdout
+from typing import Any, Final
+
+_LIMIT_SECONDS: Final = 300  # after which a measurement hangs
+
+
+def _requests() -> Iterator[list[Any]]:
+    for line in sys.stdin:
+        signal.alarm(_LIMIT_SECONDS)
+        yield json.loads(line)
+        signal.alarm(0)
+
+
+def _respond(figure: float, package: str = "raftkv") -> None:
+    print(json.dumps([figure, sys.modules[package].__path__[0]]), flush=True)
+
+
+class Consumer:
+    """Takes the events of one watch, and measures them.
+
+    :param request: the prefix, the revision of the first event, the number of events, and whether they are single.
+        A single event is requested with the line ``next``, and has the time of its put as its value.
+    """
+
+    def __init__(self, request: list[Any]) -> None:
+        self.prefix, self.revision, self._count, self._are_single = request
+        self._missing = self._count
+        self._delays: list[float] = []
+        self._began = time.process_time()
+
+    def take(self, value: bytes, *, has_previous: bool) -> bool:
+        """Take an event, and return whether it was the last one."""
+        if not has_previous:
+            raise RuntimeError("an event has no previous value")
+        self._missing -= 1
+        if self._are_single:
+            self._delays.append(time.monotonic() - float(value))
+            if self._missing:
+                print("next", flush=True)
+        return not self._missing
+
+    def result(self) -> float:
+        """Return the CPU time of an event in µs; or the median delay in ms, without the opening of the watch."""
+        if self._are_single:
+            return 1000 * statistics.median(self._delays[1:])
+        return float(1e6 * (time.process_time() - self._began) / self._count)
+
+
+def _blocking(address: str) -> None:
+    from raftkv.client.sync import KVClient
+
+    with KVClient(f"http://{address}") as client:
+        for consumer in map(Consumer, _requests()):
+            with client.watch(prefix=consumer.prefix, from_revision=consumer.revision) as watch:
+                for event in watch:
+                    if event.record and consumer.take(event.record.value, has_previous=event.previous is not None):
+                        break
+            _respond(consumer.result())
+
+
+async def _asynchronous(client: Any) -> None:
+    async with client:
+        for consumer in map(Consumer, _requests()):
+            async with client.watch(prefix=consumer.prefix, from_revision=consumer.revision) as watch:
+                async for event in watch:
+                    if consumer.take(event.record.value, has_previous=event.previous is not None):
+                        break
+            _respond(consumer.result())
+
+
+def _asyncio(address: str) -> None:
+    from raftkv.client.aio import KVClient
+
+    asyncio.run(_asynchronous(KVClient(f"http://{address}")))
+
+
+def _twisted(address: str) -> None:
+    from twisted.internet.task import react
+
+    from raftkv.client import KVClient
+
+    react(lambda reactor: _asynchronous(KVClient(f"http://{address}", reactor=reactor)))
+
+
+def _aetcd(address: str) -> None:
+    import aetcd
+
+    host, _, port = address.rpartition(":")
+
+    async def consume() -> None:
+        # etcd sends up to 1,000 revisions in one message, which is more than gRPC accepts by default.
+        async with aetcd.Client(host, int(port), options={"grpc.max_receive_message_length": -1}) as client:
+            for consumer in map(Consumer, _requests()):
+                prefix = consumer.prefix.encode()
+                watch = await client.watch_prefix(prefix, start_revision=consumer.revision, prev_kv=True)
+                async for event in watch:
+                    if consumer.take(event.kv.value, has_previous=bool(event.prev_kv.value)):
+                        break
+                await watch.cancel()
+                _respond(consumer.result(), "aetcd")
+
+    asyncio.run(consume())
+
+
+def _import(address: str) -> None:
+    """Respond with the CPU seconds since the start of Python, so only the first request counts a whole command."""
+    from raftkv.cli import main
+
+    for (path,) in _requests():
+        with redirect_stdout(sys.stderr):
+            if status := main(["import", path, "-a", address, "--timeout", "60s"], standalone_mode=False):
+                raise SystemExit(status)
+        _respond(time.process_time())
+
+
+def _local_cluster(_: str) -> None:
+    from raftkv.testing import LocalCluster
+
+    for (nodes,) in _requests():
+        began = time.monotonic()
+        with LocalCluster(nodes) as cluster:
+            cluster.client().set("a", "b")
+        _respond(time.monotonic() - began)
+
+
+_TASKS: Final[dict[str, Callable[[str], None]]] = {
+    "blocking": _blocking,
+    "asyncio": _asyncio,
+    "Twisted": _twisted,
+    "aetcd": _aetcd,
+    "import": _import,
+    "LocalCluster": _local_cluster,
+}
+
+if __name__ == "__main__":
+    _TASKS[sys.argv[1]](sys.argv[2])
