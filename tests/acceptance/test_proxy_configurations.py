@@ -19,6 +19,7 @@ from twisted.trial.unittest import SkipTest
 
 from raftkv.client import RaftKVError
 from raftkv.client.sync import KVClient
+from raftkv.transport import certificate_authority
 from tests.acceptance.host_networks import make_network
 from tests.functional.commands import run_here
 from tests.functional.manual_commands import blocks
@@ -58,6 +59,7 @@ class ProxyScenarios:
         )
         # This process cannot resolve the proxy's name, so the certificates also get its address.
         creation = blocks("network.md", "Proxies", "console")[0].replace("kv.example", f"kv.example,{addresses['kv']}")
+        self.patch(certificate_authority, "_LOCAL_HOSTS", ())  # those of a user's own CA are not valid for localhost
         self.assertEqual(run_here(self.folder, *creation.split()[2:]).returncode, 0)
         self.url, self.ca = f"https://{addresses['kv']}:8080", str(self.certs.authority_path)
         self.members = [self.start_member(name) for name in NODES]
@@ -159,24 +161,23 @@ class ProxyScenarios:
         """The same holds for the leader's machine."""
         self.check_silent("leader")
 
+    def read_without_retry(self, _: int) -> object:
+        """Return the status of a request on a new connection, or its error."""
+        address, context = self.url.removeprefix("https://"), ssl.create_default_context(cafile=self.ca)
+        with contextlib.closing(http.client.HTTPSConnection(address, timeout=40, context=context)) as connection:
+            try:
+                connection.request("GET", "/v1/kv/k")
+                return connection.getresponse().status
+            except OSError as error:
+                return repr(error)
+
     def test_request_without_a_retry(self) -> None:
         """A client that does not repeat its requests gets all responses while a follower's machine is off."""
-        context = ssl.create_default_context(cafile=self.ca)
-
-        def read(_: int) -> object:
-            address = self.url.removeprefix("https://")
-            with contextlib.closing(http.client.HTTPSConnection(address, timeout=40, context=context)) as connection:
-                try:
-                    connection.request("GET", "/v1/kv/k")
-                    return connection.getresponse().status
-                except OSError as error:
-                    return repr(error)
-
         time.sleep(2)  # if a node fails its very first check, HAProxy closes the connections to it at once
         # These would leave idle connections to every node, if the proxy kept any.
-        self.assertEqual([*self.threads.map(read, range(30))], [200] * 30)
+        self.assertEqual([*self.threads.map(self.read_without_retry, range(30))], [200] * 30)
         self.silence("follower")
-        self.assertEqual([*self.threads.map(read, range(30))], [200] * 30)
+        self.assertEqual([*self.threads.map(self.read_without_retry, range(30))], [200] * 30)
 
     def test_queue(self) -> None:
         """A waiter leaves the queue with its process or machine. The others keep their order for over a minute."""
@@ -238,6 +239,16 @@ class HaproxyTests(ProxyScenarios, FunctionalTestCase):
         self.drop_new_connections()
         time.sleep(12)
         self.assertNotIn("is DOWN", self.proxy.log())
+
+    def test_unknown_name(self) -> None:
+        """The proxy starts while the name of a node is unknown, and sends all clients to the other nodes."""
+        self.proxy.stop()
+        hosts = self.folder / "hosts"
+        hosts.write_text(hosts.read_text().replace("node3.example", "gone.example"))
+        self.proxy.start()
+        self.assertEqual(self.client.get("k"), "v")
+        self.assertEqual([*self.threads.map(self.read_without_retry, range(30))], [200] * 30)
+        self.assertIn("node3.example", self.proxy.log())
 
     def test_grpc(self) -> None:
         """etcd's clients work."""
