@@ -41,6 +41,7 @@ _OVERLOAD_SECONDS: Final = 4.0  # a node that has refused requests would refuse 
 _WARMUP_SECONDS: Final = 4.0  # after which an overload has begun
 _LOAD_SECONDS: Final = 6.0
 _LARGE_PUTS: Final = 5
+_MUTEX_HOLDERS: Final = 10  # as in go_clients.go
 _SETTLE_ROUNDS: Final = 20
 _TOKENS: Final = 20  # etcd needs a tenth of a second for a login
 _PASSWORD: Final = "password of the benchmark"
@@ -219,13 +220,13 @@ def _large(trial: _Trial, protocol: str) -> None:
         trial.report(protocol, {"pause_ms": 1000 * trial.longest_turn(), **figures, **crowd.errors})
 
 
-def _sessions(trial: _Trial, program: Path) -> None:
-    """Let etcd's clients for Go swap twice, take and release a mutex each, and hold their sessions for another TTL."""
+def _go_clients(trial: _Trial, program: Path, count: int, actions: Sequence[str]) -> None:
+    """Let etcd's clients for Go connect, perform actions of ``go_clients.go``, and hold their sessions for a TTL."""
     from tests.tools.conformance.suites import run_go  # the other scenarios need no package of the tests
 
     run_go(["build"], program, str(Path(__file__).resolve().parent / "load" / "go_clients.go"))
     term, errors = _term(trial.cluster, 0), Counter[str]()
-    command = [str(program), trial.address("grpc"), str(trial.cluster.authority), str(trial.clients)]
+    command = [str(program), trial.address("grpc"), str(trial.cluster.authority), str(count)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as clients:
 
         def act(action: str) -> None:
@@ -233,9 +234,10 @@ def _sessions(trial: _Trial, program: Path) -> None:
             print(action, file=clients.stdin, flush=True)
             errors.update(json.loads(clients.stdout.readline()))
 
-        for action in ("connect", "swap", "swap", "mutex", "hold"):
+        for action in ("connect", *actions, "hold"):
             trial.measure(action, errors, partial(act, action), settles=False)
-        trial.report("all", {"elections": _term(trial.cluster, 0) - term})
+        locks = _call(trial.cluster, 0, "KV/Range", key=b"locks/", range_end=b"locks0", count_only=True)
+        trial.report("all", {"elections": locks.header.raft_term - term, "locks that stay held": locks.count})
 
 
 def _endings(trial: _Trial) -> None:
@@ -299,11 +301,12 @@ def _print_row(name: str, figures: Figures) -> None:
 
 @click.command()
 @click.argument(
-    "scenario", type=click.Choice(["pauses", "endings", "elections", "return", "holders", "large", "sessions"])
+    "scenario",
+    type=click.Choice(["pauses", "endings", "elections", "return", "holders", "large", "sessions", "releases"]),
 )
 @click.option("--clients", default=10_000, show_default=True, help="Number of connections.")
 @click.option("--nodes", default=3, show_default=True, help="A single node is frozen while a burst is sent.")
-@click.option("--tls", is_flag=True, help="Use TLS; the scenarios return and sessions always do.")
+@click.option("--tls", is_flag=True, help="Use TLS; return, sessions and releases always do.")
 @click.option(
     "--protocol",
     "protocols",
@@ -332,7 +335,7 @@ def main(
     as_json: bool,
 ) -> None:
     """Print the longest pause of any node, the duration, the CPU time of the busiest node, and errors by kind."""
-    tls = tls or scenario in ("return", "sessions")
+    tls = tls or scenario in ("return", "sessions", "releases")
     with tempfile.TemporaryDirectory(prefix="crowds-") as name:
         folder = Path(name)
         cluster: Cluster
@@ -353,7 +356,9 @@ def main(
                 for protocol in protocols or _PROTOCOLS:
                     (_holders if scenario == "holders" else _large)(trial, protocol)
             elif scenario == "sessions":
-                _sessions(trial, folder / "go_clients")
+                _go_clients(trial, folder / "go_clients", clients, ("swap", "swap", "mutex"))
+            elif scenario == "releases":
+                _go_clients(trial, folder / "go_clients", clients + _MUTEX_HOLDERS, ("lock", "load"))
             elif scenario == "elections":
                 _elections(trial, bursts)
             else:

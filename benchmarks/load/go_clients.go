@@ -1,10 +1,12 @@
 // Many of etcd's clients, each with TLS, a session and a watch: go_clients ADDRESS CA_FILE COUNT
 //
-// Each line of the input names an action, which all perform at once. The reply is a line of JSON with the failures.
+// Each line of the input names an action, which all perform at once. The reply is a line of JSON with the failures,
+// and with the swaps that "load" was served.
 package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -13,6 +15,7 @@ import (
 	"os"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3rpc/rpctypes"
@@ -21,7 +24,15 @@ import (
 	"go.uber.org/zap"
 )
 
-const sessionSeconds = 10
+const (
+	sessionSeconds = 10
+	holders        = 10 // the first clients release a mutex during "load", instead of swapping
+	loadTime       = 30 * time.Second
+	unlockAfter    = 10 * time.Second
+	unlockDeadline = 5 * time.Second
+)
+
+var served atomic.Int64
 
 // So that this process, which shares the machine, has time for the keepalives of the earlier clients.
 var connecting = make(chan bool, 100)
@@ -31,6 +42,8 @@ type member struct {
 	revision int64
 	client   *clientv3.Client
 	session  *concurrency.Session
+	isHolder bool
+	mutex    *concurrency.Mutex
 }
 
 func must[T any](value T, err error) T {
@@ -38,6 +51,36 @@ func must[T any](value T, err error) T {
 		panic(err)
 	}
 	return value
+}
+
+func (m *member) swap(ctx context.Context, key string, revision *int64) error {
+	unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", *revision)
+	response, err := m.client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(key, "v")).Commit()
+	if err == nil {
+		*revision = response.Header.Revision
+	}
+	return err
+}
+
+// Keeps two swaps under way, and pauses for a second after an error. Returns the last error.
+func (m *member) load(ctx context.Context) error {
+	ends, outcomes := time.Now().Add(loadTime), make(chan error)
+	for _, key := range []string{m.key, m.key + "/second"} {
+		go func(key string) {
+			var revision int64
+			var last error
+			for time.Now().Before(ends) {
+				if err := m.swap(ctx, key, &revision); err != nil {
+					last = err
+					time.Sleep(time.Second)
+				} else if time.Now().Before(ends) {
+					served.Add(1)
+				}
+			}
+			outcomes <- last
+		}(key)
+	}
+	return cmp.Or(<-outcomes, <-outcomes)
 }
 
 func (m *member) act(action string, config clientv3.Config) error {
@@ -48,6 +91,7 @@ func (m *member) act(action string, config clientv3.Config) error {
 		connecting <- true
 		m.client = must(clientv3.New(config))
 		m.session = must(concurrency.NewSession(m.client, concurrency.WithTTL(sessionSeconds)))
+		m.mutex = concurrency.NewMutex(m.session, "locks/"+m.key)
 		events := m.client.Watch(context.Background(), m.key)
 		go func() {
 			for range events {
@@ -55,18 +99,26 @@ func (m *member) act(action string, config clientv3.Config) error {
 		}()
 		<-connecting
 	case "swap":
-		unchanged := clientv3.Compare(clientv3.ModRevision(m.key), "=", m.revision)
-		response, err := m.client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(m.key, "v")).Commit()
-		if err != nil {
-			return err
-		}
-		m.revision = response.Header.Revision
+		return m.swap(ctx, m.key, &m.revision)
 	case "mutex":
-		mutex := concurrency.NewMutex(m.session, "locks/"+m.key)
-		if err := mutex.Lock(ctx); err != nil {
+		if err := m.mutex.Lock(ctx); err != nil {
 			return err
 		}
-		return mutex.Unlock(ctx)
+		return m.mutex.Unlock(ctx)
+	case "lock":
+		if m.isHolder {
+			must(0, m.mutex.Lock(ctx))
+		}
+	case "load":
+		if !m.isHolder {
+			return m.load(ctx)
+		}
+		time.Sleep(unlockAfter)
+		soon, cancel := context.WithTimeout(ctx, unlockDeadline)
+		defer cancel()
+		if err := m.mutex.Unlock(soon); err != nil {
+			return fmt.Errorf("unlock: %w", err)
+		}
 	case "hold":
 		time.Sleep(sessionSeconds * time.Second)
 	}
@@ -80,6 +132,7 @@ func main() {
 	members := make([]member, must(strconv.Atoi(os.Args[3])))
 	for number := range members {
 		members[number].key = fmt.Sprint("crowd/", number)
+		members[number].isHolder = number < holders
 	}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var all sync.WaitGroup
@@ -92,19 +145,22 @@ func main() {
 			}(number)
 		}
 		all.Wait()
-		failures := map[string]int{}
+		counts := map[string]int{}
 		for number, err := range outcomes {
 			select {
 			case <-members[number].session.Done():
-				failures["sessions lost so far"]++
+				counts["sessions lost so far"]++
 			default:
 			}
 			if err == rpctypes.ErrTooManyRequests {
-				failures["refused"]++
+				counts["refused"]++
 			} else if err != nil {
-				failures[err.Error()]++
+				counts[err.Error()]++
 			}
 		}
-		fmt.Println(string(must(json.Marshal(failures))))
+		if count := served.Swap(0); count > 0 {
+			counts["swaps served"] = int(count)
+		}
+		fmt.Println(string(must(json.Marshal(counts))))
 	}
 }
