@@ -141,7 +141,7 @@ bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in an idl
 	@$(PIP) --editable '.[bench]' || \
 		echo "the clients of other systems cannot be installed; their workloads are skipped"
 	@mkdir -p data
-	@$(BIN)/python -m benchmarks --brief --rounds 7 --data data --json docs/performance.json --chart benchmarks/comparison.svg \
+	@$(BIN)/python -m benchmarks --brief --data data --json docs/performance.json --chart benchmarks/comparison.svg \
 		--details benchmarks/README.md --page docs/performance.md --readme README.md $(BENCH)
 
 docs: $(VENV)/.docs ## Build the manual into docs/_build

@@ -191,7 +191,7 @@ def entrants(session: Session, contestants: list[Peer], work: Workload) -> list[
         elif refusal:
             note = f"{peer.name} in {work.name}: {refusal}"
         else:
-            has_all = not session.is_brief or (peer.name != "etcd" and work.operation == "put")
+            has_all = not session.is_brief or work.kind != "http" or (peer.name != "etcd" and work.operation == "put")
             taking_part += [(peer, contestant) for contestant in contestants_of(peer, work)[: None if has_all else 1]]
             continue
         if note not in session.missing:

@@ -9,7 +9,7 @@ from html import escape
 from benchmarks.report import BUSY, advantage, ahead, compared_lines, number, title
 from benchmarks.results import Line, Session
 
-_COLOURS = {"raftkv": "#1a6fb5", "etcd": "#d9822b", "level": "#7a7a7a"}
+_COLOURS = {"raftkv": "#1a6fb5", "etcd": "#d9822b", "level": "#7a7a7a", "unclear": "#c4c4c4"}
 _WIDTH, _LEFT, _CHART_HEIGHT, _BAR = 860, 400, 260, 22
 
 

@@ -108,6 +108,14 @@ def _values(size_bytes: int) -> Callable[[int], bytes]:
     return lambda number: values(b"%07d" % number)
 
 
+def comparison_round(cluster: Cluster, client: str) -> dict[str, float]:
+    """Return the CPU time of a client for a large and a small event, after a watch that warms it up."""
+    with closing(History(cluster)) as history, closing(Program(sys.executable, client, history.address)) as program:
+        large, small = (history.overwrite(*each) for each in _EVENTS.values())
+        small(program)
+        return {"large_event_us": large(program)[0], "small_event_us": small(program)[0], "errors": 0}
+
+
 def _write_dump(path: Path, keys: int) -> None:
     """Write what ``etcdctl get -w json`` prints."""
     value_of = _values(3000)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -15,35 +16,46 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.results import HOME, Line, Session
-from benchmarks.workloads import BRIEF, WORKLOADS
+from benchmarks.workloads import BRIEF, HEADLINE_ROUNDS, WORKLOADS
 
 BUSY: Final = 0.7  # a load average before the first run that affects the results
 UNOPTIMISED: Final = "This Python is built without optimisations, so raftkv is slower than it can be."
 
-_Row = tuple[str, str, str]  # workload, figure, and raftkv's interface
+_Row = tuple[str, str, str]  # workload, figure, and raftkv's interface or etcd's second client
 
-#: The table of the manual.
-PAGE_ROWS: Final[Mapping[_Row, str]] = {
-    ("python-set", "p50_ms", ""): "one `client.set`, compared with a bare put",
-    ("put-1", "p50_ms", ""): "one put on the RPC port, compared with gRPC",
-    ("mix-50", "swap_p50_ms", ""): "a swap in the mix at 50 requests a second",
-    ("mix-2000", "swap_p50_ms", ""): "a swap in the mix at 2,000",
-    ("mix-500", "keepalive_p50_ms", ""): "a keepalive in the mix at 500",
-    ("mix-500", "cpu_us", ""): "CPU time of a request in the mix at 500",
-    ("lock", "cycle_p50_ms", ""): "take and release a free lock of etcd's API",
-    ("python-etcd3gw", "cycle_p50_ms", ""): "`with client.lock()`, compared with that of etcd3gw",
-    ("python-lock", "cycle_p50_ms", ""): "`with client.lock()`, compared with two bare calls on a shared lease",
-    ("python-hand-over", "cycle_p50_ms", ""): "hand a lock over among ten Python clients, compared with bare calls",
-    ("past", "cpu_us", ""): "CPU time to read 1,000 keys, 50 versions ago",
-    ("http-put-64", "per_second", "POST /set"): "`POST /set` on 64 connections",
-    ("grpc-cas-64", "per_second", ""): "swaps over gRPC, 64 at a time",
-    ("threads-50", "per_second", ""): "reads and writes from 50 Python threads",
-    ("crowd", "burst_seconds", ""): "10,000 gRPC clients with leases swap at once: the last response",
-    ("crowd", "refused", ""): "refused swaps among these",
-    ("failover", "failover_seconds", ""): "failover if the leader's process is killed",
-    ("failover-stopped", "failover_seconds", ""): "failover if the leader is silent, as after a power failure",
-    ("footprint", "restart_seconds", ""): "restart with 300 MB",
-    ("footprint", "anonymous_mib", ""): "memory for 300 MB, without mapped files",
+#: The tables of the manual, by their headings.
+PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
+    "Delay": {
+        ("python-set", "p50_ms", ""): "one write from Python",
+        ("put-1", "p50_ms", ""): "one write on the RPC port, compared with gRPC",
+        ("mix-50", "swap_p50_ms", ""): "compare-and-swap, mixed load of 50 requests/s",
+        ("mix-2000", "swap_p50_ms", ""): "compare-and-swap, mixed load of 2,000 requests/s",
+        ("mix-500", "keepalive_p50_ms", ""): "lease keepalive, mixed load of 500 requests/s",
+        ("lock", "cycle_p50_ms", ""): "take and release a free lock over gRPC",
+        ("python-lock", "cycle_p50_ms", ""): "`with client.lock()`, compared with two gRPC calls on an existing lease",
+        ("python-lock", "cycle_p50_ms", "etcd3gw"): "the same, compared with etcd3gw's lock",
+        ("python-hand-over", "cycle_p50_ms", ""): "pass a lock on among ten Python clients",
+        ("crowd", "burst_seconds", ""): "last response when 10,000 gRPC clients with leases write at once",
+    },
+    "Throughput": {
+        ("http-put-64", "per_second", "POST /set"): "`POST /set` on 64 connections",
+        ("grpc-cas-64", "per_second", ""): "compare-and-swaps over gRPC, 64 at a time",
+        ("threads-50", "per_second", ""): "reads and writes from 50 Python threads",
+        ("mix-500", "cpu_us", ""): "nodes' CPU time per request, mixed load of 500 requests/s",
+        ("past", "cpu_us", ""): "nodes' CPU time to read 1,000 keys at an old revision",
+        (
+            "python-watch",
+            "large_event_us",
+            "",
+        ): "asyncio client's CPU time per watch event of 3 KB, compared with aetcd",
+    },
+    "Recovery and memory": {
+        ("failover", "failover_seconds", ""): "failover if the leader's process is killed",
+        ("failover-stopped", "failover_seconds", ""): "failover if the leader is silent, as after a power failure",
+        ("footprint", "restart_seconds", ""): "restart with 300 MB of data",
+        ("footprint", "memory_mib", ""): "resident memory with 300 MB of data",
+        ("footprint", "anonymous_mib", ""): "the same without mapped files",
+    },
 }
 _HEADLINES: Final[Mapping[_Row, str]] = {
     ("http-put-64", "per_second", "POST /set"): "`POST /set`, beside etcd's JSON gateway",
@@ -86,12 +98,25 @@ def advantage(line: Line) -> float:
     return quotient(ours, theirs) if line.measure.better == "higher" else quotient(theirs, ours)
 
 
+def round_advantages(line: Line) -> list[float]:
+    """Return how many times better than etcd raftkv is in each round, rounded as it is printed."""
+    ratios = line.round_ratios.get("etcd", ())
+    return [rounded(each if line.measure.better == "higher" else 1 / each) for each in ratios if each]
+
+
 def ahead(line: Line) -> str:
-    """Return which of raftkv and etcd is better, or ``level`` within 15 %; a dash without a ratio."""
+    """Return which of raftkv and etcd is better, or ``level`` within 15 %; a dash without a ratio.
+
+    It is ``unclear`` if the system with the better median is not better in every round.
+    """
     times = advantage(line)
     if math.isnan(times):
         return "-"
-    return HOME if times > _LEVEL else "etcd" if times < 1 / _LEVEL else "level"
+    if times > _LEVEL:
+        return HOME if all(each > 1 for each in round_advantages(line)) else "unclear"
+    if times < 1 / _LEVEL:
+        return "etcd" if all(each < 1 for each in round_advantages(line)) else "unclear"
+    return "level"
 
 
 def title(line: Line) -> str:
@@ -178,32 +203,33 @@ def _interface_costs(lines: Sequence[Line]) -> Iterator[str]:
 
 
 def page(sessions: Sequence[Session]) -> str:
-    """Return the table for the manual, and the machines that it comes from."""
+    """Return the tables for the manual, and the machines that they come from."""
     found = _rows(sessions)
-    chosen = [(text, *found[row]) for row, text in PAGE_ROWS.items() if row in found]
-    marks = _marks([session for _, _, session in chosen])
-    rows = [(text + marks[_setup(session)], *_cells(line), ahead(line)) for text, line, session in chosen]
-    table = _with_leaders([("", HOME, "etcd", "times better", "ahead"), *rows], [line for _, line, _ in chosen])
+    marks = _marks([found[row][1] for table in PAGE_TABLES.values() for row in table if row in found])
+    parts = []
+    for heading, table in PAGE_TABLES.items():
+        chosen = [(text, *found[row]) for row, text in table.items() if row in found]
+        if rows := [(text + marks[_setup(each)], *_with_spread(line), ahead(line)) for text, line, each in chosen]:
+            parts += (f"### {heading}", _markdown([("", HOME, "etcd", "times better", "rounds", "ahead"), *rows]))
     notes = [f"Rows with{mark}: {setup}." if mark else f"Measured on {setup}." for setup, mark in marks.items()]
-    return f"{table}\n\n{_paragraph(notes)}\n"
+    return "\n\n".join([*parts, _paragraph(notes)]) + "\n"
 
 
 def summary(sessions: Sequence[Session]) -> str:
-    """Return the table for the README: three rates."""
-    found = _rows(sessions)
+    """Return the table for the README: three rates, without those that have too few rounds."""
+    found = {row: each for row, each in _rows(sessions).items() if len(round_advantages(each[0])) >= HEADLINE_ROUNDS}
     chosen = [(text, *found[row]) for row, text in _HEADLINES.items() if row in found]
     cores = " or ".join(sorted({str(session.machine["cores"]) for _, _, session in chosen}))
     versions = " or ".join(sorted({session.versions["etcd"] for _, _, session in chosen}))
-    head = (f"three nodes on {cores} cores", HOME, f"etcd {versions}", "times the rate")
-    return _markdown([head, *((text, *_cells(line)) for text, line, _ in chosen)]) + "\n"
+    head = (f"three nodes on {cores} cores", HOME, f"etcd {versions}", "times the rate (range)", "rounds")
+    return _markdown([head, *((text, *_with_spread(line)) for text, line, _ in chosen)]) + "\n"
 
 
 def details(sessions: Sequence[Session]) -> str:
     """Return the table of all rows, and what ran where."""
     rows = []
     for line, session in _rows(sessions).values():
-        ratios = line.round_ratios["etcd"]
-        times = ratios if line.measure.better == "higher" else [1 / each for each in ratios if each]
+        times = round_advantages(line)
         rounds = f"{_range(times)} in {len(times)}" if len(times) > 1 else "one round"
         rows.append((title(line), *_cells(line), rounds, ahead(line), str(sessions.index(session) + 1)))
     head = ("workload", HOME, "etcd", "times better", "in single rounds", "ahead", "run")
@@ -231,14 +257,37 @@ def compared_lines(sessions: Sequence[Session]) -> list[Line]:
 
 
 def _rows(sessions: Sequence[Session]) -> dict[_Row, tuple[Line, Session]]:
+    """Return a row for each of etcd's clients beside each line of raftkv. In its line, that client's name is etcd."""
     places = {work.name: place for place, work in enumerate(WORKLOADS)}
-    found = [(line, session) for session in sessions for line in session.lines() if "etcd" in line.rivals]
+    found = [(line, session) for session in sessions for line in session.lines()]
     found.sort(key=lambda each: places.get(each[0].work.name, 0))
-    return {(line.work.name, line.measure.figure, line.contestant.interface): (line, each) for line, each in found}
+    rows = {}
+    for line, session in found:
+        work, client = line.work, line.work.other_etcd_client
+        if "etcd" in line.rivals:
+            rows[work.name, line.measure.figure, line.contestant.interface] = line, session
+        if (rival := f"etcd {client}") in line.rivals:
+            beside = replace(
+                line,
+                work=replace(work, title=f"{work.title}, beside {client}'s"),
+                rivals={"etcd": line.rivals[rival]},
+                rival_medians={"etcd": line.rival_medians[rival]},
+                round_ratios={"etcd": line.round_ratios[rival]},
+            )
+            rows[work.name, line.measure.figure, client] = beside, session
+    return rows
 
 
 def _cells(line: Line) -> tuple[str, str, str]:
     return _figure(line, line.value), _figure(line, line.rivals["etcd"]), number(advantage(line))
+
+
+def _with_spread(line: Line) -> tuple[str, str, str, str]:
+    """Return both figures, their ratio with that of the worst and the best round, and the number of rounds."""
+    ours, theirs, times = _cells(line)
+    rounds = round_advantages(line)
+    spread = f" ({number(min(rounds))}\N{EN DASH}{number(max(rounds))})" if len(rounds) > 1 else ""
+    return ours, theirs, times + spread, str(len(rounds))
 
 
 def _with_leaders(rows: Sequence[Sequence[str]], lines: Sequence[Line]) -> str:

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks import crowds, kubernetes, large_state, written_bytes
+from benchmarks import crowds, kubernetes, large_state, python_programs, written_bytes
 from benchmarks.load import past_reads, peaks, wrk
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.generator import Generator
@@ -41,7 +41,7 @@ Figures = dict[str, float]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contestant:
-    """A system and, for HTTP workloads, one of its interfaces."""
+    """A system and, for HTTP workloads, one of its interfaces; or etcd with a second client for Python."""
 
     peer: str
     interface: str = ""
@@ -51,9 +51,9 @@ class Contestant:
 
     @property
     def rival(self) -> str:
-        """The name under which it is compared: the best interface counts for a system, but a retired one is
-        separate."""
-        return str(self) if self.interface.startswith("retired ") else self.peer
+        """The name under which it is compared: the best interface counts for a system, but a retired one and a
+        second client are separate."""
+        return str(self) if self.interface.startswith("retired ") or self.interface == "etcd3gw" else self.peer
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +92,8 @@ def contestants_of(peer: Peer, work: Workload) -> tuple[Contestant, ...]:
     """Return a system's contestants in a workload."""
     if work.kind == "http":
         return tuple(Contestant(peer=peer.name, interface=interface) for interface in peer.interfaces(work))
+    if isinstance(peer, Etcd) and work.other_etcd_client:
+        return Contestant(peer=peer.name), Contestant(peer=peer.name, interface=work.other_etcd_client)
     return (Contestant(peer=peer.name),)
 
 
@@ -110,8 +112,9 @@ class Runs(ExitStack):
         self._folder = folder
         self._states = states
         # The commits of a large state would continue during the run of another contestant, and the writes of an
-        # idle cluster would be counted for the other.
-        self._keeps_clusters = keeps_clusters and work.kind not in _NEED_NEW_CLUSTER and not work.is_large
+        # idle cluster would be counted for the other. A minute of writes leaves etcd with a much larger database.
+        needs_new = work.kind in _NEED_NEW_CLUSTER or work.is_large or work.seconds >= 60
+        self._keeps_clusters = keeps_clusters and not needs_new
         self._kept: dict[Contestant, Callable[[], Figures]] = {}
         self.kept_servers: list[Server] = []
         self._launched: dict[Contestant, tuple[Cluster, ExitStack]] = {}
@@ -259,17 +262,22 @@ def _native(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths
     return generate(_native_load(peer, cluster, work, lengths), cluster)
 
 
-def _threads(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+def _threads(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant, lengths: Lengths) -> Figures:
     """Measure a blocking client. raftkv's uses HTTP."""
     address = cluster.http_address if isinstance(peer, RaftKV) else cluster.native_address
     load = replace(
         _native_load(peer, cluster, work, lengths),
         generator=work.kind,
-        protocol=RaftKV.name if isinstance(peer, RaftKV) else work.etcd_client,
+        protocol=RaftKV.name if isinstance(peer, RaftKV) else contestant.interface or work.etcd_client,
         addresses=_leader_first(cluster, address),
         reads=0.5 if work.operation == "mixed" else 0.0,
     )
     return generate(load, cluster)
+
+
+def _python_watch(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    """Measure the clients for asyncio, since etcd's is one."""
+    return python_programs.comparison_round(cluster, "asyncio" if isinstance(peer, RaftKV) else work.etcd_client)
 
 
 def _http(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant, lengths: Lengths) -> Figures:
@@ -410,6 +418,7 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "native": _native,
     "threads": _threads,
     "python_locks": _threads,
+    "python_watch": _python_watch,
     "http": _http,
     "grpc": _grpc,
     "mix": _mix,

@@ -10,12 +10,14 @@ Better = Literal["higher", "lower"]
 Kind = Literal[
     "native", "threads", "python_locks", "http", "grpc", "watch", "failover", "footprint", "snapshot",
     "mix", "written", "kubernetes", "pages", "past_reads", "lock_cycles", "burst", "large-range", "overload",
-    "crowd",
+    "crowd", "python_watch",
 ]  # fmt: skip
 Operation = Literal["put", "get", "mixed", "cas", "grant", "keepalive", "watch"]
 
 KEYS: Final = 10_000  #: default
 VALUE_BYTES: Final = 256
+#: A figure in the README has at least so many rounds.
+HEADLINE_ROUNDS: Final = 3
 _FOR_A_MINUTE: Final = ", for a minute"
 # Values of Workload.weight.
 _ONCE: Final = 0.0
@@ -52,12 +54,14 @@ class Workload:
     :ivar freezes: whether the leader of a failover is stopped instead of killed.
     :ivar seconds: the least duration of a run, unless the command has ``--seconds``.
     :ivar weight: factor for the session's number of rounds: more for noisy workloads, less for slow or minor ones.
+    :ivar least_rounds: its number of rounds if the weight gives fewer, unless the command has ``--seconds``.
     :ivar keys: all are used equally often.
     :ivar preloaded: whether all keys, or as many leases, are written before the measurement.
     :ivar tls: whether clients and members connect with TLS.
     :ivar streams: of gRPC, which the watchers share; 0 if each has a connection, with the system's own protocol.
     :ivar engine: of raftkv; empty for the default.
     :ivar etcd_client: the module with which Python calls etcd.
+    :ivar other_etcd_client: a second such module. It is a contestant of its own, so raftkv is measured only once.
     :ivar chart: name of the chart that the workload is a point of, and its horizontal position.
     """
 
@@ -73,6 +77,7 @@ class Workload:
     freezes: bool = False
     seconds: float = 0.0
     weight: float = 1.0
+    least_rounds: int = 1
     value_bytes: int = VALUE_BYTES
     keys: int = KEYS
     preloaded: bool = False
@@ -80,7 +85,8 @@ class Workload:
     tls: bool = False
     streams: int = 0
     engine: str = ""
-    etcd_client: Literal["grpc", "etcd3gw"] = "grpc"
+    etcd_client: Literal["grpc", "aetcd"] = "grpc"
+    other_etcd_client: Literal["", "etcd3gw"] = ""
     chart: tuple[str, int] | None = None
 
     @property
@@ -90,7 +96,7 @@ class Workload:
 
     def rounds(self, usual: int) -> int:
         """Return its number of rounds, which is at least one."""
-        return max(1, round(self.weight * usual))
+        return max(self.least_rounds, round(self.weight * usual))
 
 
 _RATE: Final = (Measure(figure="per_second", better="higher"),)
@@ -153,13 +159,18 @@ def _mix_works() -> Iterator[Workload]:
     yield replace(small, name="past", title="1,000 keys, 50 versions ago", kind="past_reads", measures=reads)
     cycle = Measure(figure="cycle_p50_ms", better="lower")
     yield replace(small, name="lock", title="gRPC: take and release a lock", kind="lock_cycles", measures=(cycle,))
-    free = Workload(
-        name="python-lock", title="Python: a free lock, beside two bare calls", kind="python_locks", measures=(cycle,)
-    )
-    yield free
-    yield replace(free, name="python-etcd3gw", title="Python: a free lock, beside etcd3gw's", etcd_client="etcd3gw")
-    yield replace(
-        free, name="python-hand-over", title="Python: hand a lock over among ten, beside bare calls", outstanding=10
+    free = Workload(name="python-lock", title="Python: a free lock", kind="python_locks", measures=(cycle,))
+    yield replace(free, other_etcd_client="etcd3gw", weight=_MAJOR)
+    yield replace(free, name="python-hand-over", title="Python: hand a lock over among ten", outstanding=10)
+    yield Workload(
+        name="python-watch",
+        title="Python: the client's CPU time for a watch event",
+        kind="python_watch",
+        etcd_client="aetcd",
+        measures=(
+            Measure(figure="large_event_us", better="lower", label="3 KB"),
+            Measure(figure="small_event_us", better="lower", label="100 bytes"),
+        ),
     )
     yield replace(
         _MIX, name="pages", title="first read of a page of 500 keys", kind="pages", keys=20_000, weight=_MAJOR
@@ -180,7 +191,6 @@ def _peak_works() -> Iterator[Workload]:
         name="crowd",
         title="10,000 gRPC clients with leases swap at once",
         kind="crowd",
-        weight=_MINOR,
         measures=(
             Measure(figure="burst_seconds", better="lower", label="the last response"),
             Measure(figure="refused", better="lower", label="refused"),
@@ -188,9 +198,9 @@ def _peak_works() -> Iterator[Workload]:
     )
 
 
-def _for_a_minute(work: Workload) -> Workload:
+def _for_a_minute(work: Workload, rounds: int = 1) -> Workload:
     """Return a workload of writes that is long enough to include snapshots and compaction."""
-    return replace(work, title=work.title + _FOR_A_MINUTE, seconds=60.0, weight=_ONCE)
+    return replace(work, title=work.title + _FOR_A_MINUTE, seconds=60.0, weight=_ONCE, least_rounds=rounds)
 
 
 _WATCH: Final = Workload(
@@ -199,7 +209,8 @@ _WATCH: Final = Workload(
 
 
 def _full_load_works() -> Iterator[Workload]:
-    yield _for_a_minute(_with_protocol("grpc", "gRPC", replace(_native("compare-and-swap", "cas", 64), hosts=8)))
+    swaps = _with_protocol("grpc", "gRPC", replace(_native("compare-and-swap", "cas", 64), hosts=8))
+    yield _for_a_minute(swaps, HEADLINE_ROUNDS)
     yield _with_protocol(
         "grpc", "gRPC", replace(_native("keepalives, 1,000 outstanding", "keepalive", 1000), keys=1000)
     )
@@ -211,7 +222,7 @@ def _full_load_works() -> Iterator[Workload]:
     yield _native("one put at a time, native protocols", "put", 1, (delay, _CPU))
     yield Workload(name="python-set", title="Python: one put at a time", kind="threads", measures=(delay,))
     threads = _native("blocking Python client, 50 threads", "mixed", 50)
-    yield _for_a_minute(replace(threads, name="threads-50", kind="threads"))
+    yield _for_a_minute(replace(threads, name="threads-50", kind="threads"), HEADLINE_ROUNDS)
     yield _with_protocol("http", "HTTP", _native("puts", "put", 64))
     yield _with_protocol("http", "HTTP", _native("reads", "get", 64))
 
@@ -310,10 +321,10 @@ def brief(work: Workload) -> Workload:
 
 
 def shortened(work: Workload) -> Workload:
-    """Return the workload with the session's duration; one long run becomes the usual rounds."""
+    """Return the workload with the session's duration; long runs become the usual rounds."""
     if work.title.endswith(_FOR_A_MINUTE):
         work = replace(work, title=work.title.removesuffix(_FOR_A_MINUTE), weight=1.0)
-    return replace(work, seconds=0.0)
+    return replace(work, seconds=0.0, least_rounds=1)
 
 
 def quick(work: Workload) -> Workload:

@@ -38,8 +38,10 @@ class Etcd:
 
     def refusal(self, work: Workload) -> str:
         """Return missing tools."""
-        if work.kind in ("threads", "python_locks") and find_spec(work.etcd_client) is None:
-            return f"no module {work.etcd_client}, its client in Python: pip install 'raftkv[bench,dev]'"
+        clients = (work.etcd_client, work.other_etcd_client)
+        for client in clients if work.kind in ("threads", "python_locks", "python_watch") else ():
+            if client and find_spec(client) is None:
+                return f"no module {client}, its client in Python: pip install 'raftkv[bench,dev]'"
         if work.kind == "snapshot" and not self.program.with_name("etcdctl").exists():
             return "no etcdctl, which takes the snapshot"
         return ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 from contextlib import redirect_stderr
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +24,8 @@ from benchmarks.workloads import BRIEF, WORKLOADS, Measure, Workload, chosen, qu
 ROOT = Path(__file__).resolve().parents[3]
 RATE = Measure(figure="per_second", better="higher")
 PUT = Workload(name="put-1000", title="put", kind="native", measures=(RATE,))
+HEAD = "|  | raftkv | etcd | times better | rounds | ahead |"
+PAGE_ROWS = [row for table in report.PAGE_TABLES.values() for row in table]
 
 
 def named(name: str) -> Workload:
@@ -188,26 +191,61 @@ class ShownTests(SynchronousTestCase):
         delay = session({"raftkv": [0.996], "etcd": [0.504]}, named("put-1"))
         rate.machine = {**rate.machine, "processor": "Q"}
         self.assertEqual(
-            report.page([rate, delay]).replace("\u00a0", " ").splitlines()[2:],
+            [row for row in report.page([rate, delay]).replace("\u00a0", " ").splitlines() if row[:5] != "| ---"],
             [
-                "| one put on the RPC port, compared with gRPC | 1.0 ms | 0.50 ms | 0.50 | etcd |",
-                "| reads and writes from 50 Python threads † | 1,400/s | 1,100/s | 1.3 | raftkv |",
+                *("### Delay", "", HEAD),
+                "| one write on the RPC port, compared with gRPC | 1.0 ms | 0.50 ms | 0.50 | 1 | etcd |",
+                *("", "### Throughput", "", HEAD),
+                "| reads and writes from 50 Python threads † | 1,400/s | 1,100/s | 1.3 | 1 | raftkv |",
                 "",
                 "Measured on 2 cores (P), Python 3 (O), raftkv 1, etcd 3.5.1. Rows with †: 2 cores (Q), Python 3 (O), "
                 "raftkv 1, etcd",
                 "3.5.1.",
             ],
         )
-        self.assertIn("| reads and writes from 50 Python threads | 1,400/s | 1,100/s | 1.3 |", report.summary([rate]))
+
+    def test_two_clients(self) -> None:
+        """One figure of raftkv stands beside both of etcd's clients, each with its own spread and verdict."""
+        rounds = {"raftkv": [5.0, 10.0, 4.0], "etcd": [2.0, 4.0, 3.0], "etcd etcd3gw": [9.0, 9.0, 9.0]}
+        made = [session(rounds, named("python-lock"))]
+        page, details = (table(made).replace("\u00a0", " ") for table in (report.page, report.details))
+        self.assertIn("existing lease | 5.0 ms | 3.0 ms | 0.60 (0.40\N{EN DASH}0.75) | 3 | etcd |", page)
+        self.assertIn("etcd3gw's lock | 5.0 ms | 9.0 ms | 1.8 (0.90\N{EN DASH}2.2) | 3 | unclear |", page)
+        self.assertIn("beside etcd3gw's | 5.0 ms | 9.0 ms | 1.8 | 0.90 to 2.2 in 3 | unclear |", details)
+        self.assertIn("beside etcd3gw", chart.draw(made))
+
+    def test_headline_rounds(self) -> None:
+        """The README has a rate with three rounds, and omits one with two."""
+        enough = session({"raftkv": [4.0, 6.0, 8.0], "etcd": [2.0] * 3}, named("threads-50"))
+        too_few = session({"raftkv": [4.0, 6.0], "etcd": [2.0] * 2}, named("grpc-cas-64"))
+        self.assertEqual(
+            report.summary([enough, too_few]).splitlines()[2:],
+            ["| reads and writes from 50 Python threads | 6.0/s | 2.0/s | 3.0 (2.0\N{EN DASH}4.0) | 3 |"],
+        )
+
+    def test_whole_run(self) -> None:
+        """The rounds and contestants of ``make bench`` fill every row of the manual and the README three times."""
+        made = session({})
+        made.works, made.is_brief = BRIEF, True
+        self.patch(Etcd, "missing", lambda _: "")
+        self.patch(Etcd, "version", lambda _: "3.5.1")
+        self.patch(Etcd, "refusal", lambda _, work: "")
+        for work in BRIEF:
+            for _, contestant in entrants(made, [RaftKV(), Etcd()], work):
+                for measured in work.measures:
+                    rounds = {str(contestant): [1.0] * work.rounds(made.rounds)}
+                    made.samples += session(rounds, work, measured.figure).samples
+        for text, count in ((report.page([made]), len(PAGE_ROWS)), (report.summary([made]), 3)):
+            rounds = [int(each) for each in re.findall(r"\) \| (\d+) \|", text)]
+            self.assertEqual((len(rounds), min(rounds)), (count, 3))
 
     def test_leaders(self) -> None:
-        """A rate has the CPU time of each leader beside it, and a delay does not."""
+        """In the details, a rate has the CPU time of each leader beside it, and a delay does not."""
         made = [session({"raftkv": [2.0], "etcd": [1.0]}, named(name)) for name in ("threads-50", "put-1")]
         for sample in (*made[0].samples, *made[1].samples):
             sample.figures["leader_cpu_us"] = 49.4 if sample.contestant.peer == "raftkv" else 115.1
-        for table in (report.page(made), report.details(made)):
-            cells = [row.split("|")[-2].strip() for row in table.replace("\u00a0", " ").splitlines()[:4]]
-            self.assertEqual((cells[0], sorted(cells[2:])), ("leader's CPU time: raftkv, etcd", ["", "49 µs, 120 µs"]))
+        cells = [row.split("|")[-2].strip() for row in report.details(made).replace("\u00a0", " ").splitlines()[:4]]
+        self.assertEqual((cells[0], sorted(cells[2:])), ("leader's CPU time: raftkv, etcd", ["", "49 µs, 120 µs"]))
 
     def test_details(self) -> None:
         """The details have the ratios of single rounds, the revision, failed requests, and the missing workloads."""
@@ -237,6 +275,15 @@ class ShownTests(SynchronousTestCase):
         lines = [session({"raftkv": [rate], "etcd": [1.0]}).lines()[0] for rate in (0.8, 0.9, 1.1, 1.2)]
         self.assertEqual([*map(report.ahead, lines)], ["etcd", "level", "level", "raftkv"])
 
+    def test_rounds_disagree(self) -> None:
+        """A system with the better median is ahead only if it is better in every round, for rates and for delays."""
+        for work, high, low in ((PUT, "raftkv", "etcd"), (named("lock"), "etcd", "raftkv")):
+            cases = {(2, 2, 1.1): high, (2, 2, 1): "unclear", (2, 2, 0.9): "unclear"}
+            cases |= {(0.5, 0.5, 0.9): low, (0.5, 0.5, 1.1): "unclear"}
+            for rounds, verdict in cases.items():
+                line = session({"raftkv": [*rounds], "etcd": [1.0] * 3}, work).lines()[0]
+                self.assertEqual(report.ahead(line), verdict, (work.name, rounds))
+
     def test_busy_machine_is_told(self) -> None:
         """The table and the chart show that other programs were running."""
         made = session({"raftkv": [1.0], "etcd": [1.0]})
@@ -254,10 +301,10 @@ class WorksTests(SynchronousTestCase):
         self.assertEqual(len({work.name for work in WORKLOADS}), len(WORKLOADS))
 
     def test_short_table(self) -> None:
-        """The manual's table has at most 20 rows, all of which ``make bench`` measures."""
+        """The manual's tables have at most 21 rows, all of which ``make bench`` measures."""
         measured = {(work.name, each.figure) for work in BRIEF for each in work.measures}
-        self.assertEqual({row[:2] for row in report.PAGE_ROWS} - measured, set())
-        self.assertLessEqual(len(report.PAGE_ROWS), 20)
+        self.assertEqual({row[:2] for row in PAGE_ROWS} - measured, set())
+        self.assertLessEqual(len(PAGE_ROWS), 21)
 
     def test_chosen(self) -> None:
         """A name selects one workload or, as a prefix, several; an unknown one is an error."""
