@@ -210,6 +210,8 @@ def compose_mapping(data: bytes | str, name: str) -> yaml.MappingNode:
         raise FileMistake(name, mark.line + 1 if mark else None, found=found, expected=expected) from None
     except RecursionError:
         raise FileMistake(name, None, found="too many nested values", expected="valid YAML") from None
+    except (ValueError, OverflowError):  # PyYAML passes the number of an escape to chr() unchecked
+        raise FileMistake(name, None, found="an escape beyond Unicode", expected=r"at most \U0010FFFF") from None
     if not isinstance(root, yaml.MappingNode):
         raise FileMistake(name, 1, found=describe(root), expected="a mapping of settings")
     return root

@@ -103,7 +103,7 @@ def _root(path: Path) -> yaml.Node | None:
         raise ConfigurationError(f"{path}: {found}")
     try:
         root: yaml.Node | None = yaml.compose(data, Loader=yaml.SafeLoader)
-    except (yaml.YAMLError, RecursionError):
+    except (yaml.YAMLError, RecursionError, ValueError, OverflowError):
         # This corrects spaces or explains the mistake. It comes second, since a key may contain any character.
         return compose_mapping(data, str(path))
     return root

@@ -440,6 +440,8 @@ class SpellingTests(SynchronousTestCase):
             (minimal(top="httpAddr: 'x"), "f, line 5: found the end of the file, expected a closing bracket or quote"),
             (minimal(top="httpAddr:x"), "f, line 5: found a line without a colon, expected a colon and a space after"),
             (minimal(top="---\na: b"), "f, line 5: found a second document, expected one"),
+            (minimal(top=r'httpAddr: "\U00110000"'), r"f: found an escape beyond Unicode, expected at most \U0010FFFF"),
+            (minimal(top=r'httpAddr: "\UFFFFFFFF"'), "f: found an escape beyond Unicode"),
             (minimal(top="httpAddr: \x07"), "f, line 5: found the character U+0007, expected text in UTF-8"),
             (minimal("  <<: {logLevel: info}"), "f, line 2: raft.<<: found an unknown key, expected each setting by"),
             (minimal("\tlogLevel: info"), "f, line 2: found a tab, expected spaces"),

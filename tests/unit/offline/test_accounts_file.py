@@ -81,6 +81,8 @@ class AccountsFileTests(SynchronousTestCase):
             "namespaces: {a: {max_bytes: 1GB}}": "or a size such as 512KiB",
             "namespaces: {a: {requests_per_second: 50%}}": "requests_per_second: ",
             "users: {a: ": "line 1",
+            r'users: {a: {password_hash: "canary\U00110000"}}': "found an escape beyond Unicode",
+            r'users: {"\UFFFFFFFF": {}}': "found an escape beyond Unicode",
             "": "needs an administrator",
         }.items():
             message = str(self.assertRaises(ConfigurationError, initial_commands, self.file(text)))
