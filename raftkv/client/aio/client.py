@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from types import FunctionType, MethodType, TracebackType
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
 from raftkv.client.aio.runtime import AsyncioRuntime
 from raftkv.client.call_hook import hooked
@@ -30,11 +31,17 @@ from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
 from raftkv.client.programs.watch_program import WatchProgram
+from raftkv.client.reporting import write_to_logging
 from raftkv.client.results import Record
 
 P = ParamSpec("P")
 S = TypeVar("S", bound=Handle[Any])
 T = TypeVar("T")
+
+_PLAIN_FUNCTION: Final = (
+    "run() got {what}, which is not a coroutine function, and calls it in the event loop. If it blocks, the whole loop "
+    "stops and the leadership expires. Write 'async def', or use raftkv.client.sync.KVClient for a blocking job"
+)
 
 
 def coroutine(
@@ -208,11 +215,19 @@ class Election(ElectionHandle):
         Without a block, call ``start()`` of the result, and later ``stop()``. If ``work`` fails or returns before it
         should stop, the client logs that, resigns, and campaigns again after a pause.
 
-        :param work: called with the leadership, and cancelled as in :meth:`lead`.
+        :param work: called with the leadership, and cancelled as in :meth:`lead`. It runs in the event loop and must
+            not block, so a function without ``async`` causes a warning.
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
+        program = self._run(work, value, ttl=ttl, label=label, timeout=timeout)
+        # Lambdas, partials and other objects usually return a coroutine. isinstance() would take a mock for its spec.
+        function = work.__func__ if type(work) is MethodType else work
+        if type(function) is FunctionType and function.__name__ != "<lambda>":
+            inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
+            if not inspect.iscoroutinefunction(inner):
+                write_to_logging(_PLAIN_FUNCTION, is_warning=True, what=function.__qualname__)
+        return Candidate(self._engine, program)
 
 
 class KVClient(ClientHandle):

@@ -9,9 +9,10 @@ import socket
 import sys
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import partial, wraps
 from time import sleep as real_sleep
 from typing import Any
+from unittest import mock
 
 from twisted.internet import defer
 from twisted.internet.task import deferLater
@@ -471,6 +472,47 @@ class LoopTests(LeadingTestCase):
     """What only the client for asyncio has."""
 
     driver_class = AsyncioDriver
+
+    def test_plain_function(self) -> None:
+        """``run`` warns once of a function or method without ``async``, and calls it in each term."""
+
+        def job(leadership: Any) -> None:
+            self.terms.append(leadership)
+
+        for work, name in ((job, "job"), (wraps(job)(lambda own: job(own)), "job"), (self.add_term, "add_term")):
+            self.next_case()
+            self.patch(lead_program.Recovery, "slow_down", lambda *_: asyncio.sleep(0))
+            with mock.patch.object(logging.getLogger("raftkv.client"), "handle") as handle:
+                candidate = self.enter(self.election.run(work))
+                self.cluster.wait_for(lambda: len(self.terms) > 1)
+                self.leave(candidate)
+            ((record,),) = (call.args for call in handle.call_args_list)
+            self.assertEqual(record.levelno, logging.WARNING)
+            self.assertRegex(record.getMessage(), rf"\.{name}, which is not a coroutine function.*client.sync.KVClient")
+
+    def add_term(self, leadership: Any) -> None:
+        self.terms.append(leadership)
+
+    def test_other_callables(self) -> None:
+        """``run`` does not warn of a callable that is likely to return a coroutine."""
+
+        class Job:
+            async def __call__(self, _: Any) -> None: ...
+
+        async def job(_: Any) -> None: ...
+
+        def plain(_: Any) -> None: ...
+
+        @wraps(plain)
+        async def in_thread(leadership: Any) -> None:
+            await asyncio.to_thread(plain, leadership)
+
+        decorated = [wraps(inner)(lambda own, inner=inner: inner(own)) for inner in (job, in_thread)]
+        mocks = [mock.AsyncMock(), mock.Mock(), mock.Mock(spec=job), mock.Mock(spec=self.until)]
+        with mock.patch.object(logging.getLogger("raftkv.client"), "handle") as handle:
+            for work in (job, self.until, Job(), in_thread, lambda own: job(own), partial(plain), *decorated, *mocks):
+                self.run_call(self.election.run(work).stop)
+                handle.assert_not_called()
 
     def test_end_of_the_loop(self) -> None:
         """When ``asyncio.run`` cancels all tasks, the cleanup completes, and the candidate resigns."""
