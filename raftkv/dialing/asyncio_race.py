@@ -8,14 +8,20 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 
 from raftkv.dialing.host_names import NO_CONNECTION, PATIENCE_SECONDS, Dialing, socket_address
 
 
-async def race(dialing: Dialing, timeout_seconds: float, opened: Callable[[socket.socket], None]) -> socket.socket:
-    """Return the first socket that is connected; the parameters are those of ``SocketRace``.
+async def race(
+    dialing: Dialing,
+    timeout_seconds: float,
+    opened: Callable[[socket.socket], None],
+    timeout: Callable[[float], AbstractAsyncContextManager[object]],
+) -> socket.socket:
+    """Return the first socket that is connected; the other parameters are those of ``SocketRace``.
 
+    :param timeout: replaces ``asyncio.timeout``, since a test may have frozen the clock of the event loop.
     :raises OSError: no address is left.
     """
 
@@ -26,7 +32,7 @@ async def race(dialing: Dialing, timeout_seconds: float, opened: Callable[[socke
                 connecting = unless_connected.enter_context(socket.socket(family, socket.SOCK_STREAM))
                 opened(connecting)
                 connecting.setblocking(False)
-                async with asyncio.timeout(timeout_seconds):
+                async with timeout(timeout_seconds):
                     await asyncio.get_running_loop().sock_connect(connecting, target)
                 unless_connected.pop_all()
                 return connecting
@@ -42,7 +48,9 @@ async def race(dialing: Dialing, timeout_seconds: float, opened: Callable[[socke
                 pending[asyncio.create_task(attempt(address))] = address
             if not pending:
                 raise dialing.error()
-            await asyncio.wait(pending, timeout=PATIENCE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+            with suppress(TimeoutError):
+                async with timeout(PATIENCE_SECONDS):
+                    await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
             for task in [each for each in pending if each.done()]:
                 address = pending.pop(task)
                 if connected := task.result():

@@ -15,6 +15,7 @@ import _thread
 import math
 import os
 import socket
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -32,6 +33,9 @@ _CURRENT_SECONDS: Final = 5.0  # for which the result of a lookup counts as the 
 _AVOIDED_SECONDS: Final = 30.0
 _LOST_SECONDS: Final = 60.0  # after which a lookup is replaced; a green thread may never run again
 _MAX_HOSTS: Final = 1024
+_real_seconds = time.monotonic
+if sys.platform != "win32" and hasattr(time, "clock_gettime"):  # freezegun may be active during this import
+    _real_seconds = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
 #: Starts the lookup of a name. It calls back with the IP addresses, or with none and the reason if that is known.
 Resolver: TypeAlias = Callable[[str, Callable[[Sequence[str], str], None]], None]
@@ -129,7 +133,7 @@ class Dialing:
         *,
         names: HostNames = SYSTEM_NAMES,
         resolver: Resolver = resolve_in_thread,
-        now: Callable[[], float] = time.monotonic,
+        now: Callable[[], float] = _real_seconds,
     ) -> None:
         self.name, self.port, self.now = name, port, now
         self.address = ""

@@ -182,13 +182,14 @@ class AsyncioRuntime:
                 await self.wait(resolved, seconds)
         tls = self._tls.context() if origin.scheme == "https" else None
         name = tls and certificate_name(origin.host, origin.port)
+        no_limit = math.inf if tls else None  # asyncio's own limit for a handshake runs on the clock of the loop
         while True:
-            connected = await race(dialing, self._connect_timeout_seconds, this_process().owns)
+            connected = await race(dialing, self._connect_timeout_seconds, this_process().owns, timeout)
             set_tcp_options(connected)
             try:
                 async with timeout(self._connect_timeout_seconds * progress.handshake_factor if tls else None):
                     ends = await asyncio.open_connection(
-                        sock=connected, ssl=tls, server_hostname=name, limit=_READ_BYTES
+                        sock=connected, ssl=tls, server_hostname=name, ssl_handshake_timeout=no_limit, limit=_READ_BYTES
                     )
             except OSError as error:
                 dialing.handshake_failed(error)
