@@ -21,8 +21,9 @@ _log = Logger("raftkv.client")
 class ElectedService(MultiService):
     """Runs its child services only while this process leads an election. They start again with each term.
 
-    If a child fails to start, or the function of a ``TimerService`` fails, it stops all children, logs the error,
-    resigns, and campaigns again after a pause. It leaves the client open.
+    If a child's start raises an exception, or the function of a ``TimerService`` fails, it stops all children, logs the
+    error, resigns, and campaigns again after a pause. It notices no other failure. So use ``strports.service`` for a
+    port: a plain ``StreamServerEndpointService`` only logs that it cannot listen. It leaves the client open.
 
     :param value: as for the election's ``run``; likewise ``ttl``, ``label`` and ``timeout``.
     :ivar leadership: of the latest term, for ``lock=``; ``None`` before the first. It stays after the term, so that a
@@ -76,9 +77,14 @@ class ElectedService(MultiService):
 
     def removeService(self, service: IService) -> Any:
         """Remove a child, and stop it if it runs."""
-        if self._term is not None and service in self._term.children:
-            self._term.children.remove(service)
-        return super().removeService(service)
+        started = [] if self._term is None else self._term.children
+        running, self.running = self.running, int(service in started)  # the base class stops it if this is set
+        if self.running:
+            started.remove(service)
+        try:
+            return super().removeService(service)
+        finally:
+            self.running = running
 
     async def _serve(self, leadership: Leadership) -> None:
         self.leadership = leadership

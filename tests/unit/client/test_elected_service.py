@@ -5,12 +5,17 @@ from __future__ import annotations
 import contextlib
 from itertools import pairwise
 from typing import Any
+from unittest import mock
 
 from treq.testing import StubTreq
+from twisted.application import strports
 from twisted.application.internet import TimerService
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
+from twisted.internet.error import CannotListenError
+from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
+from twisted.internet.testing import MemoryReactor
 from twisted.logger import LogLevel, eventAsText, globalLogPublisher
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
@@ -109,6 +114,27 @@ class LeadTests(ElectedTestCase):
         self.failureResultOf(leading, CancelledError)
 
 
+class Child(Service):
+    """A service that appends its starts and stops to a list, such as ``+a`` and ``-a``.
+
+    :ivar stopped: the result of its stop.
+    """
+
+    def __init__(self, name: str, steps: list[str]) -> None:
+        self.name = name
+        self.steps = steps
+        self.stopped: Deferred[None] | None = None
+
+    def startService(self) -> None:
+        super().startService()
+        self.steps.append(f"+{self.name}")
+
+    def stopService(self) -> Deferred[None] | None:
+        super().stopService()
+        self.steps.append(f"-{self.name}")
+        return self.stopped
+
+
 class ServiceTests(ElectedTestCase):
     """``ElectedService``."""
 
@@ -202,6 +228,127 @@ class ServiceTests(ElectedTestCase):
         self.successResultOf(leader.stopService())
         self.advance(1)
         self.assert_single_rate()
+
+    def children(self, names: str) -> list[Child]:
+        self.steps: list[str] = []
+        return [Child(name, self.steps) for name in names]
+
+    def test_order(self) -> None:
+        """Children start in the order in which they were added, and stop in the opposite one."""
+        *first, later = self.children("abc")
+        service = self.serve(*first)
+        later.setServiceParent(service)
+        self.successResultOf(service.stopService())
+        self.assertEqual(self.steps, ["+a", "+b", "+c", "-c", "-b", "-a"])
+
+    def test_child_after_a_term(self) -> None:
+        """A child that is added after a term waits for the next one."""
+        (child,) = self.children("a")
+        former, successor = self.serve(), self.serve()
+        self.client.unlock("elections/e")
+        self.advance(2)
+        child.setServiceParent(former)
+        self.assertEqual((successor.is_leader, self.steps), (True, []))
+        self.successResultOf(successor.stopService())
+        self.advance(1)
+        self.assertEqual(self.steps, ["+a"])
+
+    def test_child_during_a_stop(self) -> None:
+        """A child that is added while the others are stopping does not start."""
+        slow, late = self.children("ab")
+        slow.stopped = Deferred()
+        service = self.serve(slow)
+        stopping = service.stopService()
+        late.setServiceParent(service)
+        slow.stopped.callback(None)
+        self.successResultOf(stopping)
+        self.assertEqual(self.steps, ["+a", "-a"])
+
+    def test_no_privileged_start(self) -> None:
+        """A child does not listen before the election, and the service still counts as running after it was added."""
+        (child,) = self.children("a")
+        child.privilegedStartService = lambda: self.steps.append("listens")
+        leader = self.serve()
+        self.assertTrue(self.serve(child).running)
+        self.assertEqual(self.steps, [])
+        self.successResultOf(leader.stopService())
+        self.advance(1)
+        self.assertEqual((leader.running, self.steps), (0, ["listens", "+a"]))
+
+    def test_removed_child(self) -> None:
+        """A removed child is stopped once if it runs, and not at all if another process leads."""
+        running, waiting = self.children("ab")
+        services = [self.serve(running), self.serve(waiting)]
+        for child in (running, waiting):
+            child.disownServiceParent()
+        self.assertEqual((self.steps, [service.running for service in services]), (["+a", "-a"], [1, 1]))
+        self.successResultOf(services[0].stopService())
+        self.assertEqual(self.steps, ["+a", "-a"])
+
+    def test_removed_timer(self) -> None:
+        """A timer that has never started can be removed, although its ``stopService`` would fail."""
+        self.serve()
+        timer = self.timer(self.tick)
+        service = self.serve(timer)
+        timer.disownServiceParent()
+        self.assertEqual((list(service), timer.parent), ([], None))
+
+    def test_children_after_a_failure(self) -> None:
+        """After a failed start, later children do not start, and can be removed."""
+        first, broken, last = self.children("abc")
+        service = self.serve(first)
+
+        def start() -> None:
+            broken.setServiceParent(service)
+            last.setServiceParent(service)
+            last.disownServiceParent()
+
+        self.successResultOf(service.stopService())
+        broken.privilegedStartService = lambda: 1 / 0
+        first.startService = start
+        service.startService()
+        self.assertEqual((self.steps, self.is_held()), (["+a", "-a", "-b", "-a"], False))
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+
+    def test_failed_stops(self) -> None:
+        """Children that fail to stop do not keep the others running, and each error is logged."""
+        first, second, third = self.children("abc")
+        second.stopService = lambda: 1 / 0
+        third.stopService = lambda: {}["key"]
+        self.successResultOf(self.serve(first, second, third).stopService())
+        self.assertEqual((first.running, self.is_held()), (0, False))
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+        self.assertIn("failed while it stopped: KeyError", self.warnings[-1])
+
+    def test_child_that_resigns(self) -> None:
+        """If a child resigns, the children stop, and start again in the next term."""
+        service = self.serve(*self.children("a"))
+        self.successResultOf(service.leadership.resign())
+        self.advance(2)
+        self.assertEqual(self.steps, ["+a", "-a", "+a"])
+
+    def test_unchanged_timer(self) -> None:
+        """A timer keeps its own function, so that the wrappers of several terms do not add up."""
+        timer = self.timer(self.tick)
+        self.serve(timer)
+        self.assertEqual(timer.call, (self.tick, (), {}))
+
+    def test_taken_port(self) -> None:
+        """If a child from ``strports`` cannot listen, the service resigns, and listens in its next term."""
+        reactor = MemoryReactor()
+        with mock.patch.object(reactor, "listenTCP", side_effect=CannotListenError("", 9000, OSError())):
+            service = self.serve(strports.service("tcp:9000", Factory(), reactor))
+        self.assertFalse(self.is_held())
+        self.advance(2)
+        self.assertEqual((service.is_leader, len(reactor.tcpServers)), (True, 1))
+        self.assertEqual(len(self.flushLoggedErrors(CannotListenError)), 1)
+
+    def test_closed_client(self) -> None:
+        """If the client is closed, the start logs that."""
+        service = raftkv.client.ElectedService(self.election)
+        self.successResultOf(self.client.close())
+        service.startService()
+        self.assertEqual(len(self.flushLoggedErrors(raftkv.client.ClientClosed)), 1)
 
     def test_other_flavour(self) -> None:
         """An election of another client is refused."""
