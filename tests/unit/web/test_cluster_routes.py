@@ -8,6 +8,7 @@ from typing import Any
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
+from treq.testing import StubTreq
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -218,7 +219,9 @@ class RegistryTests(SynchronousTestCase):
 
         for _ in range(2):
             environment = PortEnvironment(clock=Clock(), wall_seconds=float, collectors=(More(),))
-            client_ports(FakeNode(), NodeConfig(node_id="node1", data_dir="node1"), environment)
+            ports = client_ports(FakeNode(), NodeConfig(node_id="node1", data_dir="node1"), environment)
+            response = self.successResultOf(StubTreq(ports.api.app.resource()).get("http://127.0.0.1/metrics"))
+            self.assertEqual(self.successResultOf(response.text()).splitlines().count("raftkv_more 1.0"), 1)
 
 
 class MembersTests(ApiTestCase):
