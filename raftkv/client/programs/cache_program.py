@@ -4,7 +4,7 @@
 - If the next changes do not exist any more, because they were compacted or the cluster was restored, the range is read
   again. Readers see the previous copy until it is complete.
 - The range is also read again when the client meets another history: two clusters can have different data at the same
-  revision. For nodes that report no history, the ID of the cluster is compared after each new stream of the watch.
+  revision. Only if a node reports no history is the ID of the cluster requested, which needs the right ``monitor``.
 - An outage does not end the cache. The copy becomes older meanwhile, which the user can limit.
 - With ``start_within``, it can begin with a provisional copy, which has no watch and is replaced like a compacted one.
 """
@@ -60,6 +60,7 @@ class _Copy:
 
     :ivar changes: odd while a revision is being applied. A lock would be slower, and an exception of a signal handler
         could leave it locked.
+    :ivar cluster: the history of its streams, or else the ID of the cluster; ``None``: the first stream will show it.
     :ivar replacements: of the route, before the range was read.
     :ivar watch: returns the changes after ``revision``; ``None`` if the copy is provisional.
     :ivar read_at: when the range was requested, on the clock of the runtime.
@@ -69,7 +70,7 @@ class _Copy:
 
     records: dict[str, Record]
     revision: int
-    cluster_id: str = ""
+    cluster: str | None = None
     replacements: int = 0
     watch: WatchProgram | None = None
     read_at: float = -math.inf
@@ -445,9 +446,9 @@ class CacheProgram:
     async def _fill(self, stop: Flag, start: Start | None = None) -> None:
         """Read the whole range through the leader, and begin to watch it after that."""
         read_at = self._engine.runtime.now()
-        cluster_id = await self._cluster_id(stop)
         replacements = self._engine.core.route.replacements
         records, revision = await self._read(LATEST, stop)
+        cluster = None if self._engine.core.route.history else await self._cluster_id(stop)
         await self._engine.runtime.wait(self._shown, math.inf)  # the callbacks may still get the provisional copy
         first = revision + 1
         watch = WatchProgram(
@@ -464,7 +465,7 @@ class CacheProgram:
         copy = _Copy(
             records=records,
             revision=revision,
-            cluster_id=cluster_id,
+            cluster=cluster,
             replacements=replacements,
             watch=watch,
             read_at=read_at,
@@ -495,10 +496,14 @@ class CacheProgram:
         """Apply the changes that the watch returns, until the cache ends or the watch fails."""
         copy = self._copy
         while copy is not None and copy.watch is not None and not stop.is_set:
-            if copy.streams != copy.watch.streams:
-                if await self._cluster_id(stop) != copy.cluster_id:
+            if copy.streams != copy.watch.streams and (stream := copy.watch._stream) is not None:
+                # The route is not enough: it keeps its history while the stream's node has no leader or no history.
+                history = stream.headers.get("x-raft-history")
+                cluster = history or await self._cluster_id(stop)
+                is_first_history = history and not copy.streams  # an ID from the fill says nothing about it
+                if copy.cluster not in (None, cluster) and not is_first_history:
                     raise _ClusterReplaced
-                copy.streams = copy.watch.streams
+                copy.cluster, copy.streams = cluster, copy.watch.streams
             if copy.replacements != self._engine.core.route.replacements:
                 raise _ClusterReplaced
             await self._apply(copy, copy.watch)

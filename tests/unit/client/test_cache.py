@@ -242,6 +242,104 @@ class TroubleTests(CacheTestCase):
         self.assertEqual((len(self.cache()), len(refused)), (0, 1))
 
 
+class HistoryTests(CacheTestCase):
+    """How a cache recognises its cluster, with nodes that report a history and nodes that do not."""
+
+    def begin(self, history: str, **options: Any) -> Any:
+        """Return a cache that follows a cluster with one key."""
+        self.cluster.history, self.cluster.leader = history, self.cluster.addresses[0]
+        flags = self.cache(**options)
+        self.follow(flags)
+        return flags
+
+    def follow(self, flags: Any) -> None:
+        """Wait until the cache has received a new value of the key ``a`` from a stream."""
+        for _ in range(2):  # the first one may arrive with a range
+            self.wait(flags, self.set("flags/a", "1"))
+
+    def reconnect(self, flags: Any, history: str) -> None:
+        """Let the cache continue at a node of the same cluster."""
+        with self.cluster.changed:
+            self.cluster.history, streams = history, self.cluster.streams
+            self.cluster.break_streams()
+        self.cluster.wait_for(lambda: self.cluster.streams > streams)
+        self.follow(flags)
+
+    def assert_noticed(self, flags: Any, history: str, cluster_id: str | None = None) -> None:
+        """Replace the cluster with one at a later revision, and check that the cache does not mix the two."""
+        values = {f"{number}": "new" for number in range(flags.revision + 2)}
+        with self.cluster.changed:
+            self.cluster.history = history
+            self.cluster.replace_store(cluster_id)
+            self.write({f"flags/{key}": value for key, value in values.items()})
+            self.cluster.break_streams()
+        self.wait(flags, len(values))
+        self.assertEqual(flags, values)
+
+    def statuses(self) -> int:
+        return sum(seen.line == "GET /v1/status" for seen in self.cluster.seen)
+
+    def test_no_status(self) -> None:
+        """With a history, it never asks for the status, which an ordinary account may not read."""
+        flags = self.begin("first")
+        self.reconnect(flags, "first")
+        self.assertEqual((self.statuses(), self.client.counters.refilled_caches), (0, 0))
+
+    def test_recovered(self) -> None:
+        """It notices another history of a cluster with the same ID."""
+        self.assert_noticed(self.begin("first"), "second")
+        self.assertEqual(self.statuses(), 0)
+
+    def test_node_without_leader(self) -> None:
+        """It notices another history at a node that names no leader."""
+        flags = self.begin("first")
+        self.cluster.leader = ""
+        self.assert_noticed(flags, "second", "other")
+
+    def test_no_history(self) -> None:
+        """Without a history, it keeps its copy while the ID of the cluster is the same, and notices another ID."""
+        flags = self.begin("")
+        self.reconnect(flags, "")
+        self.assertEqual(self.client.counters.refilled_caches, 0)
+        self.assert_noticed(flags, "", "other")
+
+    def test_other_kind_of_node(self) -> None:
+        """It notices another cluster if only one of the two reports a history."""
+        flags = self.begin("")
+        self.assert_noticed(flags, "first", "second")
+        self.follow(flags)
+        self.assert_noticed(flags, "", "third")
+
+    def test_upgrade(self) -> None:
+        """It follows through both kinds of node, stops asking for the status, and then notices a recovery."""
+        flags = self.begin("")
+        for history in ("first", "", "first"):
+            self.reconnect(flags, history)
+        self.follow(flags)
+        before = self.statuses(), self.client.counters.refilled_caches
+        self.reconnect(flags, "first")
+        self.assertEqual((self.statuses(), self.client.counters.refilled_caches), before)
+        self.assertLessEqual(before[1], 3, "at most once for each change of the kind")
+        self.assert_noticed(flags, "second")
+
+    def test_hidden_leader(self) -> None:
+        """Behind a proxy that removes the leader's address, it does not take the history for another cluster."""
+        self.cluster.history = "first"
+        self.follow(self.cache())
+        self.assertEqual(self.client.counters.refilled_caches, 0)
+
+    def test_fallback(self) -> None:
+        """A cache that starts with its fallback asks for no status either, and later notices a recovery."""
+        self.cluster.history, self.cluster.leader = "first", self.cluster.addresses[0]
+        with mock.patch.dict(self.cluster.before, {"GET /v1/kv": mock.Mock(side_effect=errors.NoLeader())}):
+            flags = self.cache(start_within=0.05, fallback={"a": "0"})
+            self.assertEqual(flags, {"a": "0"})
+        self.follow(flags)
+        self.assertEqual((flags, self.client.counters.refilled_caches), ({"a": "1"}, 0))
+        self.assert_noticed(flags, "second")
+        self.assertEqual(self.statuses(), 0)
+
+
 class EndTests(CacheTestCase):
     """How a cache ends."""
 
@@ -378,5 +476,5 @@ class BlockingThreadTests(CacheTestCase):
         self.assertEqual(found, [("1", "1")])
 
 
-in_all_flavours(globals(), ContentTests, TroubleTests, EndTests)
+in_all_flavours(globals(), ContentTests, TroubleTests, HistoryTests, EndTests)
 del CacheTestCase

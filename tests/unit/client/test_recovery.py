@@ -441,8 +441,8 @@ class TimingTests(ClientTestCase):
     def test_silence(self) -> None:
         """A cache is not current after five seconds without a message."""
         starting = self.client.cache("a/").start()
-        self.treq.last.refuse(403, "forbidden")
         self.treq.last.answer(200, EMPTY_PAGE)
+        self.treq.last.refuse(403, "forbidden")
         cache = self.successResultOf(starting)
         self.clock.advance(5)
         self.assertTrue(cache.is_current)
@@ -476,7 +476,7 @@ class TimingTests(ClientTestCase):
         self.refuse_for(20, 401, "unauthenticated")
         self.treq.sent.clear()
         times = self.refuse_for(80, 401, "unauthenticated")
-        self.assertEqual((len(set(times)), len(times)), (10, 20))  # a cache asks for the status, and then for its keys
+        self.assertEqual((len(set(times)), len(times)), (10, 10))
         self.assertEqual({url.rpartition("/")[2] for url in self.treq.urls}, {"login"})
         call = client.get("k")
         self.treq.last.refuse(401, "unauthenticated")
@@ -493,8 +493,8 @@ class TimingTests(ClientTestCase):
         """A cache and an observer log the cause of each outage that is longer than a call, once."""
         warnings = collect_warnings(self, self.client)
         starting = self.client.cache("a/").start()
-        self.treq.last.refuse(403, "forbidden")
         self.treq.last.answer(200, EMPTY_PAGE)
+        self.treq.last.refuse(403, "forbidden")
         cache = self.successResultOf(starting)
         _, waiting = self.observing(max_outage=None)
         for _ in range(2):
