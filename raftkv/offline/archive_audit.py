@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Store
-from raftkv.offline.archive_replay import ArchivedLog, Progress, find, find_bases, read_snapshot
+from raftkv.offline.archive_replay import ArchivedLog, Progress, find, find_bases, read_snapshot, sound_copy
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import EntryKind
 from raftkv.reading.audit_trail import AuditEntry, AuditQuery, entries_from
@@ -31,12 +31,12 @@ def archived_entries(
     log = ArchivedLog(
         find(archives, lambda name: parse_name(name) is not None, keyring), [info for info, _ in bases], None
     )
-    earlier = [place for info, place in bases if info.revision < query.from_revision]
+    earlier = [info for info, _place in bases if info.revision < query.from_revision]
     store, term = Store(), 0
     if earlier or not log.reaches_back:
         if not bases:
             raise ConfigurationError("the archive does not begin with entry 1, and contains no snapshot")
-        info, store = read_snapshot(earlier[-1] if earlier else bases[0][1], progress)
+        info, store = read_snapshot(sound_copy(earlier[-1] if earlier else bases[0][0], bases), progress)
         term = info.meta.term
         yield from filter(query.selects, entries_from(store, (query.from_revision, 0, 0)))
     for _, _, entry in log.entries_after(store.applied_index, term):

@@ -3,18 +3,20 @@
 Archives of several nodes can be combined, because committed entries are equal on all nodes. If entries are missing or
 damaged in all of them, the error contains the file: the node could not detect a gap in the resulting state.
 
-A file is checked completely before its first entry is used. Entries must follow each other without gaps, and the term
-of the previous entry must match at each transition between files: then the logs are equal up to that entry (section
-5.3).
+A file is checked completely before its first entry is replayed. Entries must follow each other without gaps, and the
+term of the previous entry must match at each transition between files: then the logs are equal up to that entry
+(section 5.3).
 """
 
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
+from heapq import heappop, heappush
 from typing import Final
 
 from raftkv.engine.commit_files import load_into_table
@@ -27,7 +29,7 @@ from raftkv.kvstore.commands import wall_time_ms
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.snapshot.log_archive import ArchiveInfo, ArchiveReader, parse_name
+from raftkv.snapshot.log_archive import ArchiveInfo, ArchiveReader, names_from, parse_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, open_reader
 
 _SNAPSHOT_NAME: Final = re.compile(r"\d{20}-\d{20}\.snapshot", re.ASCII)
@@ -105,9 +107,15 @@ class RebuiltState:
     last_time_ms: int | None = None
 
 
-def find(disks: Sequence[IDisk], is_wanted: Callable[[str], bool], keyring: Keyring = NO_KEYS) -> list[StoredFile]:
+def find(
+    disks: Sequence[IDisk],
+    is_wanted: Callable[[str], bool],
+    keyring: Keyring = NO_KEYS,
+    select: Callable[[list[str]], list[str]] = list,
+) -> list[StoredFile]:
     """Return the files on these disks, in any folder, whose names match.
 
+    :param select: chooses among the matching names of one folder.
     :raises raftkv.errors.StorageError: a folder does not exist or cannot be read.
     """
     found: list[StoredFile] = []
@@ -122,12 +130,14 @@ def find(disks: Sequence[IDisk], is_wanted: Callable[[str], bool], keyring: Keyr
                     names = disk.names(folder)
                 except NotADirectoryError:
                     continue
+            prefix = f"{folder}/" if folder else ""
+            wanted = []
             for name in names:
-                file = f"{folder}/{name}" if folder else name
                 if is_wanted(name):
-                    found.append(StoredFile(disk=disk, file=file, keyring=keyring))
+                    wanted.append(name)
                 elif name != _LOST_AND_FOUND and not name.endswith(TEMPORARY_SUFFIX):
-                    folders.append(file)
+                    folders.append(prefix + name)
+            found += [StoredFile(disk=disk, file=prefix + name, keyring=keyring) for name in select(wanted)]
     return found
 
 
@@ -137,13 +147,14 @@ class ArchivedLog:
     :param places: the files.
     :param bases: the snapshots in the archives.
     :param cluster_id: of the cluster; ``None`` if all files belong to the same one.
+    :ivar last_index: the highest index in any file.
     :raises raftkv.errors.ConfigurationError: the files belong to several clusters, or to another one.
     """
 
     def __init__(self, places: Sequence[StoredFile], bases: Sequence[SnapshotInfo], cluster_id: str | None) -> None:
         self._files: list[tuple[ArchiveInfo, StoredFile]] = []
         self._damage: list[tuple[tuple[int, int], CorruptData]] = []
-        self._verified: set[str] = set()
+        self._soundness: dict[str, bool] = {}  # by path, of the files that were read completely
         for place in places:
             try:
                 reader = place.open_entries()
@@ -165,11 +176,7 @@ class ArchivedLog:
         if not self._files and not self._damage and not bases:
             others = f"; it contains {', '.join(sorted(ids))}" if ids else ""
             raise ConfigurationError(f"the archive contains no entries of cluster {cluster_id or '(any)'}{others}")
-
-    @property
-    def last_index(self) -> int:
-        """The highest index in any file."""
-        return max((info.last_index for info, _place in self._files), default=0)
+        self.last_index = max((info.last_index for info, _place in self._files), default=0)
 
     @property
     def reaches_back(self) -> bool:
@@ -178,15 +185,22 @@ class ArchivedLog:
         return 1 in firsts
 
     def time_at(self, index: int) -> int | None:
-        """Return when the leader created an entry, in Unix milliseconds; ``None`` if it is unknown."""
+        """Return when the leader created an entry, in Unix milliseconds; ``None`` if it is unknown.
+
+        :raises raftkv.errors.CorruptData: the entry is damaged in all files that have it.
+        """
+        errors = []
         for info, place in self._files:
             if info.first_index <= index <= info.last_index:
-                reader = place.open_entries()
-                try:
-                    entry = next(entry for _offset, entry in reader.entries() if entry.index == index)
-                finally:
-                    reader.close()
+                with closing(place.open_entries()) as reader:
+                    try:
+                        entry = next(entry for _offset, entry in reader.entries() if entry.index == index)
+                    except CorruptData as error:
+                        errors.append(error)
+                        continue
                 return _time_of(entry, place.path, 0) if entry.kind is EntryKind.COMMANDS else None
+        if errors:
+            raise _without_copy(errors[0], f"entry {index}")
         return None
 
     def entries_after(self, index: int, term: int) -> Iterator[tuple[StoredFile, int, Entry]]:
@@ -194,8 +208,7 @@ class ArchivedLog:
 
         :raises raftkv.errors.CorruptData: entries are missing or damaged, or belong to a different log.
         """
-        while (chosen := self._choose(index)) is not None:
-            info, place = chosen
+        for info, place in self._files_after(index):
             if info.first_index == index + 1:
                 self._check_chain(place, 0, index, known=term, found=info.head.previous_term)
             reader = place.open_entries()
@@ -209,42 +222,43 @@ class ArchivedLog:
             finally:
                 reader.close()
 
-    def _choose(self, index: int) -> tuple[ArchiveInfo, StoredFile] | None:
-        """Return the valid file that contains the next entry and has the highest last index; ``None`` at the end."""
+    def _files_after(self, index: int) -> Iterator[tuple[ArchiveInfo, StoredFile]]:
+        """Yield valid files to the end of the log: each has the next entry, and of those the highest last index."""
         wanted = index + 1
-        candidates = [found for found in self._files if found[0].first_index <= wanted <= found[0].last_index]
-        for info, place in sorted(candidates, key=lambda found: found[0].last_index, reverse=True):
-            if self._is_sound(info, place):
-                return info, place
+        later = deque(sorted((info.first_index, number) for number, (info, _place) in enumerate(self._files)))
+        begun: list[tuple[int, int]] = []  # a heap, with the highest last index on top
+        while True:
+            while later and later[0][0] <= wanted:
+                _first, number = later.popleft()
+                heappush(begun, (-self._files[number][0].last_index, number))
+            if not begun:
+                break
+            info, place = self._files[heappop(begun)[1]]
+            if wanted <= info.last_index and self._is_sound(info, place):
+                yield info, place
+                wanted = info.last_index + 1
         for (first, last), error in self._damage:
             if first <= wanted <= last:
-                raise error
-        later = min((found for found in self._files if found[0].first_index > wanted), default=None, key=_by_first)
-        if later is not None:
-            info, place = later
+                raise _without_copy(error, f"entry {wanted}")
+        if later:
+            info, place = self._files[later[0][1]]
             raise CorruptData(
                 place.path,
                 0,
                 f"entries {wanted} to {info.first_index - 1} are missing: this file begins after them, and no other "
                 "file contains them",
             )
-        return None
 
     def _is_sound(self, info: ArchiveInfo, place: StoredFile) -> bool:
-        if place.path in self._verified:
-            return True
-        reader = place.open_entries()
-        try:
-            for _ in reader.entries():
-                pass
-        except CorruptData as error:
-            self._damage.append(((info.first_index, info.last_index), error))
-            self._files.remove((info, place))
-            return False
-        finally:
-            reader.close()
-        self._verified.add(place.path)
-        return True
+        if place.path not in self._soundness:
+            with closing(place.open_entries()) as reader:
+                try:
+                    for _ in reader.entries():
+                        pass
+                except CorruptData as error:
+                    self._damage.append(((info.first_index, info.last_index), error))
+                    self._soundness[place.path] = False
+        return self._soundness.setdefault(place.path, True)
 
     def _check_chain(self, place: StoredFile, offset: int, index: int, *, known: int, found: int) -> None:
         if known != found:
@@ -278,12 +292,14 @@ def rebuild_state(
             raise ConfigurationError("neither a snapshot nor an archive was given")
         return _load(base, progress, engine)
     cluster_id: str | None = None
+    base_index = 0
     if base is not None:
         reader = base.open_snapshot()
         reader.close()
-        cluster_id = reader.info.cluster_id
+        cluster_id, base_index = reader.info.cluster_id, reader.info.meta.index
     bases = find_bases(archives, keyring) if base is None else []
-    entries = find(archives, lambda name: parse_name(name) is not None, keyring)
+    # The backup's own entry shows its time. If the backup is newer than a folder, its last file shows its cluster.
+    entries = find(archives, lambda name: parse_name(name) is not None, keyring, partial(names_from, base_index))
     log = ArchivedLog(entries, [info for info, _place in bases], cluster_id)
     if base is None:
         base = _choose_base(bases, log, target)
@@ -365,13 +381,37 @@ def find_bases(archives: Sequence[IDisk], keyring: Keyring) -> list[tuple[Snapsh
     return found
 
 
+def sound_copy(chosen: SnapshotInfo, bases: Sequence[tuple[SnapshotInfo, StoredFile]]) -> StoredFile:
+    """Return an undamaged snapshot of the same entry as one of the bases.
+
+    An older one is no substitute: the entries after it may end earlier, and nothing would show the loss.
+
+    :raises raftkv.errors.CorruptData: all are damaged.
+    """
+    errors = []
+    for info, place in bases:
+        if (info.cluster_id, info.meta.index) == (chosen.cluster_id, chosen.meta.index):
+            with closing(place.open_snapshot()) as reader:
+                try:
+                    reader.verify()
+                    return place
+                except CorruptData as error:
+                    errors.append(error)
+    raise _without_copy(errors[0], "this snapshot")
+
+
+def _without_copy(error: CorruptData, what: str) -> CorruptData:
+    advice = f"the archive has no valid copy of {what}; move this file away to try without it, which may lose writes"
+    return CorruptData(error.path, error.offset, f"{error.reason.partition(': ')[2]}, and {advice}")
+
+
 def _choose_base(
     bases: Sequence[tuple[SnapshotInfo, StoredFile]], log: ArchivedLog, target: ReplayTarget
 ) -> StoredFile | None:
     """Return the latest snapshot before the target; ``None`` to start with entry 1."""
     fitting = [
-        (info.meta.index, place)
-        for info, place in bases
+        info
+        for info, _place in bases
         if info.cluster_id == log.cluster_id and _is_before(info.meta.index, info.revision, log, target)
     ]
     if not fitting and not log.reaches_back:
@@ -379,7 +419,7 @@ def _choose_base(
             "the archive does not begin with entry 1, and contains no snapshot from before the requested time or "
             "revision; choose a snapshot"
         )
-    return max(fitting, key=lambda found: found[0])[1] if fitting else None
+    return sound_copy(max(fitting, key=lambda info: info.meta.index), bases) if fitting else None
 
 
 def _is_before(index: int, revision: int, log: ArchivedLog, target: ReplayTarget) -> bool:
@@ -482,7 +522,3 @@ def _time_of(entry: Entry, path: str, offset: int) -> int:
         return wall_time_ms(entry.payload)
     except ValueError as error:
         raise CorruptData(path, offset, f"entry {entry.index} cannot be read: {error}") from error
-
-
-def _by_first(found: tuple[ArchiveInfo, StoredFile]) -> int:
-    return found[0].first_index

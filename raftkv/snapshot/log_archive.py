@@ -367,6 +367,13 @@ def parse_name(name: str) -> tuple[int, int, str] | None:
     return None if match is None else (int(match[1]), int(match[2]), match[3])
 
 
+def names_from(index: int, names: Sequence[str]) -> list[str]:
+    """Return the names of archive files that end at an index or later; if there are none, those that end last."""
+    lasts = [name[21:41] for name in names]  # as text, which is quicker: there may be a million
+    bound = min(f"{index:020d}", max(lasts, default=""))
+    return [name for name, last in zip(names, lasts, strict=True) if last >= bound]
+
+
 def encode_tail(tail: ArchiveTail) -> bytes:
     fields = (TAIL_MARK, tail.frames, tail.last_index, tail.last_term, tail.digest)
     return TAIL.pack(*fields, checksums.value(TAIL.pack(*fields, 0)))

@@ -40,6 +40,7 @@ LONG_RUNS = {
     "kubernetes": ["--scale 0.001 --rounds 1"],
     "network": ["--only snapshot --only costs --scale 0.01"],
     "python_programs": ["--rounds 1 --scale 0.05"],
+    "restores": ["--minutes 1 --rounds 1"],
     "storage_engine": ["--keys 1000 --snapshots"],
 }
 

@@ -19,6 +19,7 @@ SNAPSHOTTER = "raftkv/server/snapshots/snapshotter.py"
 STATES = "raftkv/server/snapshots/state_store.py"
 STORE = "raftkv/kvstore/store.py"
 
+AGED_TESTS = ("tests.unit.offline.test_aged_archive",)
 ARCHIVING_TESTS = ("tests.unit.server.test_archiver",)
 ANEW_TESTS = ("tests.unit.kvstore.test_new_cluster",)
 BACKUP_TESTS = ("tests.unit.server.test_backups",)
@@ -183,7 +184,7 @@ MUTANTS = (
         name="gap-replayed-over",
         rule="A replay refuses entries that are missing.",
         reference="our design",
-        edits=(Edit(REPLAY, "        if later is not None:\n", "        if False:\n"),),
+        edits=(Edit(REPLAY, "        if later:\n", "        if False:\n"),),
         hints=RESTORING_TESTS,
     ),
     Mutant(
@@ -193,8 +194,8 @@ MUTANTS = (
         edits=(
             Edit(
                 REPLAY,
-                "            if first <= wanted <= last:\n                raise error\n",
-                "            if first <= wanted <= last:\n                return None\n",
+                "            if first <= wanted <= last:\n                raise ",
+                "            if first <= wanted <= last:\n                return ",
             ),
         ),
         hints=RESTORING_TESTS,
@@ -213,11 +214,32 @@ MUTANTS = (
         edits=(
             Edit(
                 REPLAY,
-                "            for _ in reader.entries():\n                pass\n        except CorruptData as error:",
-                "            pass\n        except CorruptData as error:",
+                "for _ in reader.entries():\n                        pass\n",
+                "pass\n",
             ),
         ),
         hints=RESTORING_TESTS,
+    ),
+    Mutant(
+        name="entry-of-the-backup-skipped",
+        rule="A restore reads the file that ends with the backup's entry, which has its time.",
+        reference="our design",
+        edits=(Edit(REPLAY, "partial(names_from, base_index)", "partial(names_from, base_index + 1)"),),
+        hints=AGED_TESTS,
+    ),
+    Mutant(
+        name="last-file-of-a-folder-skipped",
+        rule="A restore reads the last file of each folder, which shows its cluster.",
+        reference="our design",
+        edits=(Edit(ARCHIVE, 'min(f"{index:020d}", max(lasts, default=""))', 'f"{index:020d}"'),),
+        hints=AGED_TESTS,
+    ),
+    Mutant(
+        name="older-snapshot-for-a-damaged-one",
+        rule="Only a snapshot of the same entry replaces a damaged one.",
+        reference="our design",
+        edits=(Edit(REPLAY, "info.meta.index) == (chosen.cluster_id,", "info.meta.index) <= (chosen.cluster_id,"),),
+        hints=AGED_TESTS,
     ),
     Mutant(
         name="later-than-asked-for",
