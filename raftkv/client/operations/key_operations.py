@@ -285,7 +285,7 @@ def watch(
     )
 
 
-def read_event(body: Fields) -> Event:
+def read_event(body: Fields, *, is_last: bool = False) -> Event:
     """Read an event, given the data of its message."""
     kind = body.text("type")
     changed = body.object("kv")
@@ -300,7 +300,7 @@ def read_event(body: Fields) -> Event:
         revision=changed.integer("mod_revision"),
         record=record,
         previous=read_record(body.object("prev_kv")) if body.has("prev_kv") else None,
-        is_last=False,
+        is_last=is_last,
     )
 
 

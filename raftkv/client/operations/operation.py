@@ -162,17 +162,19 @@ def read_record(body: Fields, *, staleness: float | None = None, with_value: boo
 
     :param with_value: whether the response contains values; otherwise the value is empty.
     """
-    find: Callable[[str], Any] = body.raw.get
-    key, text = find("key"), find("value")
-    created, modified, version = find("create_revision"), find("mod_revision"), find("version")
-    has_texts = with_value and len(body.raw) == 5 and type(key) is str and type(text) is str and text.isascii()
-    if has_texts and type(created) is int and type(modified) is int and type(version) is int:  # most records
+    find: Callable[..., Any] = body.raw.get
+    key, text = find("key"), find("value") if with_value else ""
+    created, modified, version, lease = find("create_revision"), find("mod_revision"), find("version"), find("lease", 0)
+    has_numbers = type(created) is int and type(modified) is int and type(version) is int and type(lease) is int
+    is_binary = "key_base64" in body.raw or "value_base64" in body.raw
+    if has_numbers and type(key) is str and type(text) is str and not is_binary:  # most records
         return Record(
             key=key,
-            value=text.encode(),
+            value=text.encode(),  # cannot fail: orjson refuses lone surrogates
             create_revision=created,
             mod_revision=modified,
             version=version,
+            lease=lease,
             staleness=staleness,
         )
     return Record(

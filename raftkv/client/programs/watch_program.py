@@ -14,14 +14,15 @@ The streams are Server-Sent Events, parsed by :class:`MessageParser`.
 
 from __future__ import annotations
 
-import json
+import io
 import math
-import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
 from typing import Final, NoReturn
+
+import orjson
 
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer, Fields
 from raftkv.client.http_call import HTTPCall
@@ -42,7 +43,7 @@ MIN_SILENCE_SECONDS: Final = 0.3  #: servers send them every 0.1 to 3,600 second
 MAX_SILENCE_SECONDS: Final = 10_800
 _BATCH_EVENTS: Final = 10_000  # about so many are returned at once, so that a slow reader does not fill its memory
 _AT_ONCE_SECONDS: Final = 0.001  # how long to wait for data that is certainly there, if it is
-_LINE_END: Final = re.compile(rb"\r\n|\n|\r")
+_LINE_FEED: Final = ord("\n")
 
 
 class WatchProgram(Iteration[Event]):
@@ -94,6 +95,8 @@ class WatchProgram(Iteration[Event]):
         self._waited_seconds = 0.0  # for the next piece of the current stream
         self._heard_at: float | None = None  # on the clock of the runtime
         self._parser = MessageParser()
+        self._unhandled: Iterator[StreamMessage] | None = None  # the rest of the piece with which the watch started
+        self._failure: Exception | None = None  # that followed the events of the last piece
         self._position: int | None = None if from_revision is None else from_revision - 1
         self._is_resumable = is_resumed  # whether the cluster has reported the position
         self._part: list[Event] = []  # of an incomplete revision
@@ -244,32 +247,42 @@ class WatchProgram(Iteration[Event]):
         now = self._engine.runtime.now
         began = now()
         try:
-            piece = await stream.read(min(self._silence_seconds - self._waited_seconds, limit_seconds), self._stop)
-            self._receive(piece)
+            await self._receive(stream, min(self._silence_seconds - self._waited_seconds, limit_seconds))
         except ExchangeFailed as error:
             self._waited_seconds += now() - began
             if not error.timed_out or self._waited_seconds >= self._silence_seconds:
                 await self._reconnect(error, began + limit_seconds)
 
-    def _receive(self, piece: bytes) -> None:
-        """Handle a piece of the stream.
+    async def _receive(self, stream: Stream, timeout_seconds: float) -> None:
+        """Handle a piece of the stream. The caller sees the start, the events and an error one after the other.
 
-        :raises ExchangeFailed: the stream has ended, or is malformed.
+        :raises ExchangeFailed: the stream has ended, is silent, or is malformed.
         """
-        self._waited_seconds = 0.0
-        if not piece:
-            raise ExchangeFailed("the node ended the stream", maybe_received=True)
+        if self._failure is not None:
+            raise self._failure
+        messages, self._unhandled = self._unhandled, None
+        if messages is None:
+            if not (piece := await stream.read(timeout_seconds, self._stop)):
+                raise ExchangeFailed("the node ended the stream", maybe_received=True)
+            self._waited_seconds = 0.0
+            messages = self._parser.feed(piece)
+        had_started = self._is_resumable
         try:
-            for message in self._parser.feed(piece):
+            for message in messages:
                 self._handle(message)
+                if self._is_resumable and not had_started:
+                    self._unhandled = messages  # so that ready() returns the revision before these events
+                    return
         except ValueError as error:
-            raise ExchangeFailed(str(error), maybe_received=True) from error
+            self._failure = ExchangeFailed(str(error), maybe_received=True)
+        except (ExchangeFailed, RaftKVError) as error:
+            self._failure = error.with_traceback(None)  # whose frames refer to this watch
 
     async def _read_the_rest(self) -> None:
         """Read what has arrived already. A stream that fails is closed; the next step opens another one."""
         while self._stream is not None and len(self.at_hand) < _BATCH_EVENTS:
             try:
-                self._receive(await self._stream.read(_AT_ONCE_SECONDS, self._stop))
+                await self._receive(self._stream, _AT_ONCE_SECONDS)
             except Stopped:
                 return
             except (ExchangeFailed, RaftKVError) as error:
@@ -304,6 +317,7 @@ class WatchProgram(Iteration[Event]):
 
     def _disconnect(self) -> None:
         stream, self._stream = self._stream, None
+        self._unhandled = self._failure = None
         self._part.clear()
         if stream is not None:
             stream.close()
@@ -317,8 +331,8 @@ class WatchProgram(Iteration[Event]):
         if handler is None:
             return  # a type that only newer servers send
         try:
-            body = Fields(_ANSWER, json.loads(message.data))
-        except (ValueError, RecursionError):
+            body = Fields(_ANSWER, orjson.loads(message.data))
+        except ValueError:
             raise UnexpectedAnswer(200, f"the data of an event is not JSON: {message.data[:80]!r}") from None
         if self._has_message or self._position is None:
             # The first message of a resumed stream does not count: a node sends it even if it is partitioned.
@@ -328,15 +342,13 @@ class WatchProgram(Iteration[Event]):
         handler(self, message, body)
 
     def _on_event(self, message: StreamMessage, body: Fields) -> None:
-        self._part.append(read_event(body))
-        if message.id is None:
-            return
-        revision = _revision_of(message.id)
-        events = [event for event in self._part if not self._is_returned(event.revision)]
-        self._part.clear()
-        self._move_to(revision)
-        self.at_hand.extend(events[:-1])
-        self.at_hand.extend(replace(event, is_last=True) for event in events[-1:])
+        event = read_event(body, is_last=message.id is not None)
+        if self._position is None or event.revision > self._position:
+            self._part.append(event)
+        if message.id is not None:
+            self._move_to(_revision_of(message.id))
+            self.at_hand.extend(self._part)
+            self._part.clear()
 
     def _on_progress(self, message: StreamMessage, body: Fields) -> None:
         self._part.clear()
@@ -350,11 +362,9 @@ class WatchProgram(Iteration[Event]):
         self._move_to(body.integer("revision"))
         raise ExchangeFailed("the node closed the stream, because it was not read fast enough", maybe_received=True)
 
-    def _is_returned(self, revision: int) -> bool:
-        return self._position is not None and revision <= self._position
-
     def _move_to(self, revision: int) -> None:
-        self._position = max(revision, -1 if self._position is None else self._position)
+        if self._position is None or revision > self._position:
+            self._position = revision
         self._is_resumable = True
 
 
@@ -383,7 +393,7 @@ def _revision_of(number: str) -> int:
     raise UnexpectedAnswer(200, f"id: found {number!r:.80}, expected a revision")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)  # not frozen, which would take three times as long
 class StreamMessage:
     """One message of a stream.
 
@@ -421,30 +431,29 @@ class MessageParser:
         if self._skip_line_feed and piece:
             self._skip_line_feed = False
             piece = piece.removeprefix(b"\n")
-        self._held_bytes += len(piece)
-        begin = 0
-        for found in _LINE_END.finditer(piece):
-            self._parts.append(piece[begin : found.start()])
-            begin = found.end()
-            message = self._take_line(b"".join(self._parts))
-            self._parts.clear()
-            if message is not None:
-                self._held_bytes = len(piece) - begin
+        if b"\r" in piece:
+            self._skip_line_feed = piece.endswith(b"\r")
+            piece = piece.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+        for line in io.BytesIO(piece):  # finds the ends of long lines ten times as fast as split()
+            self._held_bytes += len(line)
+            if self._held_bytes > self._max_bytes:
+                raise ValueError("a message of the stream is too large")
+            if line[-1] != _LINE_FEED:
+                self._parts.append(line)
+                return
+            if self._parts:
+                line = b"".join([*self._parts, line])
+                self._parts.clear()
+            text = line[:-1].decode()
+            if self._is_first_line:
+                self._is_first_line = False
+                text = text.removeprefix("\ufeff")
+            if text:
+                self._take_field(text)
+            elif message := self._finish():
                 yield message
-        if piece.endswith(b"\r"):
-            self._skip_line_feed = True
-        if begin < len(piece):
-            self._parts.append(piece[begin:])
-        if self._held_bytes > self._max_bytes:
-            raise ValueError("a message of the stream is too large")
 
-    def _take_line(self, line: bytes) -> StreamMessage | None:
-        text = line.decode("utf-8")
-        if self._is_first_line:
-            self._is_first_line = False
-            text = text.removeprefix("\ufeff")
-        if not text:
-            return self._finish()
+    def _take_field(self, text: str) -> None:
         name, _, value = text.partition(":")
         value = value.removeprefix(" ")
         if name == "data":
@@ -454,9 +463,9 @@ class MessageParser:
         elif name == "id" and "\0" not in value:
             self._id = value
         # Ignore other fields: comments, and `retry`, because the client has its own back-off.
-        return None
 
     def _finish(self) -> StreamMessage | None:
         event, data, number = self._event or "message", self._data, self._id
         self._event, self._data, self._id = "", [], None
+        self._held_bytes = 0
         return StreamMessage(event=event, data="\n".join(data), id=number) if data else None

@@ -1,0 +1,209 @@
+"""A watch returns the same events and errors however its stream is cut into chunks and reads, and reads on demand."""
+
+from __future__ import annotations
+
+import json
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.client import Event, Record, UnexpectedAnswer
+from raftkv.client.http_connections import Connections, Progress, WireStream
+from raftkv.client.programs.watch_program import MessageParser
+from raftkv.client.runtime import ExchangeFailed
+from raftkv.client.sync import KVClient
+from raftkv.client.sync.runtime import BlockingRuntime
+from raftkv.errors import BadRequest, Compacted
+from raftkv.key_text import base64_text, decode_key, is_text, key_fields
+from tests.support.property_tests import seeded
+from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+from tests.unit.client.test_http_connections import FakePipe, get, run
+
+HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+START = b'event: progress\nid: 0\ndata: {"revision":0}\n\n'
+COMPACTED = b'event: compacted\ndata: {"compact_revision":99}\n\n'
+REFUSAL = b'HTTP/1.0 400 Bad\r\n\r\n{"error":{"code":"bad_request","message":"no","outcome":"not_applied"}}'
+
+#: The last message and the end of the body, with the error. ``BadRequest`` is the response to the next stream.
+ENDS = (
+    (COMPACTED, b"0\r\n\r\n", Compacted),
+    (b"event: put\ndata: {\n\n", b"", UnexpectedAnswer),
+    (b"event: put\ndata: \xff\n\n" + COMPACTED, b"", BadRequest),
+    (b"event: unauthorized\ndata: {}\n\n" + COMPACTED, b"", BadRequest),
+    (b"event: put\ndata: {", b"0\r\n\r\n", BadRequest),
+    (b"", b"no size\r\n", BadRequest),
+)
+CUTS = st.lists(st.integers(0, 1000), max_size=40)  # in thousandths of the length
+TEXTS = st.text('a"\\\r\n\0é€😀\u2028\x85\ufeff', max_size=8).map(str.encode) | st.binary(max_size=4)
+CHANGES = st.tuples(TEXTS, st.none() | TEXTS, st.none() | TEXTS, st.sampled_from([0, 7, 2**63 - 1]))
+
+
+def cut(data: bytes, cuts: list[int]) -> list[bytes]:
+    places = sorted({0, len(data), *(len(data) * each // 1000 for each in cuts)})
+    return [data[begin:end] for begin, end in pairwise(places)]
+
+
+def chunked(*pieces: bytes) -> bytes:
+    return b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
+
+
+def change(
+    revision: int, key: bytes, value: bytes | None, previous: bytes | None = None, lease: int = 0, is_last: bool = True
+) -> tuple[bytes, Event]:
+    """Return the message that a node sends for a change, and its event. The value of a delete is ``None``."""
+    numbers = {"create_revision": 1, "mod_revision": revision, "version": 2, "lease": lease}
+
+    def fields(data: bytes) -> dict[str, Any]:
+        text = {"value": data.decode()} if is_text(data) else {"value_base64": base64_text(data)}
+        return {**key_fields(key), **text, **numbers}
+
+    def record(data: bytes | None) -> Record | None:
+        return None if data is None else Record(key=decode_key(key), value=data, **numbers)
+
+    kind: Any = "delete" if value is None else "put"
+    changed = {**key_fields(key), "mod_revision": revision} if value is None else fields(value)
+    document = {"type": kind, "kv": changed, "prev_kv": None if previous is None else fields(previous)}
+    number = f"id: {revision}\n" if is_last else ""
+    return f"event: {kind}\n{number}data: {json.dumps(document, ensure_ascii=False)}\n\n".encode(), Event(
+        type=kind,
+        key=decode_key(key),
+        revision=revision,
+        record=record(value),
+        previous=record(previous),
+        is_last=is_last,
+    )
+
+
+class CutTests(SynchronousTestCase):
+    """Streams on fake connections."""
+
+    def open(self, pipe: FakePipe) -> WireStream:
+        async def dial(*_: object) -> FakePipe:
+            return pipe
+
+        return run(Connections(dial, max_idle=0).open(get(), Progress()))
+
+    def test_chunks_that_have_arrived(self) -> None:
+        """A piece has all chunks of one read, and the connection is not read again for it."""
+        pipe = FakePipe(HEAD, chunked(b"a", b"b") + b"2\r\nc", b"d\r\n1", b"\r\ne\r\n0\r\n\r\n")
+        stream = self.open(pipe)
+        found = [(run(stream.piece()), len(pipe.pieces)) for _ in range(4)]
+        self.assertEqual(found, [(b"abc", 2), (b"d", 1), (b"e", 0), (b"", 0)])
+
+    @seeded(100)
+    @given(st.lists(st.binary(min_size=1, max_size=20), max_size=5), CUTS)
+    def test_chunks(self, chunks: list[bytes], cuts: list[int]) -> None:
+        """However the reads are cut, all chunks arrive before the end of the body, or before its error."""
+        for end, reason in ((b"0\r\n\r\n", ""), (b"no size\r\n", "illegal chunk header"), (b"", "peer closed")):
+            stream = self.open(FakePipe(*cut(HEAD + chunked(*chunks) + end, cuts)))
+            body = b""
+            problem = ""
+            try:
+                while piece := run(stream.piece()):
+                    body += piece
+            except ExchangeFailed as error:
+                problem = str(error)
+            self.assertEqual((body, problem[: len(reason) or None]), (b"".join(chunks), reason))
+
+    @seeded(200)
+    @given(st.lists(st.sampled_from([b"\r", b"\n", b"\r\n", b"data:", b"id: ", "é😀".encode(), b"\xff"])), CUTS)
+    def test_messages(self, parts: list[bytes], cuts: list[int]) -> None:
+        """Any lines give the same messages and the same error in one piece, in several, and byte by byte."""
+
+        def parse(pieces: list[bytes]) -> list[object]:
+            parser = MessageParser(max_bytes=20)
+            found: list[object] = []
+            try:
+                for piece in pieces:
+                    found.extend(parser.feed(piece))
+            except ValueError as error:
+                found.append(str(error))
+            return found
+
+        data = b"data: " + b"".join(parts) + b"\n\n"
+        whole = parse([data])
+        self.assertTrue(whole)
+        self.assertEqual(parse(cut(data, cuts)), whole)
+        self.assertEqual(parse([bytes([byte]) for byte in data]), whole)
+
+    @seeded(60)
+    @given(
+        st.lists(st.lists(CHANGES, min_size=1, max_size=3), max_size=3),
+        st.sampled_from(ENDS),
+        st.sampled_from([b"\n", b"\r", b"\r\n"]),
+        CUTS,
+        CUTS,
+    )
+    def test_watch(self, revisions: Any, end: Any, line_end: bytes, chunks: list[int], reads: list[int]) -> None:
+        """A watch returns its start, each event, and then the error, whatever its chunks, reads and line ends."""
+        last_message, end_of_body, error = end
+        changes = [
+            change(revision, *each, is_last=place == len(together))
+            for revision, together in enumerate(revisions, 1)
+            for place, each in enumerate(together, 1)
+        ]
+        body = b"".join([START, *(message for message, _ in changes), last_message]).replace(b"\n", line_end)
+        resumed = FakePipe(REFUSAL)
+        pipes = [FakePipe(*cut(HEAD + chunked(*cut(body, chunks)) + end_of_body, reads)), resumed]
+
+        async def dial(*_: object) -> FakePipe:
+            return pipes.pop(0)
+
+        self.patch(BlockingRuntime, "_dial", dial)
+        with KVClient("http://h:1") as client, client.watch() as watch:
+            self.assertEqual(watch.ready(), 0)
+            self.assertEqual([next(watch) for _ in changes], [event for _, event in changes])
+            self.assertRaises(error, next, watch)
+        if error is BadRequest:
+            self.assertIn(b"Last-Event-ID: %d\r\n" % len(revisions), resumed.written)
+
+
+class SocketTests(FlavouredTestCase):
+    """A server that sends as fast as its socket allows."""
+
+    def watch(self, *messages: bytes) -> tuple[Any, socket.socket]:
+        """Start a watch whose first read can have all these messages; return it with the server's end."""
+        listener = socket.create_server(("127.0.0.1", 0))
+        self.addCleanup(listener.close)
+        listener.settimeout(60)
+
+        def serve() -> socket.socket:
+            connection, _ = listener.accept()
+            self.addCleanup(connection.close)
+            connection.recv(65536)
+            connection.sendall(HEAD + chunked(START, *messages))
+            return connection
+
+        client = self.driver.make(f"http://127.0.0.1:{listener.getsockname()[1]}")
+        self.addCleanup(self.run_call, client.close)
+        watch = client.watch(silence=600)
+        with ThreadPoolExecutor() as pool:
+            served = pool.submit(serve)
+            self.assertEqual(self.run_call(watch.ready), 0)
+            return watch, served.result()
+
+    def test_events_before_an_error(self) -> None:
+        """Events that arrive together with the start and with an error are returned between the two."""
+        (first, put), (second, delete) = change(1, b"k", b"v"), change(2, b"k", None)
+        watch, _ = self.watch(first, second, COMPACTED)
+        self.assertEqual([self.next_of(watch), self.next_of(watch)], [put, delete])
+        self.fails(Compacted, self.step(watch))
+
+    def test_slow_consumer(self) -> None:
+        """A consumer that takes one event makes the server wait, and holds less than a megabyte of further events."""
+        watch, connection = self.watch()
+        connection.settimeout(0.1)
+        with self.assertRaises(TimeoutError):
+            for revision in range(1, 4000):
+                connection.sendall(chunked(change(revision, b"k", b"x" * 10_000)[0]))
+        for taken in range(1, min(revision, 50)):
+            self.assertEqual(self.next_of(watch).revision, taken)
+            self.assertLess(watch.revision - taken, 100)
+
+
+in_all_flavours(globals(), SocketTests)
