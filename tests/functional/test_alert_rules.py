@@ -65,7 +65,7 @@ class AlertRuleTests(SynchronousTestCase):
         self.assert_fired({up("follower"): "1 1 0x3 1x4", alarm("member_silent"): "0 0 0 1x3 0x3"})
 
     def test_silent_member_that_is_scraped(self) -> None:
-        """A silent member that runs is reported, although every other scrape fails and another cluster has lost a node."""
+        """A silent member that runs is reported, although some scrapes fail and another cluster has lost a node."""
         series = {up("follower"): "1 1 1 1 0 1 0 1 0 1 0", up("other", "raftkv-b"): DOWN}
         self.assert_fired({**series, alarm("member_silent"): RAISED}, ("Alarm", "leader"))
 
