@@ -77,6 +77,8 @@ RELEASES = (
     "tests.functional.test_released.ReleasedFeatureTests.test_lmdb",
     "tests.functional.test_released.ReleasedTests.test_backup",
     "tests.functional.test_released.SecondReleaseTests",
+    "tests.functional.test_released.SeventhFeatureTests",
+    "tests.functional.test_released.SeventhReleaseTests",
     "tests.functional.test_released.SixthFeatureTests",
     "tests.functional.test_released.SixthReleaseTests",
     "tests.functional.test_released.ThirdFeatureTests",

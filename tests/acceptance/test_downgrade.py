@@ -14,6 +14,7 @@ from tests.support.released.programs import (
     FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
+    SEVENTH_RELEASE,
     SIXTH_RELEASE,
     THIRD_RELEASE,
     MixedClusterTestCase,
@@ -29,6 +30,11 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
     async def test_newest_release(self) -> None:
         """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
         self.release = NEWEST_RELEASE
+        await self.upgrade_and_return()
+
+    async def test_seventh_release(self) -> None:
+        """The same with 0.6.0."""
+        self.release = SEVENTH_RELEASE
         await self.upgrade_and_return()
 
     async def test_sixth_release(self) -> None:

@@ -43,10 +43,27 @@ class DowngradeGuideTests(OperatorTestCase):
 
     def test_new_settings(self) -> None:
         """The other tests use every setting that a release lacks, so its guide has to name them all."""
-        for revision in ("d4a9355", "b7feff2", "5b46097", "d37e823"):
+        for revision in ("d4a9355", "b7feff2", "5b46097", "d37e823", "6a47150"):
             lacking = set(NEW_SETTINGS) if revision == "d4a9355" else set()
             known = Path(released_program(revision), "raftkv/config/settings_table.py").read_text()
             self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, lacking)
+
+    async def test_back_to_0_7(self) -> None:
+        """The cluster keeps its level, its settings, its encrypted engines, its backups and its newer clients."""
+        async with self.going_back("0.7.0", "c41b60c", level=7) as nodes:
+            await self.type("raftkv feature-level 7 -a node1.example", "raftkv snapshot save backup -a node1.example")
+            for step in steps_back_to("0.7.0"):
+                await self.type(*commands_in(step))
+            released = Path(released_program("c41b60c"), "raftkv/alarms.py").read_text()
+            for node in nodes:
+                self.assertEqual((self.folder / node.name / "installed/raftkv/alarms.py").read_text(), released)
+                self.assertEqual((node.status()["feature_level"], node.status()["encryption"]["in_use"]), (7, ["k1"]))
+            with sync.KVClient(nodes[0].url, token=self.variables["RAFTKV_TOKEN"]) as client:
+                self.assertEqual(client.election("job").lead(lambda leadership: "done"), "done")
+            await self.type("raftkv member remove node0 -a node1.example")
+            restore = "raftkv snapshot restore backup --config node0.yaml"
+            await self.type(f"rm -r data/node0; PYTHONPATH=node1/installed {restore}")
+            await self.type("raftkv user set blue --etcd-namespace default -a node1.example")
 
     async def test_back_to_0_6(self) -> None:
         """The cluster keeps its level, its settings, its encrypted engines, its backups and its newer clients."""

@@ -25,6 +25,7 @@ from tests.support.released.programs import (
     FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
+    SEVENTH_RELEASE,
     SIXTH_RELEASE,
     THIRD_RELEASE,
     released_program,
@@ -187,6 +188,10 @@ class SixthReleaseTests(ReleasedTests):
     revision = SIXTH_RELEASE
 
 
+class SeventhReleaseTests(ReleasedTests):
+    revision = SEVENTH_RELEASE
+
+
 class NewestReleaseTests(ReleasedTests):
     revision = NEWEST_RELEASE
 
@@ -293,6 +298,10 @@ class SixthFeatureTests(FifthFeatureTests):
     """The same at feature level 7, with its quotas."""
 
     revision = SIXTH_RELEASE
+
+
+class SeventhFeatureTests(SixthFeatureTests):
+    revision = SEVENTH_RELEASE
 
 
 class NewestFeatureTests(SixthFeatureTests):

@@ -21,6 +21,7 @@ from tests.support.released.programs import (
     FOURTH_RELEASE,
     NEWEST_RELEASE,
     SECOND_RELEASE,
+    SEVENTH_RELEASE,
     SIXTH_RELEASE,
     THIRD_RELEASE,
     released_program,
@@ -86,6 +87,7 @@ class ReplayTests(SynchronousTestCase):
         self.replay(FOURTH_RELEASE, payloads)
         self.replay(FIFTH_RELEASE, payloads)
         self.replay(SIXTH_RELEASE, payloads)
+        self.replay(SEVENTH_RELEASE, payloads)
         store = self.replay(NEWEST_RELEASE, payloads)
         self.assertEqual((len(store), store.feature_level), (0, 2))
         trail = audit_page(store, AuditQuery(), limit=2).entries
