@@ -6,6 +6,7 @@ Each node has a thread and a reactor of its own, so a test can block, or run any
 from __future__ import annotations
 
 import json
+import secrets
 import socket
 import threading
 from collections.abc import Callable
@@ -17,9 +18,12 @@ from twisted.internet import tcp
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.pollreactor import PollReactor
 
-from raftkv.config import NodeConfig, parse_config
+from raftkv.config import NodeConfig, cluster_id_of_peers, parse_config
 from raftkv.embedding import EmbeddedNode, MonotonicReactor
+from raftkv.interfaces import Joined
+from raftkv.persistence.data_directory import store_joined
 from raftkv.persistence.disk import LocalDisk
+from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.replica import Replica
 from raftkv.testing.real_time import real_wall_clock
 from raftkv.testing.temporary_cluster import PATIENCE_SECONDS, TemporaryCluster, wait_for
@@ -42,6 +46,13 @@ class LocalCluster(TemporaryCluster["ThreadNode"]):
 
     def _make_node(self, settings: dict[str, Any]) -> ThreadNode:
         return ThreadNode(parse_config(json.dumps(settings, default=str, ensure_ascii=False), "settings"))
+
+    def _start_nodes(self) -> None:
+        """Spare new nodes the search for each other, and the wait for a leader that cannot exist."""
+        if len(self.nodes) > 1:
+            _found_cluster([node.config for node in self.nodes])
+        super()._start_nodes()
+        wait_for("an election", lambda: self.nodes[0]._ask(_campaign))
 
     def _end_nodes(self) -> None:
         nodes = self.nodes
@@ -88,7 +99,7 @@ class ThreadNode:
         """Break all connections and stop, as if the process had died: no response or hand-over gets out."""
         if self.is_running:
             self.is_running = False
-            self._call(self._reactor.cut_and_stop)
+            self._call(self._cut_and_stop)
 
     def join(self) -> None:
         """Wait until a killed node has released its files and ports."""
@@ -121,6 +132,14 @@ class ThreadNode:
         """Whether it knows a leader and has caught up."""
         return bool(self._ask(lambda replica: replica.is_ready()[0]))
 
+    def _cut_and_stop(self) -> None:
+        self._reactor.cut_and_stop()
+        if (replica := self._replica()) is not None:
+            replica.driver.node.resign()  # or the stop would wait for a successor; the messages are discarded
+
+    def _replica(self) -> Replica | None:
+        return next((part for part in self._node if isinstance(part, Replica)), None)
+
     def _change(self, change: Callable[[Replica], object]) -> None:
         if not self.is_running:
             raise RuntimeError(f"{self.config.node_id} was killed; start it first")
@@ -131,7 +150,7 @@ class ThreadNode:
             return None
         if self._node.error is not None:
             raise RuntimeError(f"{self.config.node_id} has failed") from self._node.error
-        return self._call(lambda: next((question(part) for part in self._node if isinstance(part, Replica)), None))
+        return self._call(lambda: None if (replica := self._replica()) is None else question(replica))
 
     def _call(self, function: Callable[[], T]) -> T:
         """Call a function in the node's thread."""
@@ -213,6 +232,29 @@ class _LinkReactor(PollReactor):
         if self._delay_seconds:
             self._due.add(connection)
         self.addReader(connection)
+
+
+def _found_cluster(configs: list[NodeConfig]) -> None:
+    """Write to each data directory what :mod:`raftkv.membership.founding` would."""
+    peers = configs[0].initial_peers()
+    members = {
+        name: Member(id=name, incarnation=secrets.token_hex(16), raft_addr=peers[name]) for name in sorted(peers)
+    }
+    first, cluster_id = Configuration(members=members, voters=frozenset(peers)), cluster_id_of_peers(peers)
+    for config in configs:
+        joined = Joined(incarnation=members[config.node_id].incarnation, cluster_id=cluster_id, configuration=first)
+        disk = LocalDisk(config.data_dir)
+        disk.prepare()
+        store_joined(disk, joined)
+        disk.release()
+
+
+def _campaign(replica: Replica) -> int:
+    """Campaign unless the first term has begun; return the term."""
+    if replica.driver.node.current_term == 0:
+        replica.driver.node.campaign()
+        replica.driver.wake()
+    return replica.driver.node.current_term
 
 
 def _break(connection: tcp.Connection) -> None:

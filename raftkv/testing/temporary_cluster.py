@@ -79,7 +79,7 @@ class TemporaryCluster(ABC, Generic[Node]):
                 TEST_ADDRESSES.add(rpc_address := free_address())
                 own = {"httpAddr": free_address(), "rpcAddr": rpc_address, "raft": raft}
                 self.nodes.append(self._make_node({**self._settings, **own}))
-                self.nodes[-1].start()
+            self._start_nodes()
             wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
             TEST_ADDRESSES.update(self.addresses)
             resources.enter_context(self._listed(is_current=False))
@@ -143,6 +143,10 @@ class TemporaryCluster(ABC, Generic[Node]):
             if own in (clusters := os.environ.get(TEST_CLUSTERS, "").split()):
                 clusters.remove(own)
                 os.environ[TEST_CLUSTERS] = " ".join(clusters)
+
+    def _start_nodes(self) -> None:
+        for node in self.nodes:
+            node.start()
 
     def _end_nodes(self) -> None:
         nodes, self.nodes = self.nodes, []

@@ -38,6 +38,13 @@ class ThreadNodeTests(SynchronousTestCase):
             written = cluster.client().put_many({str(number): "" for number in range(20)})
             self.assertEqual(written[-1].revision, 4)
 
+    def test_no_election_timeout(self) -> None:
+        """New nodes elect a leader, and a killed leader ends, without waiting for an election timeout."""
+        with LocalCluster(3, settings={"raft.electionTimeout": "60s"}) as cluster:  # beyond the patience for both
+            client = cluster.client()
+            self.assertEqual(client.set("k", "v").revision, 1)
+            self.assertEqual([member.role for member in client.cluster().members], ["voter"] * 3)
+
     def test_full_disk(self) -> None:
         """While the disk is full, puts fail and deletes work."""
         with LocalCluster() as cluster:
