@@ -9,6 +9,7 @@ import atexit
 import gc
 import os
 import sys
+import threading
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -23,15 +24,18 @@ import pytest
 
 from raftkv.client.addresses import RPC_OBSERVERS
 from raftkv.client.handles import ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
+from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.lead_program import LEAD_OBSERVERS
+from raftkv.client.programs.lock_program import CampaignProgram
 from raftkv.errors import LockNotHeld
 from raftkv.node_urls import TEST_CLUSTERS, nodes_in
-from raftkv.testing.pytest_variables import AddressChanges
+from raftkv.testing.pytest_variables import AddressChanges, is_importing
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables
 
 _Cluster: TypeAlias = TemporaryCluster[Any]
 _Fixture: TypeAlias = "pytest.FixtureDef[Any]"
-_Locks: TypeAlias = set[tuple[str, int | None]]  # names and tokens
+_Locks: TypeAlias = set[tuple[str, int | None]]  # names and tokens; none for an election, since each term has another
 
 _USE_OPTION: Final = "set 'raftkv_session = true' in pytest's configuration"
 _USE_FROM_ENV: Final = "create it with from_env(), without addresses"
@@ -67,6 +71,14 @@ class Redirection:
             _warn(f"the NativeClient for {', '.join(sorted(foreign))} does not use the tests' nodes")
 
 
+@dataclass
+class _Application:
+    """What the imports, or a fixture that outlives its test, have started."""
+
+    locks: _Locks = field(default_factory=set)
+    threads: set[threading.Thread] | None = None  #: ``None`` until the imports or the setup have ended
+
+
 class RunRedirection(Redirection):
     """With ``raftkv_session``: starts one cluster for the whole run."""
 
@@ -75,19 +87,23 @@ class RunRedirection(Redirection):
         self._cluster = self._resources.enter_context(cluster)
         self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
         self._resources.enter_context(cluster.environment())
-        self._lasting_locks: dict[_Fixture | None, _Locks] = {}  # by their fixture; None for the imports
+        self._imported = _Application()
+        self._of_fixtures: dict[_Fixture, _Application] = {}
+        LEAD_OBSERVERS.append(self._note_candidate)
+        self._resources.callback(LEAD_OBSERVERS.remove, self._note_candidate)
 
     def note_imports(self) -> None:
         """Note the state after the collection, if a test uses ``raftkv_env``."""
-        self._lasting_locks[None] = self._locks()
+        self._imported.locks |= self._locks()
+        self._imported.threads = set(threading.enumerate()) - {threading.current_thread()}
 
     def emptied_cluster(self) -> _Cluster:
         """Return the cluster without keys, and without the locks of earlier tests."""
         self._cluster.nodes[0].start()  # an earlier test may have killed it
-        lasting = {lock for locks in self._lasting_locks.values() for lock in locks}
+        lasting = self._imported.locks.union(*(each.locks for each in self._of_fixtures.values()))
         with self._cluster.client() as client:
             client.delete_prefix("")
-            for lock in [each for each in client.locks() if (each.name, each.token) not in lasting]:
+            for lock in [each for each in client.locks() if _identity(each.name, each.token) not in lasting]:
                 with suppress(LockNotHeld):  # its holder was faster
                     for _ in range(1 + lock.waiting):
                         client.unlock(lock.name)
@@ -95,21 +111,32 @@ class RunRedirection(Redirection):
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: _Fixture) -> Iterator[None]:
-        """Note the locks of a fixture that outlives its test."""
-        before = self._locks() if self._lasting_locks and fixturedef.scope != "function" else None
+        """Note the locks and threads of a fixture that outlives its test."""
+        if fixturedef.scope == "function" or self._imported.threads is None:
+            yield
+            return
+        locks, threads = self._locks(), set(threading.enumerate())
+        application = self._of_fixtures[fixturedef] = _Application()
         yield
-        if before is not None:
-            self._lasting_locks[fixturedef] = self._locks() - before
+        application.threads = set(threading.enumerate()) - threads
+        application.locks |= self._locks() - locks
 
     def pytest_fixture_post_finalizer(self, fixturedef: _Fixture) -> None:
         """Forget them."""
-        self._lasting_locks.pop(fixturedef, None)
+        self._of_fixtures.pop(fixturedef, None)
+
+    def _note_candidate(self, campaign: CampaignProgram) -> None:
+        """Count an election among the locks of its application, which is elected later, in the background."""
+        for each in (self._imported, *self._of_fixtures.values()):
+            is_own = each.threads is None or threading.current_thread() in each.threads
+            if is_own or (each is self._imported and is_importing()):
+                each.locks.add((campaign._lock_name, None))
 
     def _locks(self) -> _Locks:
         if not self._cluster.nodes[0].is_running:
             return set()
         with self._cluster.client() as client:
-            return {(lock.name, lock.token) for lock in client.locks()}
+            return {_identity(lock.name, lock.token) for lock in client.locks()}
 
     def _note_client(self, engine: Engine) -> None:
         if self._changes.foreign & _addresses(engine) - TEST_ADDRESSES:
@@ -234,6 +261,10 @@ class SingleRedirection(Redirection):
         super()._note_client(engine)
         if _addresses(engine) & nodes_in(os.environ) & TEST_ADDRESSES:
             self._of_this_test.add(engine)
+
+
+def _identity(name: str, token: int | None) -> tuple[str, int | None]:
+    return name, None if name.startswith(ELECTIONS) else token
 
 
 def _warn(message: str) -> None:

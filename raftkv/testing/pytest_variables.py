@@ -5,25 +5,32 @@ Both change the same variable, so only the caller shows the difference. Python's
 
 from __future__ import annotations
 
+import errno
 import os
+import socket
 import sys
-from collections.abc import Callable, Mapping, MutableMapping
+from collections.abc import Callable, Generator, Mapping, MutableMapping
+from ipaddress import ip_address
 from traceback import walk_stack
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import pytest
 
-from raftkv.node_urls import TEST_CLUSTERS, nodes_in
-from raftkv.testing.temporary_cluster import TEST_ADDRESSES
+from raftkv.node_urls import DEFAULT_ADDRESSES, TEST_CLUSTERS, nodes_in
+from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster
 
 _INTERMEDIARIES: Final = (__name__, "os", "collections.abc", "_collections_abc", "subprocess")
 _PATCHERS: Final = ("unittest.mock", "mock.mock", "click.testing")
+_DEFAULT_PORTS: Final = {urlsplit(address).port for address in DEFAULT_ADDRESSES}
+_CLOSED: Final = (errno.ECONNREFUSED, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH)  # also without IPv6
 
 
 class AddressChanges:
     """A plugin that adds the addresses which tests choose to those of the tests' nodes.
 
-    :ivar foreign: the addresses that other code has set. Tests cannot choose them: undoing a patch sets them again.
+    :ivar foreign: the addresses that other code has set. Undoing a patch sets them again, so tests can choose them only
+        if they are closed ports.
     """
 
     def __init__(self, is_redirected: Callable[[], bool]) -> None:
@@ -31,12 +38,27 @@ class AddressChanges:
         self.foreign: set[str] = set()
         self._inherited = nodes_in(os.environ)
         self._test_file: str | None = None
-        sys.addaudithook(self._audit)
+        self._ignored: set[str] = set()  # during this test, which may restore them or pass them to a command
+
+        def audit(event: str, arguments: tuple[Any, ...]) -> None:  # each id() calls it; a bound method costs more
+            if event in {"os.putenv", "subprocess.Popen"}:
+                self._audit(event, arguments)
+
+        sys.addaudithook(audit)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         """Note the running test."""
         self._test_file = str(item.path)
+        self._ignored = set() if "raftkv_env" in getattr(item, "fixturenames", ()) else _unlisted(os.environ)
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+        """Name the ignored addresses in the report of a failure."""
+        report = (yield).get_result()
+        if report.failed and (ignored := self._ignored | _unlisted(os.environ)):
+            advice = "For a mock, use monkeypatch.setenv, and do not set its address in any other way."
+            report.sections.append(("raftkv", f"raftkv_session ignored {', '.join(sorted(ignored))}. {advice}"))
 
     def pytest_runtest_logfinish(self) -> None:
         """Note its end."""
@@ -46,7 +68,7 @@ class AddressChanges:
         if event == "os.putenv":
             name, text = map(os.fsdecode, arguments)
             self._note({name: text}, os.environ)
-        elif event == "subprocess.Popen":
+        else:
             *_, variables = arguments
             if isinstance(variables, dict) and all(isinstance(text, str) for text in variables.values()):
                 self._note(variables, variables)
@@ -54,15 +76,17 @@ class AddressChanges:
     def _note(self, changes: Mapping[str, str], variables: MutableMapping[str, str]) -> None:
         if not (addresses := nodes_in(changes)) or not self._is_redirected():
             return
-        if addresses.isdisjoint(self.foreign | self._inherited) and self._is_called_by_test():
+        if self._is_chosen(addresses, addresses - _listed(variables)):
             TEST_ADDRESSES.update(addresses)
+            self._ignored -= addresses
             listed = variables.get(TEST_CLUSTERS, "").split()
             if listed and (cluster := ",".join(sorted(addresses))) not in listed:
                 variables[TEST_CLUSTERS] += f" {cluster}"
         else:
             self.foreign |= addresses - TEST_ADDRESSES
+            self._ignored |= _unlisted({**variables, **changes})
 
-    def _is_called_by_test(self) -> bool:
+    def _is_chosen(self, addresses: set[str], unlisted: set[str]) -> bool:
         if self._test_file is None:
             return False
         is_monkeypatch = False
@@ -72,5 +96,45 @@ class AddressChanges:
                 is_monkeypatch = True
             elif module not in _INTERMEDIARIES:
                 is_installed = "site-packages" in file or "dist-packages" in file  # as plugins are
-                return module in _PATCHERS or file == self._test_file or (is_monkeypatch and not is_installed)
+                is_test = module in _PATCHERS or file == self._test_file or (is_monkeypatch and not is_installed)
+                if is_test and addresses.isdisjoint(self.foreign | self._inherited):
+                    return True
+                is_own = not (is_installed or module == TemporaryCluster.__module__ or is_importing())
+                return is_own and unlisted.isdisjoint(self._ignored) and all(map(_is_closed_port, unlisted))
         return False
+
+
+def is_importing() -> bool:
+    """Return whether the caller runs as part of an import."""
+    return any(frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in walk_stack(sys._getframe()))
+
+
+def _listed(variables: Mapping[str, str]) -> set[str]:
+    return set(variables.get(TEST_CLUSTERS, "").replace(",", " ").split())
+
+
+def _unlisted(variables: Mapping[str, str]) -> set[str]:
+    """Return the addresses in these variables that ``from_env()`` ignores."""
+    return nodes_in(variables) - listed if (listed := _listed(variables)) else set()
+
+
+def _is_closed_port(url: str) -> bool:
+    """Return whether a loopback port other than the default ones refuses connections. No name is looked up."""
+    try:
+        parts = urlsplit(url)
+        names = ("127.0.0.1", "::1") if parts.hostname == "localhost" else (parts.hostname or "",)
+        hosts, port = [ip_address(name) for name in names], parts.port
+    except ValueError:
+        return False
+    if parts.scheme not in ("http", "https") or port is None or port in _DEFAULT_PORTS:
+        return False
+    return all(host.is_loopback and _refuses(str(host), port) for host in hosts)
+
+
+def _refuses(host: str, port: int) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.settimeout(1.0)
+            return probe.connect_ex((host, port)) in _CLOSED
+    except OSError as error:
+        return error.errno in _CLOSED

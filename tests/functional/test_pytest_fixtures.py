@@ -177,16 +177,16 @@ def test_command(raftkv_env, dead):
     assert dead in done.stderr
 
 @pytest.mark.parametrize("is_plugin", [False, True])
-def test_not_chosen(raftkv_env, monkeypatch, dead, is_plugin):
+def test_not_chosen(raftkv_env, monkeypatch, is_plugin):
     monkeypatch.setattr(loader, "__file__", "site-packages/loader.py" if is_plugin else "loader.py")
-    loader.load(dead, monkeypatch.setenv if is_plugin else os.environ.__setitem__)
+    loader.load(loader.listening_address(), monkeypatch.setenv if is_plugin else os.environ.__setitem__)
     with mock.patch.dict(os.environ):  # its end sets each variable again
         pass
     with KVClient.from_env() as client:
         client.set("order", "1")
 """
 _LOADER = """
-import atexit, contextlib, os
+import atexit, contextlib, os, socket, subprocess
 from raftkv.free_ports import reserve_port
 
 ports = contextlib.ExitStack()
@@ -195,8 +195,126 @@ atexit.register(ports.close)
 def dead_address():
     return f"127.0.0.1:{reserve_port('127.0.0.1', ports)}"
 
-def load(address, setenv):
+def listening_address():
+    return "127.0.0.1:%d" % ports.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+
+def load(address, setenv=os.environ.__setitem__):
     setenv("RAFTKV_ADDRESSES", address)
+
+@contextlib.contextmanager
+def pointing_at(address):
+    before = os.environ["RAFTKV_ADDRESSES"]
+    load(address)
+    yield
+    load(before)
+
+def output_of(command, **variables):
+    return subprocess.run(command, env={**os.environ, **variables}, capture_output=True, text=True).stdout
+"""
+_OUTAGE_FIXTURE = """
+import os
+import pytest
+import loader
+
+@pytest.fixture
+def outage():
+    os.environ["RAFTKV_ADDRESSES"] = address = loader.dead_address()
+    return address
+"""
+_OUTAGES = """
+import asyncio, os, subprocess, sys
+from unittest import mock
+import pytest
+import loader
+from raftkv.client.sync import KVClient
+from raftkv.errors import RaftKVError
+from raftkv.node_urls import variables_for_tests
+
+SHOW = "import os, raftkv.node_urls as urls; print(urls.variables_for_tests(os.environ)['RAFTKV_ADDRESSES'])"
+COMMAND = sys.executable, "-c", SHOW
+loader.load(OF_IMPORT := loader.dead_address())
+
+def assert_outage():
+    with KVClient.from_env() as client, pytest.raises(RaftKVError):
+        client.get("order", timeout=0.1)
+
+def assert_node():
+    with KVClient.from_env() as client:
+        client.set("order", "1")
+
+def test_restored_or_passed_on():
+    with mock.patch.dict(os.environ), loader.pointing_at(loader.dead_address()):
+        pass
+    assert OF_IMPORT not in loader.output_of(COMMAND)
+    assert_node()
+
+def test_hidden_by_the_fixture(raftkv_env):
+    assert_node()
+
+def test_restored_by_the_fixture():
+    assert_node()
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_helper_then_monkeypatch(raftkv_env, monkeypatch, host):
+    with loader.pointing_at(dead := loader.dead_address().replace("127.0.0.1", host)):
+        assert_outage()
+    assert_node()
+    monkeypatch.setenv("RAFTKV_ADDRESSES", dead)
+    assert_outage()
+
+def test_conftest(raftkv_env, outage):
+    assert_outage()
+
+def test_command_of_helper(raftkv_env):
+    assert (dead := loader.dead_address()) in loader.output_of(COMMAND, RAFTKV_ADDRESSES=dead)
+
+def test_command_of_asyncio(raftkv_env):
+    async def output(variables):
+        process = await asyncio.create_subprocess_exec(*COMMAND, env=variables, stdout=subprocess.PIPE)
+        return (await process.communicate())[0].decode()
+
+    assert (dead := loader.dead_address()) in asyncio.run(output({**os.environ, "RAFTKV_ADDRESSES": dead}))
+
+def test_import_in_a_test(raftkv_env):
+    import settings
+    assert_node()
+
+def test_installed_package(raftkv_env, monkeypatch):
+    monkeypatch.setattr(loader, "__file__", "site-packages/loader.py")
+    loader.load(loader.dead_address())
+    with mock.patch.dict(os.environ):
+        pass
+    assert_node()
+
+def test_beside_the_real_cluster(raftkv_env):
+    loader.load(f"{loader.dead_address()},{os.environ['REAL']}")
+    assert_node()
+
+@pytest.mark.parametrize(
+    "address", ["127.0.0.1", "localhost:8180", "192.0.2.1:9", "0.0.0.0:9", "kv.invalid:9", "localhost:x", "unix:kv"]
+)
+def test_not_probed(raftkv_env, address):
+    with mock.patch("raftkv.testing.pytest_variables.socket", create=True) as socket:
+        loader.load(address)
+    assert not socket.mock_calls
+    assert variables_for_tests(os.environ)["RAFTKV_ADDRESSES"] == raftkv_env.addresses[0]
+
+def test_address_of_an_import(raftkv_env, monkeypatch):
+    monkeypatch.setenv("RAFTKV_ADDRESSES", OF_IMPORT)
+    assert_outage()
+"""
+_IGNORED = """
+import os
+import loader
+
+def test_ignored(raftkv_env):
+    with loader.pointing_at(os.environ["REAL"]):
+        pass
+    assert False
+
+def test_other_failure(raftkv_env):
+    with loader.pointing_at(loader.dead_address()):
+        assert False
 """
 _MIXED_FIXTURES = """
 import os
@@ -277,6 +395,49 @@ def test_leaves_locks(raftkv_env, application, turn):
     kept.append(client.election("mailer").campaign("me", ttl=600, wait=0).campaign())
     client.set("fenced", "1", lock=application)
     wait_for("the registration", lambda: client.get("worker"))
+"""
+_LEADERS = """
+import threading
+import pytest
+from raftkv.testing.temporary_cluster import wait_for
+from shop import client
+
+terms, kept, is_set_up = {}, [], threading.Event()
+
+def work(leadership):
+    terms[leadership.fence.name.removeprefix("elections/")] = leadership
+    leadership.wait_for_stop()
+
+def start(name):
+    kept.append(client.election(name).run(work, ttl=600))
+    kept[-1].start()
+
+def lead():
+    is_set_up.wait()
+    client.election("thread").lead(work, "me", ttl=600)
+
+rivals = [client.election(name).campaign("rival", ttl=600).campaign() for name in ("import", "fixture")]
+start("import")
+
+@pytest.fixture(scope="session")
+def application():
+    start("fixture")
+    threading.Thread(target=lead, daemon=True).start()
+
+def test_elected(raftkv_env, application):
+    import late
+    is_set_up.set()
+    for rival in rivals:
+        rival.resign()
+    start("test")
+    wait_for("the elections", lambda: len(terms) == 5)
+
+@pytest.mark.parametrize("name", ["import", "fixture", "thread", "late"])
+def test_still_leads(raftkv_env, application, name):
+    client.set("fenced", "1", lock=terms[name])
+
+def test_left_by_a_test(raftkv_env):
+    assert terms["test"].token not in [lock.token for lock in client.locks()]
 """
 _FROZEN = """
 import asyncio, faulthandler, time
@@ -404,6 +565,21 @@ class FixtureTests(FunctionalTestCase):
         options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
         self.assertIn("= 7 passed", self.pytest(*options, loader=_LOADER, test_it=_CHOSEN + _NATIVE))
 
+    def test_outages(self) -> None:
+        """Any file of the project may choose a closed loopback port in a test. Imports and packages may not."""
+        options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
+        settings = "import loader; loader.load(loader.dead_address())"
+        output = self.pytest(*options, loader=_LOADER, conftest=_OUTAGE_FIXTURE, settings=settings, test_it=_OUTAGES)
+        self.assertIn("= 19 passed in", output)
+
+    def test_ignored_address(self) -> None:
+        """The report of a failure names an ignored address and the remedy, but no address that was used."""
+        output = self.pytest("-oraftkv_session=true", loader=_LOADER, test_it=_IGNORED)
+        ignored, _, other = output.partition("_ test_other_failure _")
+        self.assertRegex(ignored, r"raftkv_session ignored http://127.0.0.1:\d+\. .*monkeypatch.setenv")
+        self.assertNotIn("raftkv_session", other)
+        self.assertIn(" 2 failed in", other)
+
     def test_mixed_fixtures(self) -> None:
         """A fixture that has served both clusters is cleaned up on a test node; one with a real client warns."""
         output = self.pytest(test_it=_MIXED_FIXTURES)
@@ -427,6 +603,11 @@ class FixtureTests(FunctionalTestCase):
     def test_left_locks(self) -> None:
         """With the option, a test's locks end before the next test. A longer fixture keeps what it holds."""
         self.assertIn(" 2 passed in", self.pytest("-o", "raftkv_session=true", shop=_SHOP, test_it=_LOCKS))
+
+    def test_shared_leaders(self) -> None:
+        """A candidate of an import or of a longer fixture keeps a leadership that it wins later; a test's does not."""
+        late = "import test_it; test_it.start('late')"
+        self.assertIn("= 6 passed", self.pytest("-oraftkv_session=true", shop=_SHOP, late=late, test_it=_LEADERS))
 
     def test_frozen_time(self) -> None:
         """Nodes and clients keep the real time under freezegun and time-machine."""
