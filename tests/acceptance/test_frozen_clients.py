@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from itertools import product
 
 from tests.functional.processes import FunctionalTestCase, environment, require_package
 from tests.unit.dialing.hosts import silent_port
@@ -13,19 +14,21 @@ _PROGRAM = """
 import asyncio, socket, sys
 import freezegun
 
-url, ca, tick_seconds = sys.argv[1:]
+url, ca, flavour, tick_seconds = sys.argv[1:]
 socket.getaddrinfo = lambda *_: [(socket.AF_INET, 0, 0, "", (each, 0)) for each in ("127.0.0.2", "127.0.0.1")]
 options = {"ca": ca, "connect_timeout": 60, "attempt_timeout": 20, "timeout": 20}
 
-async def write():
+async def read():
     async with aio.KVClient(url, **options) as client:
-        await client.set("k", "v")
+        print(await client.get("k"))
 
 with freezegun.freeze_time("2024-01-01", auto_tick_seconds=int(tick_seconds)):
     from raftkv.client import aio, sync
-    asyncio.run(write())
-    with sync.KVClient(url, **options) as client:
-        print(client.get("k"))
+    if flavour == "aio":
+        asyncio.run(read())
+    else:
+        with sync.KVClient(url, **options) as client:
+            print(client.get("k"))
 """
 
 
@@ -38,9 +41,10 @@ class FrozenTimeTests(FunctionalTestCase):
         node = self.make_node("node1", tls=True)
         node.start()
         self.wait_ready(node)
+        node.set("k", "v")
         silent_port(self, "127.0.0.2", node.http_port)
-        for tick_seconds in ("0", "100"):
-            arguments = [f"https://localhost:{node.http_port}", str(self.certs.authority_path), tick_seconds]
+        for case in product(("aio", "sync"), ("0", "100")):
+            arguments = [f"https://localhost:{node.http_port}", str(self.certs.authority_path), *case]
             done = subprocess.run(
                 [sys.executable, "-c", _PROGRAM, *arguments],
                 env=environment(),
@@ -48,4 +52,4 @@ class FrozenTimeTests(FunctionalTestCase):
                 text=True,
                 timeout=90,
             )
-            self.assertEqual(done.stdout, "v\n", done.stderr)
+            self.assertEqual(done.stdout, "v\n", f"{case}: {done.stderr}")
