@@ -33,7 +33,7 @@ from raftkv.etcd.etcd_messages import METHODS
 Result = tuple[float, str]  # a figure, and the folder of the package that was measured
 
 _TASKS: Final = Path(__file__).with_name("load") / "python_tasks.py"
-_CLIENTS: Final = ("blocking", "asyncio", "Twisted")
+_CLIENTS: Final[tuple[str, ...]] = ("blocking", "asyncio", "Twisted")
 _WATCHED_KEYS: Final = 200
 _EVENTS: Final = {"3 KB": (3000, 2000), "100 bytes": (100, 4000)}  # the size of a value, and the number of events
 _SINGLE_EVENTS: Final = 40
@@ -188,7 +188,8 @@ def _watches(
             (client, system): stack.enter_context(closing(Program(python, client, histories[system].address)))
             for (client, system), python in pythons.items()
         }
-        rows = {"put to single event, ms": {system: each.delay for system, each in histories.items()}}
+        rows: dict[str, dict[str, Callable[[Program], Result]]] = {}
+        rows["put to single event, ms"] = {system: each.delay for system, each in histories.items()}
         for size, (value_bytes, events) in _EVENTS.items():
             count = max(1, round(scale * events))
             rows[f"event of {size}, CPU µs"] = {

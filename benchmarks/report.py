@@ -206,7 +206,7 @@ def page(sessions: Sequence[Session]) -> str:
     """Return the tables for the manual, and the machines that they come from."""
     found = _rows(sessions)
     marks = _marks([found[row][1] for table in PAGE_TABLES.values() for row in table if row in found])
-    parts = []
+    parts: list[str] = []
     for heading, table in PAGE_TABLES.items():
         chosen = [(text, *found[row]) for row, text in table.items() if row in found]
         if rows := [(text + marks[_setup(each)], *_with_spread(line), ahead(line)) for text, line, each in chosen]:

@@ -98,7 +98,7 @@ def _twisted(address: str) -> None:
 
 
 def _aetcd(address: str) -> None:
-    import aetcd
+    import aetcd  # type: ignore[import-untyped]  # it has no py.typed
 
     host, _, port = address.rpartition(":")
 

@@ -147,6 +147,14 @@ class SessionTests(SynchronousTestCase):
         self.assertEqual([sample.work for sample in made.samples], ["put-1000"] * 3 + ["next"] * 2)
         self.assertIn("without optimisations", progress.getvalue())
 
+    def test_new_cluster_for_a_minute(self) -> None:
+        """A cluster is kept for short rounds, but not for rounds of a minute."""
+        cluster, work = mock.Mock(servers=[]), named("threads-50")
+        self.patch(Runs, "_launch", lambda *_: cluster)
+        for each, kept in ((shortened(work), cluster), (work, None)):
+            with Runs(each, Lengths(), Path(), Path(), keeps_clusters=True) as runs:
+                self.assertIs(runs.launch(RaftKV(), Contestant(peer="raftkv")), kept)
+
     def test_update(self) -> None:
         """A later session replaces the results and failures of what it has measured, also after a way through JSON."""
         earlier = session({"raftkv": [1.0]}, named("put-1"))
