@@ -13,9 +13,11 @@ import shutil
 import tempfile
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import IO, Any, Final
+
+import orjson
 
 from raftkv.cli.json_reader import JsonReader, MalformedJson
 from raftkv.cli.printing import counted, json_line
@@ -78,21 +80,28 @@ class Dump:
             self.warnings.append("the input is empty; check whether the command that wrote it has failed")
         if _INDENTED_RECORD.match(beginning):
             self._is_document = self._is_indented = True
-            self._check_lines(progress, may_be_encoded=True, first_line=next(self.lines(progress)))
+            self._check_lines(self.lines(progress), may_be_encoded=True, first_line=next(self.lines(progress)))
         elif _DOCUMENT_START.match(beginning):
             self._is_document = True
-            # A pass of its own, since only the whole document shows how its records are encoded.
-            document = self._document(progress, may_have_kvs=b'"kvs"' in beginning)
-            deque(document.lines(), maxlen=0)
+            may_have_kvs = b'"kvs"' in beginning
+            document = self._document(progress, may_have_kvs=may_have_kvs)
+            try:
+                self._check_lines(map(_line_of, document.records()), may_be_encoded=False)
+            except BadRequest:
+                # An error of the whole document, such as another format, explains more than that of a record.
+                document = self._document(progress, may_have_kvs=may_have_kvs)
+                deque(document.records(), maxlen=0)
+                document.verify(allow_empty=allow_empty)
+                raise
             self.warnings += document.verify(allow_empty=allow_empty)
-            self._check_lines(progress, may_be_encoded=False)
         else:
-            self._check_lines(progress, may_be_encoded=True, first_line=beginning.lstrip().partition(b"\n")[0])
+            first_line = beginning.lstrip().partition(b"\n")[0]
+            self._check_lines(self.lines(progress), may_be_encoded=True, first_line=first_line)
 
     def lines(self, progress: Progress) -> Iterator[bytes]:
         """Yield the lines from the beginning."""
         if self._is_document:
-            yield from self._document(progress).lines(is_indented=self._is_indented)
+            yield from map(_line_of, self._document(progress).records(is_indented=self._is_indented))
             return
         begun = bytearray()
         for piece in self._pieces(progress):
@@ -120,11 +129,11 @@ class Dump:
     def _document(self, progress: Progress, *, may_have_kvs: bool = False) -> _Document:
         return _Document(JsonReader(_decoded(self._pieces(progress), "utf-8-sig")), may_have_kvs=may_have_kvs)
 
-    def _check_lines(self, progress: Progress, *, may_be_encoded: bool, first_line: bytes = b"") -> None:
+    def _check_lines(self, lines: Iterable[bytes], *, may_be_encoded: bool, first_line: bytes = b"") -> None:
         keys_are_encoded = values_are_encoded = may_be_encoded
         has_values = False
         try:
-            for part in parts_of_lines(self._observed(self.lines(progress))):
+            for part in parts_of_lines(self._observed(lines)):
                 has_values = has_values or any(value for _, value in part)
                 keys_are_encoded = keys_are_encoded and all(_is_base64_of_text(key) for key, _ in part)
                 values_are_encoded = values_are_encoded and all(_is_base64_of_text(value) for _, value in part)
@@ -162,17 +171,17 @@ class _Document:
         self._has_values = self._is_partial = False
         self._records = self._stated_count = self._flagged = 0
 
-    def lines(self, *, is_indented: bool = False) -> Iterator[bytes]:
-        """Yield the records as lines of an export.
+    def records(self, *, is_indented: bool = False) -> Iterator[Any]:
+        """Yield the records with the fields of an export.
 
         :param is_indented: whether the input has the records of an export instead, each on several lines.
         :raises BadRequest: the document is malformed, or of another format.
         """
         try:
             if is_indented:
-                yield from (json_line(self._reader.value()) for _ in iter(self._reader.peek, ""))
+                yield from (self._reader.value() for _ in iter(self._reader.peek, ""))
             else:
-                yield from map(json_line, self._of_consul() if self._reader.peek() == "[" else self._of_etcd())
+                yield from self._of_consul() if self._reader.peek() == "[" else self._of_etcd()
             self._reader.end()
         except MalformedJson as error:
             raise BadRequest(f"{error}; {_EXPECTED}, whole") from None
@@ -180,7 +189,7 @@ class _Document:
             raise BadRequest(f"the input has JSON records of another format; {_EXPECTED}") from None
 
     def verify(self, *, allow_empty: bool) -> list[str]:
-        """Return the warnings, after all lines were read.
+        """Return the warnings, after all records were read.
 
         :raises BadRequest: an option of etcdctl has left out the keys or the values.
         """
@@ -238,7 +247,15 @@ def opened_dump(file: IO[bytes]) -> Iterator[Dump]:
 
 def has_lease(line: bytes) -> bool:
     """Return whether the key in a line of a dump had a lease. Quotation marks within a key or value are escaped."""
-    return re.search(rb'[{,]\s*"lease"\s*:\s*"?-?[1-9]', line) is not None
+    return re.search(rb'"lease"\s*:\s*"?-?[1-9]', line) is not None
+
+
+def _line_of(record: Any) -> bytes:
+    """Encode a record. orjson is much faster, but writes NaN as null, and refuses lone surrogates and huge integers."""
+    if type(record) is dict and all(type(value) in (str, int) for value in record.values()):
+        with suppress(orjson.JSONEncodeError):
+            return orjson.dumps(record, option=orjson.OPT_APPEND_NEWLINE)
+    return json_line(record)
 
 
 def _decoded(pieces: Iterable[bytes], encoding: str) -> Iterator[str]:

@@ -105,8 +105,9 @@ class JsonReader:
         return bool(added)
 
     def _place(self, position: int) -> tuple[int, int]:
-        lines = self._text.count("\n", 0, position)
-        return self._line + lines, position - self._text.rfind("\n", 0, position) if lines else self._column + position
+        line_end = self._text.rfind("\n", 0, position)  # much faster than counting, and most documents have one line
+        lines = self._text.count("\n", 0, line_end + 1)
+        return self._line + lines, position - line_end if lines else self._column + position
 
     def _error(self, problem: str, position: int) -> MalformedJson:
         line, column = self._place(position)

@@ -74,6 +74,8 @@ class ImportTests(SynchronousTestCase):
             (of_etcd(OF_ETCD)[:-9], "whole"),
             (of_etcd(OF_ETCD) + "\n" + of_etcd(OF_ETCD), "line 2"),
             (json.dumps({"header": {}, "deleted": 1, "prev_kvs": [OF_ETCD]}), "etcdctl get"),
+            (of_etcd(OF_ETCD, {**OF_ETCD, "key": "?"}), "record 2: key_base64"),
+            (of_etcd({**OF_ETCD, "key": "?"}, OF_ETCD)[:-1], "whole"),
             (lines(KEY_ONLY), "without values"),
             (lines(OF_CONSUL), "consul kv export"),
             (json.dumps([{"key": "app/db", "value": "text"}]), "another format"),
@@ -140,6 +142,22 @@ class ImportTests(SynchronousTestCase):
         """Text inside a value is not taken for a lease or for the mark of a failed export."""
         done = self.run_import(lines({"key": "true", "value": '{"lease": 5}{"incomplete_export":true}'}))
         self.assertEqual((done.stdout, done.stderr), ("1 key imported\n", ""))
+
+    def test_unusual_json(self):
+        """In a document as in lines, NaN and lone surrogates are refused, and integers beyond 64 bits are accepted."""
+        record = {"key": "app/db", "value": "\0\u2028\x7f😀 null"}
+        for text in (
+            of_etcd({**OF_ETCD, "lease": float("nan")}),
+            indented({**record, "version": [float("inf")]}),
+            indented({**record, "value": "\ud800"}),
+            json.dumps([{**OF_CONSUL, "key": "\udcff"}]),
+        ):
+            done = self.run_import(text)
+            self.assertEqual((done.exit_code, self.content()), (1, {"app/db": "old"}), text)
+            self.assertIn("line 1, column", done.stderr)
+        done = self.run_import(indented(record, {"key": "leased", "value": "", "lease": 2**64}), "--skip-leased")
+        self.assertEqual(done.output, "1 key imported, 1 with a lease left out\n")
+        self.assertEqual(self.content(), {"app/db": record["value"]})
 
     def test_order_of_fields(self):
         """etcdctl's dump is recognized in any order of its fields, as after ``jq -Sc``."""
