@@ -267,9 +267,10 @@ class WatchProgram(Iteration[Event]):
             self._waited_seconds = 0.0
             messages = self._parser.feed(piece)
         had_started = self._is_resumable
+        now = self._engine.runtime.now()
         try:
             for message in messages:
-                self._handle(message)
+                self._handle(message, now)
                 if self._is_resumable and not had_started:
                     self._unhandled = messages  # so that ready() returns the revision before these events
                     return
@@ -324,7 +325,7 @@ class WatchProgram(Iteration[Event]):
 
     # -- messages of a stream ----------------------------------------------------------------------------------------
 
-    def _handle(self, message: StreamMessage) -> None:
+    def _handle(self, message: StreamMessage, now: float) -> None:
         if message.event == "unauthorized":  # the next request logs in again, or gets the error with its details
             raise ExchangeFailed("the token or the right of the watch has ended", maybe_received=True)
         handler = _HANDLERS.get(message.event)
@@ -336,7 +337,7 @@ class WatchProgram(Iteration[Event]):
             raise UnexpectedAnswer(200, f"the data of an event is not JSON: {message.data[:80]!r}") from None
         if self._has_message or self._position is None:
             # The first message of a resumed stream does not count: a node sends it even if it is partitioned.
-            self._heard_at = self._engine.runtime.now()
+            self._heard_at = now
             self._warn_at = None
         self._has_message = True
         handler(self, message, body)
