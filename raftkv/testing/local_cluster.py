@@ -6,12 +6,13 @@ Each node has a thread and a reactor of its own, so a test can block, or run any
 from __future__ import annotations
 
 import json
-import secrets
+import os
 import socket
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from secrets import token_hex
 from typing import Any, TypeVar
 
 from twisted.internet import tcp
@@ -49,8 +50,13 @@ class LocalCluster(TemporaryCluster["ThreadNode"]):
 
     def _start_nodes(self) -> None:
         """Spare new nodes the search for each other, and the wait for a leader that cannot exist."""
-        if len(self.nodes) > 1:
-            _found_cluster([node.config for node in self.nodes])
+        peers = self.nodes[0].config.initial_peers()
+        members = {name: Member(id=name, incarnation=token_hex(16), raft_addr=peers[name]) for name in sorted(peers)}
+        first, cluster_id = Configuration(members=members, voters=frozenset(peers)), cluster_id_of_peers(peers)
+        for config in (node.config for node in self.nodes if not node.config.is_alone):
+            os.mkdir(config.data_dir, 0o700)
+            joined = Joined(incarnation=members[config.node_id].incarnation, cluster_id=cluster_id, configuration=first)
+            store_joined(LocalDisk(config.data_dir), joined)  # as raftkv.membership.founding would
         super()._start_nodes()
         wait_for("an election", lambda: self.nodes[0]._ask(_campaign))
 
@@ -134,11 +140,8 @@ class ThreadNode:
 
     def _cut_and_stop(self) -> None:
         self._reactor.cut_and_stop()
-        if (replica := self._replica()) is not None:
+        for replica in (part for part in self._node if isinstance(part, Replica)):
             replica.driver.node.resign()  # or the stop would wait for a successor; the messages are discarded
-
-    def _replica(self) -> Replica | None:
-        return next((part for part in self._node if isinstance(part, Replica)), None)
 
     def _change(self, change: Callable[[Replica], object]) -> None:
         if not self.is_running:
@@ -150,7 +153,7 @@ class ThreadNode:
             return None
         if self._node.error is not None:
             raise RuntimeError(f"{self.config.node_id} has failed") from self._node.error
-        return self._call(lambda: None if (replica := self._replica()) is None else question(replica))
+        return self._call(lambda: next((question(part) for part in self._node if isinstance(part, Replica)), None))
 
     def _call(self, function: Callable[[], T]) -> T:
         """Call a function in the node's thread."""
@@ -232,21 +235,6 @@ class _LinkReactor(PollReactor):
         if self._delay_seconds:
             self._due.add(connection)
         self.addReader(connection)
-
-
-def _found_cluster(configs: list[NodeConfig]) -> None:
-    """Write to each data directory what :mod:`raftkv.membership.founding` would."""
-    peers = configs[0].initial_peers()
-    members = {
-        name: Member(id=name, incarnation=secrets.token_hex(16), raft_addr=peers[name]) for name in sorted(peers)
-    }
-    first, cluster_id = Configuration(members=members, voters=frozenset(peers)), cluster_id_of_peers(peers)
-    for config in configs:
-        joined = Joined(incarnation=members[config.node_id].incarnation, cluster_id=cluster_id, configuration=first)
-        disk = LocalDisk(config.data_dir)
-        disk.prepare()
-        store_joined(disk, joined)
-        disk.release()
 
 
 def _campaign(replica: Replica) -> int:

@@ -24,7 +24,6 @@ import pytest
 
 from raftkv.client.addresses import RPC_OBSERVERS
 from raftkv.client.handles import ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
-from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.lead_program import LEAD_OBSERVERS
 from raftkv.client.programs.lock_program import CampaignProgram
@@ -35,7 +34,7 @@ from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, o
 
 _Cluster: TypeAlias = TemporaryCluster[Any]
 _Fixture: TypeAlias = "pytest.FixtureDef[Any]"
-_Locks: TypeAlias = set[tuple[str, int | None]]  # names and tokens; none for an election, since each term has another
+_Locks: TypeAlias = set[tuple[str, int | None]]  # names and tokens; None for any token
 
 _USE_OPTION: Final = "set 'raftkv_session = true' in pytest's configuration"
 _USE_FROM_ENV: Final = "create it with from_env(), without addresses"
@@ -71,14 +70,6 @@ class Redirection:
             _warn(f"the NativeClient for {', '.join(sorted(foreign))} does not use the tests' nodes")
 
 
-@dataclass
-class _Application:
-    """What the imports, or a fixture that outlives its test, have started."""
-
-    locks: _Locks = field(default_factory=set)
-    threads: set[threading.Thread] | None = None  #: ``None`` until the imports or the setup have ended
-
-
 class RunRedirection(Redirection):
     """With ``raftkv_session``: starts one cluster for the whole run."""
 
@@ -87,23 +78,23 @@ class RunRedirection(Redirection):
         self._cluster = self._resources.enter_context(cluster)
         self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
         self._resources.enter_context(cluster.environment())
-        self._imported = _Application()
-        self._of_fixtures: dict[_Fixture, _Application] = {}
+        self._lasting_locks: dict[_Fixture | None, _Locks] = {None: set()}  # by their fixture; None for the imports
+        self._lasting_threads: dict[_Fixture | None, set[threading.Thread]] = {}  # likewise, once it is set up
         LEAD_OBSERVERS.append(self._note_candidate)
         self._resources.callback(LEAD_OBSERVERS.remove, self._note_candidate)
 
     def note_imports(self) -> None:
         """Note the state after the collection, if a test uses ``raftkv_env``."""
-        self._imported.locks |= self._locks()
-        self._imported.threads = set(threading.enumerate()) - {threading.current_thread()}
+        self._lasting_locks[None] |= self._locks()
+        self._lasting_threads[None] = set(threading.enumerate()) - {threading.current_thread()}
 
     def emptied_cluster(self) -> _Cluster:
         """Return the cluster without keys, and without the locks of earlier tests."""
         self._cluster.nodes[0].start()  # an earlier test may have killed it
-        lasting = self._imported.locks.union(*(each.locks for each in self._of_fixtures.values()))
+        lasting = {lock for locks in self._lasting_locks.values() for lock in locks.copy()}
         with self._cluster.client() as client:
             client.delete_prefix("")
-            for lock in [each for each in client.locks() if _identity(each.name, each.token) not in lasting]:
+            for lock in [each for each in client.locks() if not lasting & {(each.name, each.token), (each.name, None)}]:
                 with suppress(LockNotHeld):  # its holder was faster
                     for _ in range(1 + lock.waiting):
                         client.unlock(lock.name)
@@ -112,31 +103,31 @@ class RunRedirection(Redirection):
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: _Fixture) -> Iterator[None]:
         """Note the locks and threads of a fixture that outlives its test."""
-        if fixturedef.scope == "function" or self._imported.threads is None:
-            yield
-            return
-        locks, threads = self._locks(), set(threading.enumerate())
-        application = self._of_fixtures[fixturedef] = _Application()
+        if is_lasting := self._lasting_threads and fixturedef.scope != "function":
+            before, threads = self._locks(), set(threading.enumerate())
+            locks = self._lasting_locks[fixturedef] = set()
         yield
-        application.threads = set(threading.enumerate()) - threads
-        application.locks |= self._locks() - locks
+        if is_lasting:
+            self._lasting_threads[fixturedef] = set(threading.enumerate()) - threads
+            locks |= self._locks() - before
 
     def pytest_fixture_post_finalizer(self, fixturedef: _Fixture) -> None:
         """Forget them."""
-        self._of_fixtures.pop(fixturedef, None)
+        self._lasting_locks.pop(fixturedef, None)
+        self._lasting_threads.pop(fixturedef, None)
 
     def _note_candidate(self, campaign: CampaignProgram) -> None:
-        """Count an election among the locks of its application, which is elected later, in the background."""
-        for each in (self._imported, *self._of_fixtures.values()):
-            is_own = each.threads is None or threading.current_thread() in each.threads
-            if is_own or (each is self._imported and is_importing()):
-                each.locks.add((campaign._lock_name, None))
+        """Count an election among the locks of the import or fixture that campaigns, since it may win later."""
+        for owner, locks in list(self._lasting_locks.items()):
+            threads = self._lasting_threads.get(owner)
+            if threads is None or threading.current_thread() in threads or (owner is None and is_importing()):
+                locks.add((campaign._lock_name, None))
 
     def _locks(self) -> _Locks:
         if not self._cluster.nodes[0].is_running:
             return set()
         with self._cluster.client() as client:
-            return {_identity(lock.name, lock.token) for lock in client.locks()}
+            return {(lock.name, lock.token) for lock in client.locks()}
 
     def _note_client(self, engine: Engine) -> None:
         if self._changes.foreign & _addresses(engine) - TEST_ADDRESSES:
@@ -261,10 +252,6 @@ class SingleRedirection(Redirection):
         super()._note_client(engine)
         if _addresses(engine) & nodes_in(os.environ) & TEST_ADDRESSES:
             self._of_this_test.add(engine)
-
-
-def _identity(name: str, token: int | None) -> tuple[str, int | None]:
-    return name, None if name.startswith(ELECTIONS) else token
 
 
 def _warn(message: str) -> None:

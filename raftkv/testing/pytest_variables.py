@@ -10,6 +10,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Generator, Mapping, MutableMapping
+from contextlib import suppress
 from ipaddress import ip_address
 from traceback import walk_stack
 from typing import Any, Final
@@ -22,15 +23,13 @@ from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster
 
 _INTERMEDIARIES: Final = (__name__, "os", "collections.abc", "_collections_abc", "subprocess")
 _PATCHERS: Final = ("unittest.mock", "mock.mock", "click.testing")
-_DEFAULT_PORTS: Final = {urlsplit(address).port for address in DEFAULT_ADDRESSES}
 _CLOSED: Final = (errno.ECONNREFUSED, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH)  # also without IPv6
 
 
 class AddressChanges:
     """A plugin that adds the addresses which tests choose to those of the tests' nodes.
 
-    :ivar foreign: the addresses that other code has set. Undoing a patch sets them again, so tests can choose them only
-        if they are closed ports.
+    :ivar foreign: the addresses that other code has set. Undoing a patch repeats that, so tests choose only dead ones.
     """
 
     def __init__(self, is_redirected: Callable[[], bool]) -> None:
@@ -76,7 +75,8 @@ class AddressChanges:
     def _note(self, changes: Mapping[str, str], variables: MutableMapping[str, str]) -> None:
         if not (addresses := nodes_in(changes)) or not self._is_redirected():
             return
-        if self._is_chosen(addresses, addresses - _listed(variables)):
+        unlisted = _unlisted({**variables, **changes})
+        if self._is_chosen(addresses, unlisted if TEST_CLUSTERS in variables else addresses):
             TEST_ADDRESSES.update(addresses)
             self._ignored -= addresses
             listed = variables.get(TEST_CLUSTERS, "").split()
@@ -84,7 +84,7 @@ class AddressChanges:
                 variables[TEST_CLUSTERS] += f" {cluster}"
         else:
             self.foreign |= addresses - TEST_ADDRESSES
-            self._ignored |= _unlisted({**variables, **changes})
+            self._ignored |= unlisted
 
     def _is_chosen(self, addresses: set[str], unlisted: set[str]) -> bool:
         if self._test_file is None:
@@ -109,26 +109,20 @@ def is_importing() -> bool:
     return any(frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in walk_stack(sys._getframe()))
 
 
-def _listed(variables: Mapping[str, str]) -> set[str]:
-    return set(variables.get(TEST_CLUSTERS, "").replace(",", " ").split())
-
-
 def _unlisted(variables: Mapping[str, str]) -> set[str]:
     """Return the addresses in these variables that ``from_env()`` ignores."""
-    return nodes_in(variables) - listed if (listed := _listed(variables)) else set()
+    listed = variables.get(TEST_CLUSTERS, "").replace(",", " ").split()
+    return nodes_in(variables).difference(listed) if listed else set()
 
 
 def _is_closed_port(url: str) -> bool:
     """Return whether a loopback port other than the default ones refuses connections. No name is looked up."""
-    try:
-        parts = urlsplit(url)
-        names = ("127.0.0.1", "::1") if parts.hostname == "localhost" else (parts.hostname or "",)
-        hosts, port = [ip_address(name) for name in names], parts.port
-    except ValueError:
-        return False
-    if parts.scheme not in ("http", "https") or port is None or port in _DEFAULT_PORTS:
-        return False
-    return all(host.is_loopback and _refuses(str(host), port) for host in hosts)
+    with suppress(ValueError):  # the port is malformed, or the host is a name
+        name, port = urlsplit(url).hostname or "", urlsplit(url).port
+        hosts = ("127.0.0.1", "::1") if name == "localhost" else (name,)
+        if url.startswith("http") and port is not None and f"http://127.0.0.1:{port}" not in DEFAULT_ADDRESSES:
+            return all(ip_address(host).is_loopback and _refuses(host, port) for host in hosts)
+    return False
 
 
 def _refuses(host: str, port: int) -> bool:
