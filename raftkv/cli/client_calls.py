@@ -204,15 +204,18 @@ class ClusterCalls:
         node = self.connect()
         node.close()
         from raftkv.client.handles import add_advertised
-        from raftkv.errors import RaftKVError
+        from raftkv.errors import Forbidden, NotFound, RaftKVError
 
         if self._source is not None:
             settings["discover"] = self._source
         client = self.client_of(list(dict.fromkeys([node.url, *self.urls])), **settings)
         if all_members and not self.is_control:
+            seconds, may_ask = min(_MEMBERS_SECONDS, self.timeout_seconds), True
             with suppress(RaftKVError):  # without an answer, or the right to ask, the given addresses have to do
-                cluster = client.cluster(timeout=min(_MEMBERS_SECONDS, self.timeout_seconds))
-                add_advertised(client, self.member_urls(cluster).values())
+                with suppress(Forbidden, NotFound):  # a proxy, or a release without accounts
+                    may_ask = "monitor" in client.request("GET", "/v1/auth/self", timeout=seconds)["cluster"]
+                if may_ask:  # the node would log a refusal
+                    add_advertised(client, self.member_urls(client.cluster(timeout=seconds)).values())
         return client
 
     def client_of(self, urls: Sequence[str], **settings: Any) -> KVClient:

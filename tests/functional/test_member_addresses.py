@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+from tests.functional.canaries import PASSWORD
+from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, free_port
 from tests.support.released.programs import FIRST_RELEASE, released_program
@@ -44,6 +46,27 @@ class ForwardedPortTests(CommandTestCase):
         self.assertEqual(self.bench(remote), ("http", f"127.0.0.1:{remote.http_port}"))
         self.assertIn("use --via http", self.call(f"bench -a {remote.url} --via native", status=1))
         self.assertEqual(local.status()["revision"], 0)
+
+
+class OrdinaryAccountTests(CommandTestCase, ClosedNodeTestCase):
+    """Commands that run for long also use the members whose addresses were not given."""
+
+    def test_members_are_requested_only_with_the_right(self) -> None:
+        """Without the right ``monitor``, they cause no refusal in the node's log. With it, they list the members."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        self.close_cluster()
+        self.administer("PUT", "/v1/auth/users/shop", {"roles": [], "password": PASSWORD})
+        self.variables = {"RAFTKV_ADDRESSES": node.url}
+        self.variables["RAFTKV_TOKEN"] = self.administer("POST", "/v1/auth/tokens", {"user": "shop"})["token"]
+        for rights in ([], ["monitor"]):
+            grants = [{"rights": ["read", "write", "lock"], "prefix": "shop/"}]
+            self.administer("PUT", "/v1/auth/roles/shop", {"grants": grants, "cluster": rights})
+            self.administer("PUT", "/v1/auth/users/shop", {"roles": ["shop"]})
+            self.call("lock shop/report -- true")
+            self.assertNotIn("refused shop", node.log())
+            self.assertEqual(b'route="/v1/cluster"' in node.control("GET", "/metrics").body, bool(rights))
 
 
 class UpgradeTests(CommandTestCase):
