@@ -15,6 +15,7 @@ import ssl
 from collections.abc import Awaitable, Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
 from functools import partial, update_wrapper
 from random import Random
+from threading import get_ident
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -25,6 +26,7 @@ from raftkv.client.discovered_route import ClientSource, Discovery, client_sourc
 from raftkv.client.environment import client_keywords
 from raftkv.client.http_call import Core
 from raftkv.client.model import Fence, FenceLike
+from raftkv.client.process import is_importing
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
@@ -46,6 +48,8 @@ Made = TypeVar("Made", bound="Handle[Any]")
 Method = TypeVar("Method", bound=Callable[..., Any])
 Closable = TypeVar("Closable", WatchProgram, ObserveProgram)
 
+#: Of each ``lead`` and ``run``: its election, and its caller's thread; ``None`` for an import. The fixtures read it.
+CAMPAIGNS: Final[WeakKeyDictionary[object, tuple[bytes, int | None]]] = WeakKeyDictionary()
 #: Of the clients that ``from_env()`` has made. The fixture ``raftkv_env`` does not run a test beside an older one.
 #: The value is whether the addresses are those of the variables.
 ENGINES_FROM_ENV: Final[WeakKeyDictionary[Engine, bool]] = WeakKeyDictionary()
@@ -314,7 +318,9 @@ class ElectionHandle(Handle[ElectionProgram]):
         super().__init__(engine, name if isinstance(name, ElectionProgram) else ElectionProgram(engine, name))
 
     def _campaigning(self, value: str | bytes | None, **options: Any) -> Callable[[], CampaignProgram]:
-        return partial(self._program.campaign, socket.gethostname() if value is None else value, **options)
+        campaign = partial(self._program.campaign, socket.gethostname() if value is None else value, **options)
+        CAMPAIGNS[campaign] = self._program.name, None if is_importing() else get_ident()
+        return campaign
 
     def _lead(
         self, work: Callable[[Any], Awaitable[T] | T], value: str | bytes | None, **options: Any

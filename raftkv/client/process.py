@@ -11,6 +11,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
+from traceback import walk_stack
 from typing import Protocol
 from weakref import ref
 
@@ -80,3 +81,8 @@ def on_fork(**hooks: Callable[[], object]) -> None:
 
 
 on_fork(after_in_child=_enter_child)
+
+
+def is_importing() -> bool:
+    """Return whether the caller runs as part of an import."""
+    return any(frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in walk_stack(sys._getframe()))

@@ -23,18 +23,17 @@ from weakref import WeakSet
 import pytest
 
 from raftkv.client.addresses import RPC_OBSERVERS
-from raftkv.client.handles import ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
+from raftkv.client.handles import CAMPAIGNS, ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
+from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.programs.engine import Engine
-from raftkv.client.programs.lead_program import LEAD_OBSERVERS
-from raftkv.client.programs.lock_program import CampaignProgram
 from raftkv.errors import LockNotHeld
 from raftkv.node_urls import TEST_CLUSTERS, nodes_in
-from raftkv.testing.pytest_variables import AddressChanges, is_importing
+from raftkv.testing.pytest_variables import AddressChanges
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables
 
 _Cluster: TypeAlias = TemporaryCluster[Any]
 _Fixture: TypeAlias = "pytest.FixtureDef[Any]"
-_Locks: TypeAlias = set[tuple[str, int | None]]  # names and tokens; None for any token
+_Locks: TypeAlias = set[tuple[str, object]]  # names, each with its token or with a key of CAMPAIGNS
 
 _USE_OPTION: Final = "set 'raftkv_session = true' in pytest's configuration"
 _USE_FROM_ENV: Final = "create it with from_env(), without addresses"
@@ -78,23 +77,25 @@ class RunRedirection(Redirection):
         self._cluster = self._resources.enter_context(cluster)
         self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
         self._resources.enter_context(cluster.environment())
-        self._lasting_locks: dict[_Fixture | None, _Locks] = {None: set()}  # by their fixture; None for the imports
-        self._lasting_threads: dict[_Fixture | None, set[threading.Thread]] = {}  # likewise, once it is set up
-        LEAD_OBSERVERS.append(self._note_candidate)
-        self._resources.callback(LEAD_OBSERVERS.remove, self._note_candidate)
+        self._lasting_locks: dict[_Fixture | None, _Locks] = {}  # by their fixture; None for the imports
+        self._lasting_threads: dict[_Fixture | None, set[threading.Thread]] = {}  # likewise
 
     def note_imports(self) -> None:
         """Note the state after the collection, if a test uses ``raftkv_env``."""
-        self._lasting_locks[None] |= self._locks()
+        self._lasting_locks[None] = self._locks()
         self._lasting_threads[None] = set(threading.enumerate()) - {threading.current_thread()}
 
     def emptied_cluster(self) -> _Cluster:
         """Return the cluster without keys, and without the locks of earlier tests."""
         self._cluster.nodes[0].start()  # an earlier test may have killed it
-        lasting = {lock for locks in self._lasting_locks.values() for lock in locks.copy()}
+        lasting = {lock for locks in self._lasting_locks.values() for lock in locks}
+        threads = {None, *(each.ident for some in self._lasting_threads.values() for each in some if each.is_alive())}
+        # By name, since a candidate may win later, and each term has another token.
+        elections = {lock[0] for lock, thread in _campaigns().items() if lock in lasting or thread in threads}
         with self._cluster.client() as client:
             client.delete_prefix("")
-            for lock in [each for each in client.locks() if not lasting & {(each.name, each.token), (each.name, None)}]:
+            held = [each for each in client.locks() if each.name not in elections]
+            for lock in [each for each in held if (each.name, each.token) not in lasting]:
                 with suppress(LockNotHeld):  # its holder was faster
                     for _ in range(1 + lock.waiting):
                         client.unlock(lock.name)
@@ -103,31 +104,23 @@ class RunRedirection(Redirection):
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: _Fixture) -> Iterator[None]:
         """Note the locks and threads of a fixture that outlives its test."""
-        if is_lasting := self._lasting_threads and fixturedef.scope != "function":
+        if is_lasting := self._lasting_locks and fixturedef.scope != "function":
             before, threads = self._locks(), set(threading.enumerate())
-            locks = self._lasting_locks[fixturedef] = set()
         yield
         if is_lasting:
             self._lasting_threads[fixturedef] = set(threading.enumerate()) - threads
-            locks |= self._locks() - before
+            self._lasting_locks[fixturedef] = self._locks() - before
 
     def pytest_fixture_post_finalizer(self, fixturedef: _Fixture) -> None:
         """Forget them."""
         self._lasting_locks.pop(fixturedef, None)
         self._lasting_threads.pop(fixturedef, None)
 
-    def _note_candidate(self, campaign: CampaignProgram) -> None:
-        """Count an election among the locks of the import or fixture that campaigns, since it may win later."""
-        for owner, locks in list(self._lasting_locks.items()):
-            threads = self._lasting_threads.get(owner)
-            if threads is None or threading.current_thread() in threads or (owner is None and is_importing()):
-                locks.add((campaign._lock_name, None))
-
     def _locks(self) -> _Locks:
         if not self._cluster.nodes[0].is_running:
             return set()
         with self._cluster.client() as client:
-            return {(lock.name, lock.token) for lock in client.locks()}
+            return {*((lock.name, lock.token) for lock in client.locks()), *_campaigns()}
 
     def _note_client(self, engine: Engine) -> None:
         if self._changes.foreign & _addresses(engine) - TEST_ADDRESSES:
@@ -259,6 +252,12 @@ def _warn(message: str) -> None:
     modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe())]
     level = next((place for place, name in enumerate(modules, 1) if not name.startswith("raftkv.")), 1)
     warnings.warn(message, pytest.PytestWarning, stacklevel=level)
+
+
+def _campaigns() -> dict[tuple[str, object], int | None]:
+    """Return the lock and the thread of each ``lead`` and ``run``. Other threads may add some meanwhile."""
+    found = {key: CAMPAIGNS[key] for weak in CAMPAIGNS.keyrefs() if (key := weak()) is not None}
+    return {(ELECTIONS + name.decode(), key): thread for key, (name, thread) in found.items()}
 
 
 def _addresses(engine: Engine) -> set[str]:

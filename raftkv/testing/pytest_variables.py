@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from raftkv.client.process import is_importing
 from raftkv.node_urls import DEFAULT_ADDRESSES, TEST_CLUSTERS, nodes_in
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster
 
@@ -102,11 +103,6 @@ class AddressChanges:
                 is_own = not (is_installed or module == TemporaryCluster.__module__ or is_importing())
                 return is_own and unlisted.isdisjoint(self._ignored) and all(map(_is_closed_port, unlisted))
         return False
-
-
-def is_importing() -> bool:
-    """Return whether the caller runs as part of an import."""
-    return any(frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in walk_stack(sys._getframe()))
 
 
 def _unlisted(variables: Mapping[str, str]) -> set[str]:

@@ -28,8 +28,6 @@ T = TypeVar("T")
 
 STOP_SECONDS: Final = 10.0  #: after which a function that should stop is logged, and a stopping Twisted client resigns
 _EXITS: Final = (SystemExit, KeyboardInterrupt)
-#: For the fixtures: called with a campaign of each ``lead`` or ``run``, in the thread of its caller.
-LEAD_OBSERVERS: Final[list[Callable[[CampaignProgram], None]]] = []
 
 
 class LeadProgram(Generic[T]):
@@ -65,13 +63,6 @@ class LeadProgram(Generic[T]):
         self._recovery.is_accepted = persists  # no caller would receive a refusal
         self._settling = ExitStack()  # after a cancellation, lets the client's close() wait for the resignation
         self._handled: BaseException | None = None  # by the code around ``lead``, so no request to stop it
-        if not persists:  # a candidate makes further programs in the client's thread
-            self.announce()
-
-    def announce(self) -> None:
-        """Call :data:`LEAD_OBSERVERS`."""
-        for observer in LEAD_OBSERVERS:
-            observer(self._campaign())
 
     async def lead(self) -> T:
         """Return the result of work that completed before its leadership was lost."""
@@ -229,7 +220,6 @@ class CandidateProgram:
         self._engine = engine
         self._make = make
         self._lead = make()
-        self._lead.announce()
         self._task: Task[None] = Task()
         self._runtime: Runtime | None = None  # of the task; another process or event loop has another one
         self._is_stopping = False
