@@ -14,7 +14,7 @@ from raftkv.offline.archive_replay import ArchivedLog, Progress, find, find_base
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import EntryKind
 from raftkv.reading.audit_trail import AuditEntry, AuditQuery, entries_from
-from raftkv.snapshot.log_archive import parse_name
+from raftkv.snapshot.log_archive import is_archive_name
 
 
 def archived_entries(
@@ -28,9 +28,7 @@ def archived_entries(
     :raises raftkv.errors.StorageError: entries are missing, damaged or unreadable.
     """
     bases = sorted(find_bases(archives, keyring), key=lambda base: base[0].meta.index)
-    log = ArchivedLog(
-        find(archives, lambda name: parse_name(name) is not None, keyring), [info for info, _ in bases], None
-    )
+    log = ArchivedLog(find(archives, is_archive_name, keyring), [info for info, _ in bases], None)
     earlier = [info for info, _place in bases if info.revision < query.from_revision]
     store, term = Store(), 0
     if earlier or not log.reaches_back:

@@ -29,7 +29,7 @@ from raftkv.kvstore.commands import wall_time_ms
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.snapshot.log_archive import ArchiveInfo, ArchiveReader, names_from, parse_name
+from raftkv.snapshot.log_archive import ArchiveInfo, ArchiveReader, is_archive_name, names_from, parse_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, open_reader
 
 _SNAPSHOT_NAME: Final = re.compile(r"\d{20}-\d{20}\.snapshot", re.ASCII)
@@ -109,7 +109,7 @@ class RebuiltState:
 
 def find(
     disks: Sequence[IDisk],
-    is_wanted: Callable[[str], bool],
+    is_wanted: Callable[[str], object],
     keyring: Keyring = NO_KEYS,
     select: Callable[[list[str]], list[str]] = list,
 ) -> list[StoredFile]:
@@ -299,7 +299,7 @@ def rebuild_state(
         cluster_id, base_index = reader.info.cluster_id, reader.info.meta.index
     bases = find_bases(archives, keyring) if base is None else []
     # The backup's own entry shows its time. If the backup is newer than a folder, its last file shows its cluster.
-    entries = find(archives, lambda name: parse_name(name) is not None, keyring, partial(names_from, base_index))
+    entries = find(archives, is_archive_name, keyring, partial(names_from, base_index))
     log = ArchivedLog(entries, [info for info, _place in bases], cluster_id)
     if base is None:
         base = _choose_base(bases, log, target)
@@ -371,7 +371,7 @@ def _load(place: StoredFile, progress: Progress, engine: StorageEngine | None) -
 def find_bases(archives: Sequence[IDisk], keyring: Keyring) -> list[tuple[SnapshotInfo, StoredFile]]:
     """Return the readable snapshots in the archives; only head and tail are checked."""
     found: list[tuple[SnapshotInfo, StoredFile]] = []
-    for place in find(archives, lambda name: _SNAPSHOT_NAME.fullmatch(name) is not None, keyring):
+    for place in find(archives, _SNAPSHOT_NAME.fullmatch, keyring):
         try:
             reader = place.open_snapshot()
         except CorruptData:

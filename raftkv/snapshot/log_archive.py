@@ -52,6 +52,7 @@ TAIL: Final = struct.Struct(f"<4sIQQ{DIGEST_BYTES}sI")  # mark, frames, last ind
 TAIL_MARK: Final = b"AEND"
 _ENTRY_FIELDS: Final = 4  # index, term, kind, payload
 _NAME: Final = re.compile(r"(\d{20})-(\d{20})-([0-9a-f]{32})\.entries", re.ASCII)
+is_archive_name: Final = _NAME.fullmatch  #: quicker than :func:`parse_name`
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
