@@ -496,11 +496,10 @@ class CacheProgram:
         """Apply the changes that the watch returns, until the cache ends or the watch fails."""
         copy = self._copy
         while copy is not None and copy.watch is not None and not stop.is_set:
-            if copy.streams != copy.watch.streams and (stream := copy.watch._stream) is not None:
+            if copy.streams != copy.watch.streams:
                 # The route is not enough: it keeps its history while the stream's node has no leader or no history.
-                history = stream.headers.get("x-raft-history")
-                cluster = history or await self._cluster_id(stop)
-                is_first_history = history and not copy.streams  # an ID from the fill says nothing about it
+                cluster = copy.watch.history or await self._cluster_id(stop)
+                is_first_history = copy.watch.history and not copy.streams  # an ID from the fill says nothing about it
                 if copy.cluster not in (None, cluster) and not is_first_history:
                     raise _ClusterReplaced
                 copy.cluster, copy.streams = cluster, copy.watch.streams

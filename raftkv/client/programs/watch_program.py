@@ -58,6 +58,7 @@ class WatchProgram(Iteration[Event]):
         not have that revision, the watch then fails with :exc:`raftkv.errors.FutureRevision` instead of waiting for it.
     :param owner: the cache or observer that it serves, for a warning about an outage; ``None``: there is no warning.
     :ivar streams: how many streams it has opened.
+    :ivar history: that the latest one has reported; empty for none.
     """
 
     def __init__(
@@ -89,6 +90,7 @@ class WatchProgram(Iteration[Event]):
         self._owner = owner
         self._warn_at: float | None = None  # set by the first failure of an outage; infinite after the warning
         self.streams = 0
+        self.history = ""
         self._call: HTTPCall[NoReturn] | None = None  # of the current stream, with its retries
         self._stream: Stream | None = None
         self._has_message = False  # the current stream
@@ -237,6 +239,7 @@ class WatchProgram(Iteration[Event]):
             self._call = None  # the next step begins with the whole patience
             return
         self.streams += 1
+        self.history = self._stream.headers.get("x-raft-history", "")
         self._has_message = False
         self._waited_seconds = 0.0
         self._parser = MessageParser()
