@@ -240,7 +240,7 @@ class _StreamPipe:
     async def read(self) -> bytes:
         if self._loop is not asyncio.get_running_loop():  # a watch continues in the next loop with a new connection
             raise OSError("the event loop of the connection has ended")
-        return await self._reader.read(_READ_BYTES)
+        return await self._reader.read(4 * _READ_BYTES)  # asyncio receives so much at once
 
     def is_quiet(self) -> bool:
         return not self._reader.at_eof() and not self._writer.is_closing()
