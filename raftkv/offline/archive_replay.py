@@ -401,8 +401,9 @@ def sound_copy(chosen: SnapshotInfo, bases: Sequence[tuple[SnapshotInfo, StoredF
 
 
 def _without_copy(error: CorruptData, what: str) -> CorruptData:
-    advice = f"the archive has no valid copy of {what}; move this file away to try without it, which may lose writes"
-    return CorruptData(error.path, error.offset, f"{error.reason.partition(': ')[2]}, and {advice}")
+    problem = f"{error.reason.partition(': ')[2]}, and the archive has no valid copy of {what}"
+    advice = "move this file away to try without it, which may lose writes, or choose an earlier time or revision"
+    return CorruptData(error.path, error.offset, f"{problem}; {advice}")
 
 
 def _choose_base(
