@@ -11,6 +11,7 @@ import sys
 
 from tests.acceptance.example_programs import Program
 from tests.acceptance.shop_account import ShopTestCase
+from tests.functional.manual_commands import blocks
 from tests.functional.processes import free_port
 
 KEY = "shop/report"
@@ -27,16 +28,9 @@ def report(leadership):
     logging.info("report completed by the first version")
 
 job = every(int(os.environ["PERIOD"]), KVClient.from_env(), "shop/report", report)
+mailer = job
 """,
-    "hooks": """
-def post_worker_init(worker):
-    from jobs import job
-    job.start()
-
-def worker_exit(server, worker):
-    from jobs import job
-    job.stop()
-""",
+    "hooks": blocks("examples.md", "Where to start and stop", "python")[0],
     "plain_site": """
 def application(request, start):
     start("200 OK", [])

@@ -139,8 +139,9 @@ class RecipeTests(ShopTestCase):
         """With asyncio too, the third process completes the run after a killed and a failed one."""
         callers = self.start(
             "import raftkv.client.aio",
+            "async def job(leadership): await asyncio.to_thread(step)",
             "async def main(client):",
-            " async with every(3600, client, 'shop/report', lambda leadership: asyncio.to_thread(step)):",
+            " async with every(3600, client, 'shop/report', job):",
             "  await asyncio.Event().wait()",
             "asyncio.run(main(raftkv.client.aio.KVClient.from_env()))",
         )

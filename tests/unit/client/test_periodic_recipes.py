@@ -108,6 +108,11 @@ class BlockingTests(SynchronousTestCase):
         self.term(5)
         self.assertEqual(self.runs, [5])
 
+    def test_wrong_kind_of_function(self) -> None:
+        """A job for the other recipe is refused at once. It would never run, or be repeated without end."""
+        with self.assertRaises(AssertionError):
+            self.work(HOUR, self.client, asyncio.sleep if self.recipe == "periodic.py" else self.run_job)
+
     def test_lost_leadership(self) -> None:
         """A former leader cannot store its period."""
         self.job = lambda: self.client.unlock("elections/report")
