@@ -133,12 +133,15 @@ class WatchHandle(ClosingHandle[WatchProgram]):
 
     @property
     def revision(self) -> int | None:
-        """The revision of the last event that arrived, or of the last progress message; ``None`` before the first.
+        """The revision up to which the watch has returned all events; ``None`` before it has started.
 
-        Pass the next revision as ``from_revision`` to continue with another watch. Events that arrived but were not
-        returned yet are skipped then.
+        Pass the next revision as ``from_revision`` to continue with another watch. That skips no event, and repeats
+        those of a transaction that was returned only in part.
         """
-        return self._program.revision
+        try:
+            return self._program.at_hand[0].revision - 1
+        except IndexError:
+            return self._program.revision
 
 
 class CacheHandle(RecordMapping, Handle[CacheProgram]):

@@ -194,6 +194,14 @@ class SocketTests(FlavouredTestCase):
         self.assertEqual([self.next_of(watch), self.next_of(watch)], [put, delete])
         self.fails(Compacted, self.step(watch))
 
+    def test_revision_for_resuming(self) -> None:
+        """``revision`` does not pass an event that has arrived and was not returned, also after the watch has ended."""
+        watch, _ = self.watch(*(change(revision, b"k", b"v")[0] for revision in (2, 3, 6)))
+        self.assertEqual((self.next_of(watch).revision, watch.revision), (2, 2))
+        self.next_of(watch)
+        self.run_call(watch.close)
+        self.assertIn(watch.revision, range(3, 6))
+
     def test_slow_consumer(self) -> None:
         """A consumer that takes one event makes the server wait, and holds less than a megabyte of further events."""
         watch, connection = self.watch()
@@ -203,7 +211,7 @@ class SocketTests(FlavouredTestCase):
                 connection.sendall(chunked(change(revision, b"k", b"x" * 10_000)[0]))
         for taken in range(1, min(revision, 50)):
             self.assertEqual(self.next_of(watch).revision, taken)
-            self.assertLess(watch.revision - taken, 100)
+            self.assertLess(len(watch._program.at_hand), 100)
 
 
 in_all_flavours(globals(), SocketTests)
