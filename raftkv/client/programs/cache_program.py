@@ -499,8 +499,9 @@ class CacheProgram:
             if copy.streams != copy.watch.streams:
                 # The route is not enough: it keeps its history while the stream's node has no leader or no history.
                 cluster = copy.watch.history or await self._cluster_id(stop)
-                is_first_history = copy.watch.history and not copy.streams  # an ID from the fill says nothing about it
-                if copy.cluster not in (None, cluster) and not is_first_history:
+                if copy.watch.history and not copy.streams:  # an ID from the fill says nothing about a history
+                    copy.cluster = self._engine.core.route.history or None
+                if copy.cluster not in (None, cluster):
                     raise _ClusterReplaced
                 copy.cluster, copy.streams = cluster, copy.watch.streams
             if copy.replacements != self._engine.core.route.replacements:

@@ -58,7 +58,7 @@ class WatchProgram(Iteration[Event]):
         not have that revision, the watch then fails with :exc:`raftkv.errors.FutureRevision` instead of waiting for it.
     :param owner: the cache or observer that it serves, for a warning about an outage; ``None``: there is no warning.
     :ivar streams: how many streams it has opened.
-    :ivar history: that the latest one has reported; empty for none.
+    :ivar history: the history ID of the latest stream; empty if its node reports none.
     """
 
     def __init__(

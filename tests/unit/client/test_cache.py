@@ -296,6 +296,23 @@ class HistoryTests(CacheTestCase):
         self.cluster.leader = ""
         self.assert_noticed(flags, "second", "other")
 
+    def test_first_stream_of_another_cluster(self) -> None:
+        """It notices another history at a node that names no leader also in the first stream after the range."""
+        self.cluster.history, self.cluster.leader = "first", self.cluster.addresses[0]
+        self.set("flags/a", "first")
+        values = {"b": "second", "c": "second"}
+
+        def replace_once(request: object) -> None:
+            if self.cluster.history == "first":
+                self.cluster.history, self.cluster.leader = "second", ""
+                self.cluster.replace_store("other")
+                self.write({f"flags/{key}": value for key, value in values.items()})
+
+        self.cluster.before["GET /v1/watch"] = replace_once
+        flags = self.cache()
+        self.wait(flags, len(values))
+        self.assertEqual(flags, values)
+
     def test_no_history(self) -> None:
         """Without a history, it keeps its copy while the ID of the cluster is the same, and notices another ID."""
         flags = self.begin("")
