@@ -77,10 +77,10 @@ class ElectedService(MultiService):
 
     def removeService(self, service: IService) -> Any:
         """Remove a child, and stop it if it runs."""
-        started = [] if self._term is None else self._term.children
-        running, self.running = self.running, int(service in started)  # the base class stops it if this is set
-        if self.running:
-            started.remove(service)
+        if self._term is not None and service in self._term.children:
+            self._term.children.remove(service)
+            return super().removeService(service)
+        running, self.running = self.running, 0  # or the base class would stop it
         try:
             return super().removeService(service)
         finally:

@@ -285,6 +285,14 @@ class ServiceTests(ElectedTestCase):
         self.successResultOf(services[0].stopService())
         self.assertEqual(self.steps, ["+a", "-a"])
 
+    def test_removed_child_stops_the_service(self) -> None:
+        """The service stays stopped if the stop of a removed child has stopped it."""
+        (child,) = self.children("a")
+        service = self.serve(child)
+        self.patch(child, "stopService", service.stopService)
+        child.disownServiceParent()
+        self.assertFalse(service.running)
+
     def test_removed_timer(self) -> None:
         """A timer that has never started can be removed, although its ``stopService`` would fail."""
         self.serve()
