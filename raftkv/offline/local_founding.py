@@ -48,7 +48,7 @@ def ensure_one_cluster(configs: Sequence[NodeConfig]) -> None:
     _refuse_equal("raft.dataDir", (os.path.realpath(config.data_dir) for config in configs))
     _refuse_equal("raft.advertisedAddr", (config.raft_advertised_addr for config in configs))
     if all(config.is_alone and not _has_started(config) for config in configs):
-        _found(configs)
+        found_cluster(configs)
         return
     stored = {config.node_id: cluster for config in configs if (cluster := _stored_cluster(config))}
     for name, cluster in stored.items():
@@ -109,7 +109,8 @@ def _are_separate(one: _StoredCluster, other: _StoredCluster) -> bool:
     return one.cluster_id != other.cluster_id or (ids_differ and one.founders.isdisjoint(other.founders))
 
 
-def _found(configs: Sequence[NodeConfig]) -> None:
+def found_cluster(configs: Sequence[NodeConfig]) -> None:
+    """Store in the empty directories of nodes that they are the voters of one new cluster."""
     peers = {config.node_id: config.raft_advertised_addr for config in configs}
     members = {
         name: Member(id=name, incarnation=secrets.token_hex(16), raft_addr=peers[name]) for name in sorted(peers)

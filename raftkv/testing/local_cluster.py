@@ -6,25 +6,21 @@ Each node has a thread and a reactor of its own, so a test can block, or run any
 from __future__ import annotations
 
 import json
-import os
 import socket
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from secrets import token_hex
 from typing import Any, TypeVar
 
 from twisted.internet import tcp
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.pollreactor import PollReactor
 
-from raftkv.config import NodeConfig, cluster_id_of_peers, parse_config
+from raftkv.config import NodeConfig, parse_config
 from raftkv.embedding import EmbeddedNode, MonotonicReactor
-from raftkv.interfaces import Joined
-from raftkv.persistence.data_directory import store_joined
+from raftkv.offline.local_founding import found_cluster
 from raftkv.persistence.disk import LocalDisk
-from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.replica import Replica
 from raftkv.testing.real_time import real_wall_clock
 from raftkv.testing.temporary_cluster import PATIENCE_SECONDS, TemporaryCluster, wait_for
@@ -49,14 +45,9 @@ class LocalCluster(TemporaryCluster["ThreadNode"]):
         return ThreadNode(parse_config(json.dumps(settings, default=str, ensure_ascii=False), "settings"))
 
     def _start_nodes(self) -> None:
-        """Spare new nodes the search for each other, and the wait for a leader that cannot exist."""
-        peers = self.nodes[0].config.initial_peers()
-        members = {name: Member(id=name, incarnation=token_hex(16), raft_addr=peers[name]) for name in sorted(peers)}
-        first, cluster_id = Configuration(members=members, voters=frozenset(peers)), cluster_id_of_peers(peers)
-        for config in (node.config for node in self.nodes if not node.config.is_alone):
-            os.mkdir(config.data_dir, 0o700)
-            joined = Joined(incarnation=members[config.node_id].incarnation, cluster_id=cluster_id, configuration=first)
-            store_joined(LocalDisk(config.data_dir), joined)  # as raftkv.membership.founding would
+        """Found the cluster on disk and start the first election at once, so that no timeout has to pass."""
+        if len(self.nodes) > 1:
+            found_cluster([node.config for node in self.nodes])
         super()._start_nodes()
         wait_for("an election", lambda: self.nodes[0]._ask(_campaign))
 
