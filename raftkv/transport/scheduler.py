@@ -20,7 +20,8 @@ TURN_STEPS: Final = 256  #: also bounds the work that steps leave to the end of 
 TURN_SECONDS: Final = 0.02
 SPARED_REQUESTS: Final = 4  #: of one read in a lane with a strict order, whose wait is no reason to refuse them
 LATE_RENEWAL_SECONDS: Final = 1.0  #: after this wait in their lane, keepalives overtake the calls on their connections
-POSTPONED_STEPS: Final = 4  #: such calls that still begin in each turn
+POSTPONED_STEPS: Final = 4  #: such calls that still begin in each turn while earlier reads wait
+POSTPONED_SHARE: Final = 1 / 4  #: of the time of their lane, which they get after that while keepalives are late
 MAX_WAITING_PROBES: Final = 16  #: further health checks wait like other requests, so that a flood of them gains little
 PROBE_STEPS: Final = 2  #: health checks that overtake waiting requests in each turn
 
@@ -204,8 +205,11 @@ class Scheduler:
         late_seconds = (lane is Lane.REQUESTS and self.max_wait_seconds()) or inf
         spared_requests = 0 if lane is Lane.REQUESTS else SPARED_REQUESTS
         renewals = self._lanes[Lane.RENEWALS]
-        if lane is Lane.POSTPONED and renewals and renewals[0][0] < min(now - LATE_RENEWAL_SECONDS, queue[0][0]):
-            max_steps = POSTPONED_STEPS  # only for earlier reads: under a lasting load, the renewals never catch up
+        if lane is Lane.POSTPONED and renewals and now - renewals[0][0] > LATE_RENEWAL_SECONDS:
+            if renewals[0][0] < queue[0][0]:  # give way only to earlier reads, since a lasting load keeps adding more
+                max_steps = POSTPONED_STEPS
+            else:
+                ends = now + (ends - now) * POSTPONED_SHARE
         elif lane is Lane.PROBES and self.waiting_requests:
             max_steps = PROBE_STEPS
         while queue and (not count or (count < max_steps and now <= ends)):

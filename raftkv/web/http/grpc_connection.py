@@ -83,7 +83,7 @@ class GrpcConnection(Protocol):
         self.incomplete_bytes = 0
         self.interrupted: GrpcCall | None = None
         self.postponed: Callable[[], None] | None = None
-        self._has_step = False  # in the lane for that call
+        self._postponed_count = 0  # calls since its step entered their lane; 0 without a step
         self._counted_bytes = 0  # in the total of the site
         self._is_reading = True
         self.waited_seconds = 0.0
@@ -189,13 +189,16 @@ class GrpcConnection(Protocol):
         The next call of this connection ends the wait, so calls keep their order and do not pile up.
         """
         self.postponed = begin
-        if not self._has_step:
-            self._has_step = True
+        self._postponed_count += 1
+        if self._postponed_count == 1:
             self.api.scheduler.add(self._take_step, Lane.POSTPONED)
 
     def _take_step(self) -> None:
-        self._has_step = False
-        self.begin_postponed()
+        count, self._postponed_count = self._postponed_count, 0
+        if count > 1 and self.postponed is not None:
+            self.postpone(self.postponed)  # it has replaced the call that queued, so it has not given way yet
+        else:
+            self.begin_postponed()
 
     def begin_postponed(self) -> None:
         """Begin the call that waits, if there is one."""

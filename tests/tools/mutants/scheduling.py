@@ -113,8 +113,20 @@ MUTANTS = (
     _mutant(
         "postponed-calls-wait-for-ever",
         "A postponed call gives way only to reads that were already waiting.",
-        Edit(SCHEDULER, "min(now - LATE_RENEWAL_SECONDS, queue[0][0])", "now - LATE_RENEWAL_SECONDS"),
+        Edit(SCHEDULER, "if renewals[0][0] < queue[0][0]:", "if True:"),
         "tests.unit.transport.test_scheduler",
+    ),
+    _mutant(
+        "postponed-calls-take-half-of-the-time",
+        "While keepalives are late, postponed calls get a small part of each turn.",
+        Edit(SCHEDULER, "(ends - now) * POSTPONED_SHARE", "(ends - now)"),
+        "tests.unit.transport.test_scheduler",
+    ),
+    _mutant(
+        "call-inherits-a-place-in-the-queue",
+        "A postponed call that has replaced another gives way too.",
+        Edit("raftkv/web/http/grpc_connection.py", "if count > 1 and", "if False and"),
+        "tests.unit.ports.test_overload",
     ),
     _mutant(
         "release-is-postponed",

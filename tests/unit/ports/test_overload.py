@@ -392,6 +392,12 @@ class LateKeepaliveTests(ServedClusterTestCase):
         sends = [partial(self.first.call, PUT, key=key) for key in (b"a", b"b", b"c")]
         self.assertEqual(self.read_after(2, *sends), [b"a", b"b", None, b"c"])
 
+    def test_two_calls_under_way(self):
+        """A call that has replaced another queues again, or each pass would serve two calls of a busy connection."""
+        sends = ((self.first, b"a"), (self.second, b"b"), (self.first, b"c"))
+        order = self.read_after(2, *(partial(client.call, PUT, key=key) for client, key in sends))
+        self.assertEqual(order, [b"a", None, b"b", b"c"])
+
     def test_client_leaves(self):
         """A call is dropped if it is cancelled during the wait, or if its connection ends."""
 

@@ -92,6 +92,15 @@ class SchedulerTests(SynchronousTestCase):
             counts.append(self.turn().count(Lane.POSTPONED))
         self.assertEqual(counts, [POSTPONED_STEPS] * 19 + [TURN_STEPS // 2] * 3)
 
+    def test_time_of_postponed_calls(self):
+        """Slow ones get a small, fixed part of each turn while later renewals are late, and otherwise the rest."""
+        seconds = TURN_SECONDS / 50
+        self.add(Lane.POSTPONED, 1000, seconds)
+        self.add(Lane.RENEWALS, 1000, seconds)
+        self.assertIn(self.turn().count(Lane.POSTPONED), range(24, 27))
+        self.now += 2
+        self.assertIn(self.turn().count(Lane.POSTPONED), (6, 7))
+
     def test_time(self):
         """A long turn takes no further steps."""
         self.scheduler.must_wait(UNTIMED_STEPS)
