@@ -13,6 +13,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -126,6 +127,9 @@ func (m *member) act(action string, config clientv3.Config) error {
 }
 
 func main() {
+	// One collection for all clients would stop them together for seconds, which ends sessions with any server.
+	debug.SetGCPercent(-1)
+	debug.SetMemoryLimit(8 << 30)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(must(os.ReadFile(os.Args[2])))
 	config := clientv3.Config{Endpoints: os.Args[1:2], TLS: &tls.Config{RootCAs: roots}, Logger: zap.NewNop()}
