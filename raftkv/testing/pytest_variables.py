@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import errno
 import os
-import socket
 import sys
 from collections.abc import Callable, Generator, Mapping, MutableMapping
 from contextlib import suppress
 from ipaddress import ip_address
+from socket import AF_INET, AF_INET6, socket  # now, since a test may block or mock sockets
 from traceback import walk_stack
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -57,7 +57,7 @@ class AddressChanges:
         """Name the ignored addresses in the report of a failure."""
         report = (yield).get_result()
         if report.failed and (ignored := self._ignored | _unlisted(os.environ)):
-            advice = "For a mock, use monkeypatch.setenv, and do not set its address in any other way."
+            advice = "If that is a mock's address, set it only with monkeypatch.setenv."
             report.sections.append(("raftkv", f"raftkv_session ignored {', '.join(sorted(ignored))}. {advice}"))
 
     def pytest_runtest_logfinish(self) -> None:
@@ -76,16 +76,15 @@ class AddressChanges:
     def _note(self, changes: Mapping[str, str], variables: MutableMapping[str, str]) -> None:
         if not (addresses := nodes_in(changes)) or not self._is_redirected():
             return
-        unlisted = _unlisted({**variables, **changes})
-        if self._is_chosen(addresses, unlisted if TEST_CLUSTERS in variables else addresses):
+        listed = variables.get(TEST_CLUSTERS, "").split()
+        if self._is_chosen(addresses, addresses.difference(",".join(listed).split(","))):
             TEST_ADDRESSES.update(addresses)
             self._ignored -= addresses
-            listed = variables.get(TEST_CLUSTERS, "").split()
             if listed and (cluster := ",".join(sorted(addresses))) not in listed:
                 variables[TEST_CLUSTERS] += f" {cluster}"
         else:
             self.foreign |= addresses - TEST_ADDRESSES
-            self._ignored |= unlisted
+            self._ignored |= _unlisted({**variables, **changes})
 
     def _is_chosen(self, addresses: set[str], unlisted: set[str]) -> bool:
         if self._test_file is None:
@@ -123,7 +122,7 @@ def _is_closed_port(url: str) -> bool:
 
 def _refuses(host: str, port: int) -> bool:
     try:
-        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+        with socket(AF_INET6 if ":" in host else AF_INET) as probe:
             probe.settimeout(1.0)
             return probe.connect_ex((host, port)) in _CLOSED
     except OSError as error:

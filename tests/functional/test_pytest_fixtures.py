@@ -201,6 +201,9 @@ def listening_address():
 def load(address, setenv=os.environ.__setitem__):
     setenv("RAFTKV_ADDRESSES", address)
 
+def discover(source):
+    os.environ["RAFTKV_DISCOVER"] = source
+
 @contextlib.contextmanager
 def pointing_at(address):
     before = os.environ["RAFTKV_ADDRESSES"]
@@ -285,6 +288,18 @@ def test_installed_package(raftkv_env, monkeypatch):
     with mock.patch.dict(os.environ):
         pass
     assert_node()
+
+def test_source_of_addresses(raftkv_env):
+    with mock.patch.dict(os.environ):
+        loader.discover(os.environ["REAL"])
+        del os.environ["RAFTKV_ADDRESSES"]
+        assert variables_for_tests(os.environ).get("RAFTKV_ADDRESSES") == raftkv_env.addresses[0]
+
+def test_blocked_sockets(raftkv_env):
+    dead = loader.dead_address()
+    with mock.patch("socket.socket", side_effect=RuntimeError):
+        loader.load(dead)
+    assert_outage()
 
 def test_beside_the_real_cluster(raftkv_env):
     loader.load(f"{loader.dead_address()},{os.environ['REAL']}")
@@ -570,7 +585,7 @@ class FixtureTests(FunctionalTestCase):
         options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
         settings = "import loader; loader.load(loader.dead_address())"
         output = self.pytest(*options, loader=_LOADER, conftest=_OUTAGE_FIXTURE, settings=settings, test_it=_OUTAGES)
-        self.assertIn("= 19 passed in", output)
+        self.assertIn("= 21 passed in", output)
 
     def test_ignored_address(self) -> None:
         """The report of a failure names an ignored address and the remedy, but no address that was used."""
