@@ -133,7 +133,7 @@ class WatchHandle(ClosingHandle[WatchProgram]):
 
     @property
     def revision(self) -> int | None:
-        """The revision up to which the watch has returned all events; ``None`` before it has started.
+        """The revision up to which the watch has returned all events; ``None`` while that is unknown.
 
         Pass the next revision as ``from_revision`` to continue with another watch. That skips no event, and repeats
         those of a transaction that was returned only in part.

@@ -77,7 +77,7 @@ class ElectedService(MultiService):
 
     def removeService(self, service: IService) -> Any:
         """Remove a child, and stop it if it runs."""
-        if self._term is not None and service in self._term.children:
+        if self.running and self._term is not None and service in self._term.children:
             self._term.children.remove(service)
             return super().removeService(service)
         running, self.running = self.running, 0  # or the base class would stop it

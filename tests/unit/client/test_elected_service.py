@@ -293,6 +293,18 @@ class ServiceTests(ElectedTestCase):
         child.disownServiceParent()
         self.assertFalse(service.running)
 
+    def test_child_removed_during_a_stop(self) -> None:
+        """A child that is removed after the service was asked to stop is still stopped with the term."""
+        (child,) = self.children("a")
+        service = self.serve()
+        self.patch(service._candidate, "stop", Deferred)  # as while the first call of a timer is still running
+        child.setServiceParent(service)
+        service.stopService()
+        child.disownServiceParent()
+        self.client.unlock("elections/e")
+        self.advance(2)
+        self.assertEqual(self.steps, ["+a", "-a"])
+
     def test_removed_timer(self) -> None:
         """A timer that has never started can be removed, although its ``stopService`` would fail."""
         self.serve()
