@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
 from dataclasses import replace
-from typing import Any, TypeVar
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -12,50 +10,7 @@ from raftkv.client.answers import Answer
 from raftkv.client.http_call import WAIT_CHECK, WAIT_HEADER, WAIT_REQUEST, HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, origin_of
 from raftkv.client.runtime import ExchangeFailed
-
-T = TypeVar("T")
-
-
-class FakePipe:
-    """A connection whose answers are there already, piece by piece; an exception is raised in its turn."""
-
-    def __init__(self, *pieces: bytes | BaseException) -> None:
-        self.pieces = list(pieces)
-        self.written = b""
-        self.closed = False
-        self.quiet = True
-
-    async def write(self, data: bytes) -> None:
-        if self.pieces and isinstance(self.pieces[0], OSError) and "write" in str(self.pieces[0]):
-            raise self.pieces.pop(0)  # type: ignore[misc]
-        self.written += data
-
-    async def read(self) -> bytes:
-        piece = self.pieces.pop(0) if self.pieces else b""
-        if isinstance(piece, BaseException):
-            raise piece
-        return piece
-
-    def is_quiet(self) -> bool:
-        return self.quiet and not self.closed
-
-    def close(self) -> None:
-        self.closed = True
-
-
-def run(program: Coroutine[Any, Any, T]) -> T:
-    """Run what never waits."""
-    try:
-        program.send(None)
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    raise AssertionError("it waits")
-
-
-def get(path: str = "/a") -> HTTPRequest:
-    return HTTPRequest(method="GET", url=f"http://h:1{path}", headers={"Accept": "x"}, body=None, timeout_seconds=1.0)
-
+from tests.unit.client.fake_pipes import FakePipe, get, run
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Raft-Term: 7\r\n\r\nhi"
 

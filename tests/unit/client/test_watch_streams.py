@@ -21,8 +21,8 @@ from raftkv.client.sync.runtime import BlockingRuntime
 from raftkv.errors import BadRequest, Compacted
 from raftkv.key_text import base64_text, decode_key, is_text, key_fields
 from tests.support.property_tests import seeded
+from tests.unit.client.fake_pipes import FakePipe, get, run
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
-from tests.unit.client.test_http_connections import FakePipe, get, run
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
 START = b'event: progress\nid: 0\ndata: {"revision":0}\n\n'

@@ -11,7 +11,7 @@ from raftkv.reading.audit_trail import AuditQuery
 from raftkv.snapshot.log_archive import TAIL, ArchiveFolder
 from raftkv.testing.disk import MemoryDisk, MemoryFile
 from tests.support.executed_lines import executed_lines
-from tests.unit.offline.test_backup_restore import OLD, BackupTestCase, quietly
+from tests.unit.offline.archive_test_case import OLD, BackupTestCase, quietly
 
 
 class WatchedDisk(MemoryDisk):
