@@ -16,6 +16,8 @@ from tests.functional.processes import ROOT, environment
 _BLOCK = re.compile(r"(?<!-->\n)^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _SKETCHES = ("architecture.md",)  # pages whose code is not meant to run
 _FRAMEWORKS = ("celery-types", "django-stubs", "fastapi")
+#: The reader's own module, which the hooks for gunicorn import.
+_JOBS = "from raftkv.client.sync import KVClient\nmailer = KVClient.from_env().election('mailer').run(print)\n"
 
 
 def code_of(page: str) -> str:
@@ -34,6 +36,7 @@ class ExampleTypeTests(SynchronousTestCase):
         for page in (ROOT / "README.md", *(ROOT / "docs").glob("*.md")):
             if page.name not in _SKETCHES and (code := code_of(page.read_text())).strip():
                 (examples / f"page_{page.stem.replace('-', '_')}.py").write_text(code)
+        (examples / "jobs.py").write_text(_JOBS)
         self.assertIn("client.transaction(", (examples / "page_python_client.py").read_text())
         packages = str(folder / "packages")
         pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", packages]
