@@ -1,1 +1,0 @@
-``raftkv import`` needs less than half the CPU time for a dump of etcdctl with values of a few kilobytes.

@@ -1,1 +1,0 @@
-``election.lead(work)`` needs no value. Like ``run``, it then publishes the name of the host.
