@@ -83,6 +83,10 @@ class RunTests(SynchronousTestCase):
         """A downgrade succeeds although lowering the level takes longer than its request may."""
         self.assertFalse(run_seed(2012313199).failure)
 
+    def test_overtaken_keepalive(self) -> None:
+        """A lease stays although a former leader's repeat overtakes the client's retry at the next leader."""
+        self.assertFalse(run_seed(2701020104).failure)
+
     def test_batched_keepalives(self) -> None:
         """Leases survive faults if keepalives wait for writes."""
         # The simulated load is light, and its leases are short.

@@ -33,10 +33,13 @@ _ANSWERED_SHARE: Final = 0.1
 
 @dataclass(slots=True)
 class _Delayed:
-    """:ivar renewed: when the keepalive arrived or was last repeated, on the monotonic clock."""
+    """Equal keepalives of one caller, which share their repeats.
 
-    index: int
-    write: PendingWrite
+    :ivar indexes: of the entries of those without a response. A later one can be answered before an earlier one.
+    :ivar renewed: when the last one arrived or was repeated, on the monotonic clock.
+    """
+
+    indexes: list[int]
     renewed: float
 
 
@@ -88,7 +91,9 @@ class DelayedKeepalives:
         for index in range(max(self._collected_index, store.applied_index) + 1, self._commit_index + 1):
             for write in self._writes_at(index):
                 for key in _keepalives_of(write):
-                    self._delayed[key] = _Delayed(index, write, write.arrived)
+                    delayed = self._delayed.setdefault(key, _Delayed([], write.arrived))
+                    delayed.indexes.append(index)
+                    delayed.renewed = write.arrived
         self._collected_index = self._commit_index
 
     def _look_ahead(self, store: Store) -> LeaseForecast:
@@ -110,15 +115,17 @@ class DelayedKeepalives:
             start, stop = stop, stop + len(write.proposed)
             if only_renews(write.commands) and all(place in results for place in range(start, stop)):
                 for key in _keepalives_of(write):
-                    if key in self._delayed and self._delayed[key].index <= index:
-                        del self._delayed[key]
+                    if (delayed := self._delayed.get(key)) and index in delayed.indexes:
+                        delayed.indexes.remove(index)
+                        if not delayed.indexes:
+                            del self._delayed[key]
                 self._answer(index, position, [results[place] for place in range(start, stop)])
 
     def _repeat(self, store: Store, now: float) -> None:
         for (caller, command), delayed in [*self._delayed.items()]:
             # Also with an error, if this node has stopped applying: the lease of a dead client must still end.
-            is_answered = delayed.index <= store.applied_index or not self._writes_at(delayed.index)
-            if is_answered:
+            delayed.indexes = [each for each in delayed.indexes if each > store.applied_index and self._writes_at(each)]
+            if is_answered := not delayed.indexes:
                 del self._delayed[caller, command]
             lease = store.lease(innermost(command)[2])
             share = _ANSWERED_SHARE if is_answered else _WAITING_SHARE

@@ -447,6 +447,13 @@ MUTANTS = (
         hints=("tests.unit.server.test_long_entries",),
     ),
     Mutant(
+        name="overtaken-keepalive-not-repeated",
+        rule="The answer to a later keepalive does not end the repeats for an earlier one.",
+        reference="our design",
+        edits=(Edit(KEEPALIVES, "delayed.indexes.remove(index)", "delayed.indexes.clear()"),),
+        hints=("tests.unit.server.test_long_entries",),
+    ),
+    Mutant(
         name="time-runs-while-writes-wait",
         rule="Cluster time stands still while keepalives wait for a change of rights.",
         reference="our design",

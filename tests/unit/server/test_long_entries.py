@@ -198,6 +198,29 @@ class LeaseTests(TrioTestCase):
         self.delete()
         self.assert_kept(lease, in_time=False)
 
+    def test_overtaken(self) -> None:
+        """The repeats for a waiting keepalive continue after a later one for its lease was answered."""
+        lease = self.grant()
+        self.delete()
+        self.renew(self.leader, commands.keepalive(lease), commands.delete(b"k"))
+        self.run_for(0.5)
+        later: list[Any] = []
+        write = self.replica(self.follower).write
+        self.run_in(self.follower, lambda: write([commands.keepalive(lease)], later.append, caller=ANONYMOUS))
+        self.run_for(1)
+        self.assertEqual((list(later[0]), self.answers), ([(OK, TTL_MS)], []))
+        self.assert_kept(lease, in_time=False)
+
+    def test_all_answered(self) -> None:
+        """Keepalives that were answered during the entry are not repeated, so a dead client's lease ends with it."""
+        lease = self.grant()
+        deleted = self.delete()
+        answers = [self.write(name, commands.keepalive(lease)) for name in (self.leader, *NAMES)]
+        self.cluster.clock.run_while(lambda: not deleted, limit_seconds=60)
+        self.run_for(0.5)
+        self.assertEqual([list(each[0]) for each in answers], [[(OK, TTL_MS)]] * 4)
+        self.assertIsNone(self.replica(self.leader).state().lease(lease))
+
     def test_rights_are_changing(self) -> None:
         """Cluster time stands still while keepalives wait for a change of rights that follows the entry."""
         lease = self.grant()
