@@ -8,6 +8,7 @@ end on time. See ``docs/decisions/long-commands.md``.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -35,11 +36,11 @@ _ANSWERED_SHARE: Final = 0.1
 class _Delayed:
     """Equal keepalives of one caller, which share their repeats.
 
-    :ivar indexes: of the entries of those without a response. A later one can be answered before an earlier one.
+    :ivar indexes: how many in each entry have no response. A later one can be answered before an earlier one.
     :ivar renewed: when the last one arrived or was repeated, on the monotonic clock.
     """
 
-    indexes: list[int]
+    indexes: Counter[int]
     renewed: float
 
 
@@ -91,8 +92,8 @@ class DelayedKeepalives:
         for index in range(max(self._collected_index, store.applied_index) + 1, self._commit_index + 1):
             for write in self._writes_at(index):
                 for key in _keepalives_of(write):
-                    delayed = self._delayed.setdefault(key, _Delayed([], write.arrived))
-                    delayed.indexes.append(index)
+                    delayed = self._delayed.setdefault(key, _Delayed(Counter(), write.arrived))
+                    delayed.indexes[index] += 1
                     delayed.renewed = write.arrived
         self._collected_index = self._commit_index
 
@@ -116,7 +117,9 @@ class DelayedKeepalives:
             if only_renews(write.commands) and all(place in results for place in range(start, stop)):
                 for key in _keepalives_of(write):
                     if (delayed := self._delayed.get(key)) and index in delayed.indexes:
-                        delayed.indexes.remove(index)
+                        delayed.indexes[index] -= 1
+                        if not delayed.indexes[index]:
+                            del delayed.indexes[index]
                         if not delayed.indexes:
                             del self._delayed[key]
                 self._answer(index, position, [results[place] for place in range(start, stop)])
@@ -124,7 +127,8 @@ class DelayedKeepalives:
     def _repeat(self, store: Store, now: float) -> None:
         for (caller, command), delayed in [*self._delayed.items()]:
             # Also with an error, if this node has stopped applying: the lease of a dead client must still end.
-            delayed.indexes = [each for each in delayed.indexes if each > store.applied_index and self._writes_at(each)]
+            for each in [i for i in delayed.indexes if i <= store.applied_index or not self._writes_at(i)]:
+                del delayed.indexes[each]
             if is_answered := not delayed.indexes:
                 del self._delayed[caller, command]
             lease = store.lease(innermost(command)[2])

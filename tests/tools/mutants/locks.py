@@ -450,7 +450,7 @@ MUTANTS = (
         name="overtaken-keepalive-not-repeated",
         rule="The answer to a later keepalive does not end the repeats for an earlier one.",
         reference="our design",
-        edits=(Edit(KEEPALIVES, "delayed.indexes.remove(index)", "delayed.indexes.clear()"),),
+        edits=(Edit(KEEPALIVES, "delayed.indexes[index] -= 1", "delayed.indexes.clear()"),),
         hints=("tests.unit.server.test_long_entries",),
     ),
     Mutant(
