@@ -30,6 +30,10 @@ class SeedTests(SynchronousTestCase):
             [each for each in (*kinds, "compactions_by_the_client", "later_parts") if not counts[each]], []
         )
 
+    def test_watch_without_a_leader(self) -> None:
+        """An isolated node may begin a watch of the present at its own revision."""
+        self.assertEqual(run_kubernetes_seed(2701021233).details, "")
+
 
 class PlantedBugTests(SynchronousTestCase):
     """Nodes with one bug."""
@@ -114,7 +118,7 @@ class PlantedBugTests(SynchronousTestCase):
     def test_stale_watch(self) -> None:
         """A watch of the present begins in the past."""
         self.patch(Watches, "_may_begin", lambda watches, watch, error: watches._begin_at(watch, 2))
-        self.assert_caught("stale watch")
+        self.assert_caught("stale watch", start=4)
 
     def test_pages(self) -> None:
         """Later pages show the current revision."""

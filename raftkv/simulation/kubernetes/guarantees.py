@@ -133,12 +133,16 @@ class WatchedPrefix:
         self.prefix = prefix
         self.position = position
         self._reference = reference
-        self._at_least = reference.revision
+        self._at_least = 0
         self._received: set[int] = set()
         self._is_resuming = False
 
-    def request(self) -> dict[str, Any]:
-        """Return the request that begins or resumes it."""
+    def request(self, node_revision: int) -> dict[str, Any]:
+        """Return the request that begins or resumes it.
+
+        :param node_revision: that the node has reported. As in etcd, it begins at its own if it has no leader.
+        """
+        self._at_least = node_revision
         first = 0 if self.position is None else self.position + 1
         keys = {"key": self.prefix, "range_end": prefix_end(self.prefix)}
         return {**keys, "start_revision": first, "prev_kv": True, "progress_notify": True}
@@ -148,7 +152,7 @@ class WatchedPrefix:
         self._is_resuming = self.position is not None
         if self.position is None:
             if not self._at_least <= revision <= self._reference.revision:
-                raise Violation("stale watch", self._of(f"begins after {revision}; {self._at_least} was committed"))
+                raise Violation("stale watch", self._of(f"begins after {revision}; the node had {self._at_least}"))
             self.position = revision
 
     def changed(self, events: Sequence[Any]) -> None:

@@ -42,6 +42,7 @@ class WatchStream:
         self._connect = connect
         self._changed = changed
         self._call: ClientCall | None = None
+        self._node_revision = 0  # of the latest event on this stream
         self._creating: deque[WatchedPrefix] = deque()
         self._by_id: dict[int, WatchedPrefix] = {}
 
@@ -83,7 +84,7 @@ class WatchStream:
     def _create(self, watch: WatchedPrefix) -> None:
         if self._call is not None:
             self._creating.append(watch)
-            self._call.send(create_request=watch.request())
+            self._call.send(create_request=watch.request(self._node_revision))
 
     def _received(self, response: Any) -> None:
         revision, watch_id = response.header.revision, response.watch_id
@@ -103,6 +104,7 @@ class WatchStream:
         elif revisions:
             self._counts["events"] += len(revisions)
             self._by_id[watch_id].changed(response.events)
+            self._node_revision = max(self._node_revision, *revisions)
             self._changed(response.events)
         else:
             self._counts["requested_progress" if watch_id == _ALL_WATCHES else "periodic_progress"] += 1
@@ -112,7 +114,7 @@ class WatchStream:
     def _ended(self, error: EtcdError | None) -> None:
         if error is None or error.code != UNAVAILABLE:
             raise Violation("wrong answer", f"a stream of watches ends with {error!r}, after which no client resumes")
-        self._call = None
+        self._call, self._node_revision = None, 0
         self._creating.clear()
         self._by_id.clear()
         self._cluster.clock.callLater(_RECONNECT_SECONDS, self.open)

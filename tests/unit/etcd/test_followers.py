@@ -74,6 +74,16 @@ class ReportedStateTests(FollowerTestCase):
         self.wait(lambda: len(watch.responses) == 2)
         self.assertEqual(watch.responses[1].header.revision, revision)
 
+    def test_watch_with_a_leader(self) -> None:
+        """A watch of the present begins after a write that another node has acknowledged, and this one lacks."""
+        deaf = self.patch(self.cluster.nodes[self.node].raft, "step", lambda message: None)
+        answers = self.write(self.cluster.leader(), commands.put(b"k", b"new"))
+        self.wait(lambda: answers)
+        deaf.restore()
+        self.assertEqual(self.replica(self.node).state().revision, self.revision)
+        stream = self.open("Watch", _WATCH)
+        self.assertEqual(stream.responses[0].header.revision, self.revision + 1)
+
     def test_write_without_revision(self) -> None:
         """A compaction counts too."""
         self.call("Compact", revision=self.put(b"new"))
