@@ -109,10 +109,11 @@ def _values(size_bytes: int) -> Callable[[int], bytes]:
 
 
 def comparison_round(cluster: Cluster, client: str) -> dict[str, float]:
-    """Return the CPU time of a client for a large and a small event, after a watch that warms it up."""
+    """Return the CPU time of a client for a large and a small event, after watches that warm it up."""
     with closing(History(cluster)) as history, closing(Program(sys.executable, client, history.address)) as program:
         large, small = (history.overwrite(*each) for each in _EVENTS.values())
         small(program)
+        large(program)  # aetcd's first large watch costs twice as much as later ones
         return {"large_event_us": large(program)[0], "small_event_us": small(program)[0], "errors": 0}
 
 

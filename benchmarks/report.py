@@ -230,7 +230,7 @@ def details(sessions: Sequence[Session]) -> str:
     rows = []
     for line, session in _rows(sessions).values():
         times = round_advantages(line)
-        rounds = f"{_range(times)} in {len(times)}" if len(times) > 1 else "one round"
+        rounds = f"{_range(times)} in {len(times)}" if len(times) > 1 else "one round" if times else "-"
         rows.append((title(line), *_cells(line), rounds, ahead(line), str(sessions.index(session) + 1)))
     head = ("workload", HOME, "etcd", "times better", "in single rounds", "ahead", "run")
     parts = [_with_leaders([head, *rows], compared_lines(sessions))]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import statistics
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
@@ -30,7 +31,8 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
     """Measure the time from one acquisition to the next; each counts as one request."""
     acquired: list[tuple[float, int]] = []
     is_over = False
-    import_module(load.protocol)  # etcd3gw may import eventlet, and a thread that does so cannot be joined
+    with warnings.catch_warnings(action="ignore"):  # those of eventlet would bury the progress
+        import_module(load.protocol)  # etcd3gw may import eventlet, and a thread that does so cannot be joined
 
     def contend(number: int) -> None:
         with {"raftkv": _raftkv, "grpc": _etcd, "etcd3gw": _etcd3gw}[load.protocol](load.addresses[0]) as lock:
