@@ -8,7 +8,6 @@ end on time. See ``docs/decisions/long-commands.md``.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -36,11 +35,11 @@ _ANSWERED_SHARE: Final = 0.1
 class _Delayed:
     """Equal keepalives of one caller, which share their repeats.
 
-    :ivar indexes: how many in each entry have no response. A later one can be answered before an earlier one.
+    :ivar indexes: for each log index, how many of them still wait. They can be answered in any order.
     :ivar renewed: when the last one arrived or was repeated, on the monotonic clock.
     """
 
-    indexes: Counter[int]
+    indexes: dict[int, int]
     renewed: float
 
 
@@ -92,8 +91,8 @@ class DelayedKeepalives:
         for index in range(max(self._collected_index, store.applied_index) + 1, self._commit_index + 1):
             for write in self._writes_at(index):
                 for key in _keepalives_of(write):
-                    delayed = self._delayed.setdefault(key, _Delayed(Counter(), write.arrived))
-                    delayed.indexes[index] += 1
+                    delayed = self._delayed.setdefault(key, _Delayed({}, write.arrived))
+                    delayed.indexes[index] = delayed.indexes.get(index, 0) + 1
                     delayed.renewed = write.arrived
         self._collected_index = self._commit_index
 

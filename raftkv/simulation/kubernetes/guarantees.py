@@ -140,7 +140,8 @@ class WatchedPrefix:
     def request(self, node_revision: int) -> dict[str, Any]:
         """Return the request that begins or resumes it.
 
-        :param node_revision: that the node has reported. As in etcd, it begins at its own if it has no leader.
+        :param node_revision: the last revision that the node has reported. A new watch must not begin earlier. It may
+            begin before the cluster's revision: as in etcd, a node without a leader starts a watch at its own.
         """
         self._at_least = node_revision
         first = 0 if self.position is None else self.position + 1
