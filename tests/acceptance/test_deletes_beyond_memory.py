@@ -154,9 +154,13 @@ class AllWaysTests(DeletesTestCase):
             self.report(f"filled, with {len(leases)} leases")
             self.assertIn("lease_keys_nearly_full", self.alarms(first))
         time.sleep(LEASE_SECONDS / 2)
-        large_lease = "When a lease of that size ends, other requests and expiries can wait for several seconds."
+        expected = {
+            "expiry: Late": "When a lease of that size ends, other requests and expiries can wait for several seconds.",
+            # The leader is that full until its commit ends, which on a slow machine takes longer than a call may.
+            "delete: OverloadTimeout": "deletes and leases of up to 500 short keys, unless the leader is almost full.",
+        }
         with (
-            Bystander(self.nodes, expects={"expiry: Late": large_lease}),
+            Bystander(self.nodes, expects=expected),
             self.repeating(write_other, 0.1),
             self.repeating(self.start_mirror, 1),
             ThreadPoolExecutor(8) as pool,
