@@ -20,7 +20,8 @@ from tests.module_inputs import ModuleInputs
 
 RESULTS = ".acceptance.json"  #: in the checkout, and not in ``_trial_temp``, which trial replaces
 _LONGEST = 10
-_ALONE = {"test_deletes_beyond_memory", "test_fleet"}  # need two cores, so they run after the others
+#: These need two idle cores, so they run after the others.
+_ALONE = {"test_deletes_beyond_memory", "test_fleet", "test_full_memory"}
 
 
 class Record(TypedDict):

@@ -66,10 +66,10 @@ class SupervisedTests(SupervisedTestCase):
 
     def test_engines(self) -> None:
         """Nodes with an engine and its default settings take more data than their limit, and stay below it."""
-        first, *_ = self.start(512, 512, 512, engine="lmdb", own={"n3": {"engine": "rocksdb"}})
+        self.start(512, 512, 512, engine="lmdb", own={"n3": {"engine": "rocksdb"}})
 
         def has_enough() -> bool:
-            return first.status(60)["keys"] > 700  # on a busy machine, most writes are stored after their timeout
+            return len(self.acknowledged) > 700
 
         self.wait_until(lambda: self.fill(write_large, self.nodes, has_enough) or has_enough(), "700 MB")
         self.assert_recovers(write_large)
