@@ -156,11 +156,11 @@ class AllWaysTests(DeletesTestCase):
         time.sleep(LEASE_SECONDS / 2)
         expected = {
             "expiry: Late": "When a lease of that size ends, other requests and expiries can wait for several seconds.",
-            # The leader is that full until its commit ends, which on a slow machine takes longer than a call may.
+            # A large lease leaves the leader that full until its next commit, which can outlast a call's timeout.
             "delete: OverloadTimeout": "deletes and leases of up to 500 short keys, unless the leader is almost full.",
         }
         with (
-            Bystander(self.nodes, expects=expected),
+            Bystander(self.nodes, expects=expected) as bystander,
             self.repeating(write_other, 0.1),
             self.repeating(self.start_mirror, 1),
             ThreadPoolExecutor(8) as pool,
@@ -180,6 +180,8 @@ class AllWaysTests(DeletesTestCase):
             self.wait_for_keys(2)  # the other namespace's, and the mirror's checkpoint
         self.report(f"deleted beside {len(refused) - 1} writes; {sum(refused)} failed, at most {max(refused)} in a row")
         self.assertLess(max(refused), min(100, len(refused)))  # ten seconds of refusals
+        timed_out = [harm for harm in bystander.harms if harm.name == "delete: OverloadTimeout"]
+        self.assertLessEqual(len(timed_out), len(leases), timed_out)
         self.assert_same_state(self.nodes)
         logs = "".join(node.log() for node in self.nodes)
         self.assertIn("are compacted early", logs)
