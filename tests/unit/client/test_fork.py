@@ -97,9 +97,11 @@ class ForkTests(ForkTestCase):
         self.run_call(watch.ready)
         reading, writing = os.pipe()
         child = self.in_child(lambda: len(os.read(reading, 1)))
-        watch.close()
-        self.cluster.wait_for(lambda: not self.cluster._streaming)
-        os.write(writing, b".")
+        try:
+            self.run_call(watch.close)
+            self.cluster.wait_for(lambda: not self.cluster._streaming)
+        finally:
+            os.write(writing, b".")  # trial would wait for the child for ever
         self.assertEqual(child.result(), 1)
         os.close(reading)
         os.close(writing)
