@@ -248,7 +248,8 @@ class _StreamPipe:
     def close(self) -> None:
         if self._process is not this_process():
             return  # the loop is a copy that shares the parent's epoll descriptor
-        _call_in(self._loop, self._writer.transport.abort)
+        # The lambda keeps the writer alive: in another thread, its finalizer would race with the loop.
+        _call_in(self._loop, lambda: self._writer.transport.abort())
 
 
 async def _bounded(work: Coroutine[Any, Any, T], timeout_seconds: float, stop: Flag, progress: Progress) -> T:

@@ -98,7 +98,7 @@ class ForkTests(ForkTestCase):
         reading, writing = os.pipe()
         child = self.in_child(lambda: len(os.read(reading, 1)))
         try:
-            self.run_call(watch.close)
+            watch.close()
             self.cluster.wait_for(lambda: not self.cluster._streaming)
         finally:
             os.write(writing, b".")  # trial would wait for the child for ever

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import socket
+import threading
 import warnings
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.aio import KVClient
+from raftkv.client.aio.runtime import _StreamPipe
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
 from tests.unit.client.flavour_drivers import AsyncioDriver
 
@@ -110,6 +114,24 @@ class LoopTests(SynchronousTestCase):
         watch.close()
         self.assertIsInstance(waiting.exception(GUARD_SECONDS), StopAsyncIteration)
         driver.run(self.client.close)
+
+    def test_writer_outlives_the_closing_thread(self) -> None:
+        """A connection that another thread closes keeps its writer, whose finalizer would race with the loop."""
+
+        async def close_in_thread() -> None:
+            with socket.create_server(("127.0.0.1", 0)) as server:
+                pipes = [_StreamPipe(*await asyncio.open_connection(*server.getsockname()))]
+                writer, connected = weakref.ref(pipes[0]._writer), pipes[0]._writer.get_extra_info("socket")
+                thread = threading.Thread(target=lambda: pipes.pop().close())
+                thread.start()
+                thread.join()
+                self.assertIsNotNone(writer())
+                for _ in range(2):  # one turn aborts the transport, and the next one closes the socket
+                    await asyncio.sleep(0)
+                self.assertEqual(connected.fileno(), -1)
+                self.assertIsNone(writer())
+
+        asyncio.run(close_in_thread())
 
     def test_no_loop(self) -> None:
         """If no event loop runs, as in the child of a fork within a coroutine, a call fails and sends nothing."""
