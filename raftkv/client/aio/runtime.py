@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
-from raftkv.client.aio.timeouts import timeout
+from raftkv.client.aio.timeouts import is_under_freezegun, timeout
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
@@ -182,10 +182,11 @@ class AsyncioRuntime:
                 await self.wait(resolved, seconds)
         tls = self._tls.context() if origin.scheme == "https" else None
         name = tls and certificate_name(origin.host, origin.port)
-        no_limit = math.inf if tls else None  # asyncio's own limit for a handshake runs on the clock of the loop
         while True:
             connected = await race(dialing, self._connect_timeout_seconds, this_process().owns, timeout)
             set_tcp_options(connected)
+            # asyncio's own limit for a handshake runs on the clock of the loop. Qt's loop refuses an infinite one.
+            no_limit = math.inf if tls and is_under_freezegun() else None
             try:
                 async with timeout(self._connect_timeout_seconds * progress.handshake_factor if tls else None):
                     ends = await asyncio.open_connection(

@@ -14,13 +14,15 @@ from typing import Any, Final
 _IS_EARLY_PYTHON: Final = sys.version_info < (3, 11, 3)
 
 
+def is_under_freezegun() -> bool:
+    """Return whether freezegun has replaced the clock of the event loop."""
+    return getattr(time.monotonic, "__module__", "") == "freezegun.api"
+
+
 def timeout(seconds: float | None) -> AbstractAsyncContextManager[asyncio.Timeout]:
     """Return :func:`asyncio.timeout`, or under freezegun an equivalent that needs no timer of the loop."""
     limit: AbstractAsyncContextManager[asyncio.Timeout]
-    if seconds and getattr(time.monotonic, "__module__", "") == "freezegun.api":
-        limit = _timeout_by_thread(seconds)
-    else:
-        limit = asyncio.timeout(seconds)
+    limit = _timeout_by_thread(seconds) if seconds and is_under_freezegun() else asyncio.timeout(seconds)
     if _IS_EARLY_PYTHON and (task := asyncio.current_task()) and task.cancelling():
         return _timeout_in_cleanup(limit, task)
     return limit

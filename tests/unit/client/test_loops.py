@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import gc
 import socket
+import ssl
 import threading
 import warnings
 import weakref
 from collections.abc import Callable, Coroutine
+from contextlib import closing
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -132,6 +134,30 @@ class LoopTests(SynchronousTestCase):
                 self.assertIsNone(writer())
 
         asyncio.run(close_in_thread())
+
+    def test_loop_with_integer_delays(self) -> None:
+        """A TLS handshake begins in an event loop that converts each delay to milliseconds, as that of Qt does."""
+
+        class IntegerLoop(asyncio.SelectorEventLoop):
+            def call_later(self, delay, *arguments, **options):
+                return super().call_later(int(delay * 1000) / 1000, *arguments, **options)
+
+        async def first_byte() -> bytes:
+            received = asyncio.Queue()
+            async with await asyncio.start_server(lambda *ends: received.put_nowait(ends), "127.0.0.1", 0) as server:
+                url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+                tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+                async with KVClient(url, tls=tls, connect_timeout=GUARD_SECONDS) as client:
+                    call = asyncio.create_task(client.get("k"))
+                    reader, writer = await received.get()
+                    with closing(writer):
+                        try:
+                            return await reader.read(1)
+                        finally:
+                            call.cancel()
+
+        with asyncio.Runner(loop_factory=IntegerLoop) as runner:
+            self.assertEqual(runner.run(first_byte()), b"\x16")  # the type of a handshake's record
 
     def test_no_loop(self) -> None:
         """If no event loop runs, as in the child of a fork within a coroutine, a call fails and sends nothing."""
