@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import sys
@@ -24,6 +25,17 @@ options = Options()
 options.parseOptions(["--config", "node.yaml"])
 application = service.Application("raftkv")
 makeService(options).setServiceParent(application)
+"""
+
+RECORD_IMPORTS = """
+import sys
+
+def record(event, arguments):
+    if event == "import" and arguments[0].startswith("raftkv."):
+        with open("imported", "a") as file:
+            print(arguments[0], file=file)
+
+sys.addaudithook(record)
 """
 
 
@@ -52,6 +64,22 @@ class StopTests(FunctionalTestCase):
         node.start()
         self.wait_ready(node)
         self.assertEqual(node.get("k"), "2")
+
+    def test_without_client(self) -> None:
+        """A node and its HTTP worker import no module of the client, from their start to their stop."""
+        (self.folder / "sitecustomize.py").write_text(RECORD_IMPORTS)
+        node = self.make_node(tls=True, httpWorkers=1, archiveDir="archive")
+        node.start(first_path=str(self.folder))
+        self.wait_ready(node)
+        self.wait_until(lambda: re.search(r"HTTP worker \d+ is ready", node.log()), "the worker")
+        self.assertEqual(node.set("k", "v").status, 200)
+        self.assertEqual(node.request("POST", "/v3/kv/range", {"key": "aw=="}).status, 200)
+        for path in ("/", "/metrics", "/v1/cluster"):
+            self.assertEqual(node.request("GET", path).status, 200)
+        self.assertEqual(node.stop(), 0)
+        imported = (self.folder / "imported").read_text().split()
+        self.assertEqual(imported.count("raftkv.errors"), 2)  # once in each process
+        self.assertEqual([name for name in imported if name.split(".")[1] == "client"], [])
 
     def test_reactor(self) -> None:
         """A node uses its own reactor unless another one is selected."""

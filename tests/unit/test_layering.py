@@ -309,6 +309,18 @@ class LayeringTests(SynchronousTestCase):
                 used = {name.split(".")[1] for name in imported_by(path) if name.startswith("raftkv.")}
                 self.assertEqual(used & self.TOP, set(), str(path))
 
+    def test_node_without_client(self) -> None:
+        """No part of a node can import the client, so a patch of the client needs none of a node's release steps."""
+        unread = {"daemon", "workers"}
+        for name in self.TOP - {"testing", "simulation"}:
+            unread |= {each.split(".")[1] for each in imported_by(PACKAGE / f"{name}.py") if each.startswith("raftkv.")}
+        reached: set[str] = set()
+        while unread:
+            reached.add(part := unread.pop())
+            unread |= self.PARTS.get(part, set()) - reached
+        self.assertIn("raft", reached)
+        self.assertEqual(reached & {"client", "testing", "simulation"}, set())
+
     def test_fakes(self) -> None:
         """The fakes for tests do not import the simulator, which uses them."""
         for path in modules(PACKAGE / "testing"):
