@@ -273,7 +273,7 @@ async def _bounded(work: Coroutine[Any, Any, T], timeout_seconds: float, stop: F
 
 
 def _expire(scope: asyncio.Timeout) -> None:
-    if not scope.expired():
+    with suppress(RuntimeError):  # it has expired, or its block has ended since another thread set the stop
         scope.reschedule(asyncio.get_running_loop().time())
 
 

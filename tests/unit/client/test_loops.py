@@ -16,7 +16,9 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.aio import KVClient
-from raftkv.client.aio.runtime import _StreamPipe
+from raftkv.client.aio.runtime import _bounded, _StreamPipe
+from raftkv.client.http_connections import Progress
+from raftkv.client.runtime import Flag
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
 from tests.unit.client.flavour_drivers import AsyncioDriver
 
@@ -134,6 +136,24 @@ class LoopTests(SynchronousTestCase):
                 self.assertIsNone(writer())
 
         asyncio.run(close_in_thread())
+
+    def test_stop_from_another_thread_as_a_read_ends(self) -> None:
+        """A stop that reaches the loop only after its read has ended causes no error in the loop."""
+        stop, errors = Flag(), []
+
+        async def read() -> bytes:
+            thread = threading.Thread(target=stop.set)
+            thread.start()
+            thread.join()
+            return b"event"
+
+        async def read_and_continue() -> None:
+            asyncio.get_running_loop().set_exception_handler(lambda loop, context: errors.append(context))
+            self.assertEqual(await _bounded(read(), GUARD_SECONDS, stop, Progress()), b"event")
+            await asyncio.sleep(0)
+
+        asyncio.run(read_and_continue())
+        self.assertEqual(errors, [])
 
     def test_loop_with_integer_delays(self) -> None:
         """A TLS handshake begins in an event loop that converts each delay to milliseconds, as that of Qt does."""
