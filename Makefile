@@ -29,11 +29,15 @@ SEED ?= 1
 SEEDS ?= 1000
 FLAGS ?=
 BENCH ?=
+# The modules of tests/acceptance that a patch of the client must pass.
+CLIENT_MODULES := $(addprefix test_,client_package pythons windows other_systems example_types green_threads \
+	frozen_clients recipes released_recipes periodic_jobs elected_application surviving_applications leases_and_locks \
+	semaphore_workers short_clients name_servers lost_network more_commands fleet)
 
 .PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls planted mutants bench docs screenshot lint format upgrade clean distclean
 
 help: ## List the targets
-	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 19
 
 # Reinstalled only if the requirements have changed. A stamp is written last, so a failed installation is repeated.
 $(VENV)/.created: setup.cfg pyproject.toml constraints.txt
@@ -109,7 +113,11 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 		--override-channels -c conda-forge actionlint
 	@test -x .components/rclone/bin/rclone || micromamba create -qy -p "$(CURDIR)/.components/rclone" \
 		--override-channels -c conda-forge rclone
-	@$(BIN)/python -m tests.acceptance_queue -j $$(($(JOBS) + 1)) $(FLAGS)
+	@$(BIN)/python -m tests.acceptance_queue -j $$(($(JOBS) + 1)) $(MODULES) $(FLAGS)
+
+.PHONY: client-acceptance
+client-acceptance: MODULES := $(CLIENT_MODULES)
+client-acceptance: acceptance ## Run only the modules of "make acceptance" that concern the Python clients
 
 systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated machine without a network (as root)
 	@install="$(APT_INSTALL) debootstrap e2fsprogs qemu-system-x86"; \

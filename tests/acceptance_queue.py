@@ -22,6 +22,8 @@ RESULTS = ".acceptance.json"  #: in the checkout, and not in ``_trial_temp``, wh
 _LONGEST = 10
 #: These need two idle cores, so they run after the others.
 _ALONE = {"test_deletes_beyond_memory", "test_fleet", "test_full_memory"}
+#: These check the project's own tools, and run only if they are named, as by the weekly workflow.
+_WEEKLY = {"test_benchmarks", "test_rehearsal"}
 
 
 class Record(TypedDict):
@@ -91,7 +93,7 @@ def main(arguments: list[str] | None = None) -> int:
     names = [Path(name.removeprefix("tests.acceptance.")).stem for name in options.names]
     if unknown := [name for name in names if name not in modules]:
         parser.error(f"tests/acceptance has no module {unknown[0]}")
-    names = list(dict.fromkeys(names or modules))
+    names = list(dict.fromkeys(names or (name for name in modules if name not in _WEEKLY)))
     run.claim_temporary_folder()
     results = run.ROOT / RESULTS
     records: dict[str, Record] = json.loads(results.read_text()) if results.exists() else {}

@@ -1,7 +1,7 @@
 """Modules, classes and tests that stay beside their subject, but take too long for ``make long``.
 
-``make long`` keeps the main cases with real nodes, each feature's simulation, and every seed that has found a
-fault. The first list here is ``make planted``, and each other one a module of ``tests/acceptance``.
+``make long`` keeps the main cases with real nodes, each feature's simulation, and the seeds that are regression
+tests. The first list here is ``make planted``, and each other one a module of ``tests/acceptance``.
 """
 
 from __future__ import annotations

@@ -18,6 +18,8 @@ jobs:
             command: >-
               git clone --depth 1 --branch v4.1.0 https://github.com/patroni/patroni /tmp/patroni &&
               RAFTKV_PATRONI_SOURCE=/tmp/patroni make acceptance
+          - name: benchmarks and rehearsal # that these tools still work
+            command: make acceptance FLAGS="test_benchmarks test_rehearsal"
           - name: new seeds # each run has its own; a failure prints the command that repeats it
             command: make simulate SEEDS=2000 FLAGS="--all --start $((2100000000 + 2000 * GITHUB_RUN_NUMBER))"
           - name: planted bugs

@@ -58,6 +58,13 @@ class QueueTests(CheckoutTestCase):
         self.write("raftkv/node.py", "changed = True")
         self.assertEqual(self.accept(), (1, ["test_bad", "test_good"]))
 
+    def test_weekly(self) -> None:
+        """A module of the weekly workflow runs only if it is named."""
+        for name in ("test_a", "test_benchmarks"):
+            self.write(f"tests/acceptance/{name}.py", MODULE.format("pass"))
+        self.assertEqual(self.accept(), (0, ["test_a"]))
+        self.assertEqual(self.accept("test_benchmarks"), (0, ["test_benchmarks"]))
+
     def test_side_by_side(self) -> None:
         """Two new modules run at the same time."""
         self.write("tests/acceptance/test_a.py", MODULE.format(MEETING.format(own="a", other="b")))
