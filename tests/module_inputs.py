@@ -20,8 +20,8 @@ _PRODUCT = ("raftkv", "twisted", "setup.cfg", "setup.py", "pyproject.toml", "con
 _CODE = ("tests", "benchmarks")
 #: Inputs of the tests whose code has their name in a string.
 _NAMED = (
-    *("docs", "conf", "deploy", "newsfragments", ".github"),
-    *("README.md", "NEWS.rst", "CONTRIBUTING.md", "Makefile", ".dockerignore"),
+    *("docs", "conf", "deploy", "newsfragments", ".github", ".ci"),
+    *("README.md", "NEWS.rst", "CONTRIBUTING.md", "SECURITY.md", "Makefile", ".dockerignore"),
 )
 _GENERATED = re.compile(r"__pycache__|_build|build|dist|dropin\.cache|.*\.egg-info|_trial_temp.*")
 _DOTTED = re.compile(r"\btests(?:\.\w+)+|\bbenchmarks\b")

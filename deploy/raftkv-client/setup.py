@@ -1,7 +1,7 @@
 """The distribution ``raftkv-client``: the HTTP clients of the repository's source, without the server's requirements.
 
-Its version and the bounds of its requirements are those of ``raftkv``. In a checkout, the source is two folders up. The
-source archive has a copy of it beside this file.
+Its version, its URL and the bounds of its requirements are those of ``raftkv``. In a checkout, the source is two
+folders up. The source archive has a copy of it beside this file.
 """
 
 import re
@@ -29,10 +29,19 @@ MODULES = {
         "temporary_cluster",
     },
 }
+SHARED_CLASSIFIER = re.compile("Development Status|Framework|Programming Language|Typing")
+CLASSIFIERS = [
+    "Framework :: AsyncIO",
+    "Framework :: Pytest",
+    "Intended Audience :: Developers",
+    "Operating System :: OS Independent",
+    "Topic :: Database :: Front-Ends",
+]
 
 settings = ConfigParser()
 settings.read(SETTINGS, encoding="utf-8")
 requirements = {line.partition(">=")[0]: line for line in settings["options"]["install_requires"].split()}
+classifiers = settings["metadata"]["classifiers"].strip().splitlines()
 
 
 class BuildClient(build_py):
@@ -61,6 +70,10 @@ with TemporaryDirectory() as build:  # build/ may have modules of an older versi
         name="raftkv-client",
         version=re.search(r'__version__ = "(.*)"', (ROOT / "raftkv/__init__.py").read_text(encoding="utf-8"))[1],
         description="The Python client of raftkv: blocking, for asyncio, and for Twisted",
+        long_description=Path("README.md").read_text(encoding="utf-8"),
+        long_description_content_type="text/markdown",
+        url=settings["metadata"].get("url"),
+        classifiers=[*filter(SHARED_CLASSIFIER.match, classifiers), *CLASSIFIERS],
         license=settings["metadata"]["license"],
         license_files=["LICENSE"],
         python_requires=settings["options"]["python_requires"],

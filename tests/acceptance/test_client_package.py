@@ -96,6 +96,9 @@ class ClientPackageTests(FunctionalTestCase):
         installed = [line.partition("==")[0].split()[0] for line in self.pip("freeze").splitlines()]
         self.assertEqual(installed, ["h11", "orjson", "raftkv-client"])
         self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
+        example = (ROOT / CLIENT / "README.md").read_text().partition("```python")[2].partition("```")[0]
+        example = example.replace("localhost:8080", self.variables["RAFTKV_ADDRESSES"])
+        self.assertEqual(self.call(self.python, "-c", example), "hello\n")
         for name, advice in (("KVClient", "raftkv-client[twisted]"), ("NativeClient", "the distribution raftkv")):
             self.assertIn(advice, self.call(self.python, "-c", f"from raftkv.client import {name}", status=1))
         self.pip("install", f"{wheel}[twisted,dns]")

@@ -13,9 +13,23 @@ import zipfile
 from pathlib import Path
 from typing import ClassVar
 
+from raftkv import __version__
 from tests.functional.processes import ROOT, FunctionalTestCase, free_port
 
 LINK = re.compile(r"\]\((?!https?:)([^)]*)\)")
+BY_NAME = re.compile(
+    r"(?:\binstall|\badd)(?: +-\S+)* +['\"]?raftkv(?:-client)?(?:\[|==|['\"`]|$)|`raftkv(?:-client)?\[", re.M
+)
+# Its container is a process. It shows the order of the calls, and nothing about Docker.
+DOCKER = """#!/bin/sh
+cd "$(dirname "$0")"
+echo "$1" >>calls
+case $1 in
+run) raftkv run --data-dir data --http-addr "$RAFTKV_ADDRESSES" >node.out 2>&1 & echo $! ;;
+exec) shift 2; exec "$@" ;;
+rm) kill "$4" ;;
+esac
+"""
 
 
 class PackageTests(FunctionalTestCase):
@@ -69,17 +83,20 @@ class PackageTests(FunctionalTestCase):
             "docs/quickstart.md",
             "docs/decisions/index.md",
             "README.md",
+            "SECURITY.md",
             "LICENSE",
         ):
             self.assertIn(path, names)
         self.assertEqual([name for name in names if name.startswith(("tests", "docs/_build"))], [])
 
     def test_description(self) -> None:
-        """The description for package indexes has no links into the repository; the README's links lead to files."""
+        """The description for package indexes needs no clone; the README's links lead to files."""
         with zipfile.ZipFile(next((self.home / "dist").glob("*.whl"))) as wheel:
             metadata = next(name for name in wheel.namelist() if name.endswith("METADATA"))
             description = wheel.read(metadata).decode().partition("\n\n")[2]
-        self.assertIn("make cluster", description)
+        self.assertIn("$ raftkv cluster", description)
+        self.assertIn("## Limits", description)
+        self.assertNotRegex(description, r"\.venv|[$`] ?make |in a clone")
         self.assertEqual(LINK.findall(description), [])
         for target in LINK.findall((ROOT / "README.md").read_text()):
             self.assertTrue((ROOT / target.partition("#")[0]).exists(), target)
@@ -138,6 +155,75 @@ class PackageTests(FunctionalTestCase):
         cluster.send_signal(signal.SIGINT)
         self.assertEqual(cluster.wait(90), 0, output.read_text())
         self.assertEqual([path.name for path in empty.iterdir()], ["raftkv-data"])
+
+
+class PublicationTests(FunctionalTestCase):
+    """The commands of the workflow for a version's tag, in a copy of the source."""
+
+    timeout = 900
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.source = self.folder / "source"
+        unwanted = shutil.ignore_patterns(".*", "_trial_temp*", "data", "*.egg-info", "dist", "tests", "__pycache__")
+        shutil.copytree(ROOT, self.source, ignore=unwanted)
+        shutil.copytree(ROOT / ".ci", self.source / ".ci")
+
+    def step(self, *arguments: str, status: int = 0, **variables: str) -> str:
+        """Run a step; return its output and its errors."""
+        done = subprocess.run(
+            [self.source / ".ci/packages", *arguments],
+            env={**os.environ, "PYTHON": sys.executable, "PYTHONPATH": "", **variables},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        self.assertEqual(done.returncode, status, done.stdout[-5000:] + done.stderr[-5000:])
+        return done.stdout + done.stderr
+
+    def test_tag(self) -> None:
+        """Only the tag of the source's version is accepted."""
+        self.step("version", f"v{__version__}")
+        for tag in (__version__, f"v{__version__}0", ""):
+            self.assertIn(f"expected 'v{__version__}', got '{tag}'", self.step("version", tag, status=1))
+        self.assertIn("usage:", self.step("version", status=2))
+
+    def test_distributions(self) -> None:
+        """Both distributions pass twine and work together. Each has classifiers, a description and the owner's URL."""
+        settings = self.source / "setup.cfg"
+        settings.write_text(re.sub(r"(?m)^url = .*\n", "", settings.read_text()))
+        settings.write_text(settings.read_text().replace("[metadata]", "[metadata]\nurl = https://example.com/kv"))
+        self.assertEqual(self.step("build").count("PASSED"), 4)
+        for name in ("raftkv", "raftkv-client"):
+            (path,) = self.source.glob(f"dist/{name}/*.whl")
+            with zipfile.ZipFile(path) as wheel:
+                metadata = wheel.read(next(each for each in wheel.namelist() if each.endswith("METADATA"))).decode()
+            self.assertIn("Classifier: Programming Language :: Python :: 3.11\n", metadata)
+            self.assertIn("Home-page: https://example.com/kv\n", metadata)
+            self.assertIn(f"\n\n# {name}\n", metadata)
+            self.assertEqual(LINK.findall(metadata), [])
+        self.assertIn(f"both wheels of {__version__} work", self.step("start"))
+
+    def test_image(self) -> None:
+        """The step for the image writes to its container, and removes it. A failed build fails the step."""
+        docker = self.folder / "docker"
+        docker.write_text(DOCKER)
+        docker.chmod(0o755)
+        variables = {
+            "PATH": f"{self.folder}:{Path(sys.executable).parent}:{os.defpath}",
+            "RAFTKV_ADDRESSES": f"127.0.0.1:{free_port()}",
+        }
+        self.assertIn("the image raftkv:local works", self.step("image", "raftkv:local", **variables))
+        self.assertRegex((self.folder / "calls").read_text(), r"^build\nrun\n(exec\n){2,}logs\nrm\n$")
+        docker.write_text("#!/bin/sh\nexit 7\n")
+        self.step("image", "raftkv:local", status=7, **variables)
+
+    def test_no_installation_by_name(self) -> None:
+        """No page installs a distribution by its name, which anyone can take until the owner has published."""
+        pages = [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("deploy/*/README.md")]
+        self.assertEqual([(page.name, found) for page in pages for found in BY_NAME.findall(page.read_text())], [])
+        for text in ("$ pip install raftkv\n", "`uv add raftkv-client`", "needs `raftkv-client[twisted]`"):
+            self.assertRegex(text, BY_NAME)
 
 
 class OldCloneTests(FunctionalTestCase):
