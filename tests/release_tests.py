@@ -6,6 +6,8 @@ tests. The first list here is ``make planted``, and each other one a module of `
 
 from __future__ import annotations
 
+from tests.support.released.catalogue import STORED, identifier
+
 #: Like the mutants, these test the simulator. The time of their search changes with almost any change of a node.
 PLANTED_BUGS = (
     "tests.seeds.test_account_simulation.AccountSimulationTests.test_leader_that_does_not_wait",
@@ -69,20 +71,11 @@ RELEASES = (
     "tests.functional.test_encryption.EngineTests.test_downgrade",
     "tests.functional.test_etcd_login_upgrades",
     "tests.functional.test_old_copy.OldCopyTests.test_released_follower",
-    "tests.functional.test_released.FifthFeatureTests",
-    "tests.functional.test_released.FifthReleaseTests",
-    "tests.functional.test_released.FourthFeatureTests",
-    "tests.functional.test_released.FourthReleaseTests",
     "tests.functional.test_released.NewestFeatureTests.test_encrypted_lmdb",
     "tests.functional.test_released.ReleasedFeatureTests.test_lmdb",
     "tests.functional.test_released.ReleasedTests.test_backup",
-    "tests.functional.test_released.SecondReleaseTests",
-    "tests.functional.test_released.SeventhFeatureTests",
-    "tests.functional.test_released.SeventhReleaseTests",
-    "tests.functional.test_released.SixthFeatureTests",
-    "tests.functional.test_released.SixthReleaseTests",
-    "tests.functional.test_released.ThirdFeatureTests",
-    "tests.functional.test_released.ThirdReleaseTests",
+    *(f"tests.functional.test_released.Release_{identifier(version)}_Tests" for version in STORED[1:-1]),
+    *(f"tests.functional.test_released.Feature_{identifier(version)}_Tests" for version in STORED[2:-1]),
     "tests.functional.test_replaced_package.ReplacedPackageTests.test_downgrade",
     "tests.functional.test_share_upgrades.MixedTests.test_key_of_administrator",
 )

@@ -11,7 +11,7 @@ USER = "/v1/auth/users/system:Apiserver"
 
 
 class MixedTests(MixedClusterTestCase):
-    release = "ab90e17"
+    release = "0.2.0"
     timeout = 300
 
     def test_beside_release(self) -> None:

@@ -10,7 +10,7 @@ from tests.functional.commands import CommandTestCase
 from tests.functional.dashboard_user import DashboardTestCase
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import environment
-from tests.support.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 OLD_CLIENT = """
 import json, sys
@@ -33,7 +33,7 @@ react(main)
 class ReleaseTests(MixedClusterTestCase):
     """Beside released programs."""
 
-    release = SECOND_RELEASE
+    release = "0.1.0"
 
     timeout = 300
 
@@ -48,7 +48,7 @@ class ReleaseTests(MixedClusterTestCase):
         self.assertEqual([node.status()["feature_level"] for node in nodes], [0] * 3)
         self.restart_with(old, None)
         self.wait_until(lambda: old.request("PUT", "/v1/kv/a/%FD", b"1").status == 200, "the new level")
-        for revision in (FIRST_RELEASE, SECOND_RELEASE):
+        for revision in ("0.1.0-early", "0.1.0"):
             command = [sys.executable, "-c", OLD_CLIENT, second.url, second.settings["rpcAddr"]]
             folder = released_program(revision)
             done = subprocess.run(
@@ -63,7 +63,7 @@ class ReleaseTests(MixedClusterTestCase):
         self.assert_same_state(nodes)
         for node in nodes:
             self.assertEqual(node.control("POST", "/v1/snapshots?compact=true").status, 200)
-        self.restart_with(old, SECOND_RELEASE)
+        self.restart_with(old, "0.1.0")
         self.make_leader(old)
         self.assertEqual([each["key"] for each in old.request("GET", "/v1/kv?prefix=").json["kvs"]], ["é"])
         self.assert_same_state(nodes)

@@ -8,7 +8,7 @@ from tests.support.released.programs import MixedClusterTestCase
 
 
 class ReleaseTests(MixedClusterTestCase):
-    release = "ba2592e"
+    release = "0.4.0"
 
     def test_both_roles(self) -> None:
         """Whichever program leads, idle followers apply a write, keep their connections, and serve a first request."""

@@ -27,7 +27,7 @@ LIMIT_MIB = int(os.environ.get("RAFTKV_LIMIT_MIB", "512"))
 VALUE = "v" * 900
 WRITES = int(os.environ.get("RAFTKV_DATA_MIB", 2 * LIMIT_MIB)) * MIB // len(VALUE) // SMALL_KEYS
 LEASE_SECONDS = 20
-UNBOUNDED_RELEASE = "5b46097"  # the last one that bounds each delete alone
+UNBOUNDED_RELEASE = "0.5.0"  # the last one that bounds each delete alone
 
 
 class DeletesTestCase(SupervisedTestCase):

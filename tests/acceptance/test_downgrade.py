@@ -8,60 +8,13 @@ from tests.acceptance.bystander import Bystander
 from tests.functional.canaries import PASSWORD
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import RAFTKV, environment, free_port
-from tests.support.released.programs import (
-    FIFTH_RELEASE,
-    FIRST_RELEASE,
-    FOURTH_RELEASE,
-    NEWEST_RELEASE,
-    SECOND_RELEASE,
-    SEVENTH_RELEASE,
-    SIXTH_RELEASE,
-    THIRD_RELEASE,
-    MixedClusterTestCase,
-    released_program,
-)
+from tests.support.released.catalogue import identifier, releases_from
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
-class DowngradeTests(LoadTestCase, MixedClusterTestCase):
-    """Three nodes."""
-
-    release = SECOND_RELEASE
-
-    async def test_newest_release(self) -> None:
-        """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
-        self.release = NEWEST_RELEASE
-        await self.upgrade_and_return()
-
-    async def test_seventh_release(self) -> None:
-        """The same with 0.6.0."""
-        self.release = SEVENTH_RELEASE
-        await self.upgrade_and_return()
-
-    async def test_sixth_release(self) -> None:
-        """The same with 0.5.0."""
-        self.release = SIXTH_RELEASE
-        await self.upgrade_and_return()
-
-    async def test_fifth_release(self) -> None:
-        """The same with 0.4.0."""
-        self.release = FIFTH_RELEASE
-        await self.upgrade_and_return()
-
-    async def test_fourth_release(self) -> None:
-        """The same with 0.3.0."""
-        self.release = FOURTH_RELEASE
-        await self.upgrade_and_return()
-
-    async def test_third_release(self) -> None:
-        """The same with 0.2.0."""
-        self.release = THIRD_RELEASE
-        await self.upgrade_and_return()
-
-    async def test_second_release(self) -> None:
-        """The same with the release before it."""
-        await self.upgrade_and_return()
-
+class WayBackTestCase(LoadTestCase, MixedClusterTestCase):
     async def upgrade_and_return(self) -> None:
+        """Nodes with all engines are upgraded and downgraded one by one under load, with each program as the leader."""
         nodes = self.make_mixed_cluster(released=3)
         for node, engine in zip(nodes, ("rocksdb", "lmdb"), strict=False):
             node.configure(raft={**node.settings["raft"], "engine": engine})
@@ -78,6 +31,18 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
             self.assertEqual([node.status()["feature_level"] for node in nodes], [level] * 3)
         await self.finish()
         self.assert_same_state(nodes)
+
+
+for _version in releases_from("0.1.0"):
+    _name = f"Release_{identifier(_version)}_Tests"
+    _members = {"__module__": __name__, "release": _version, "test_way_back": WayBackTestCase.upgrade_and_return}
+    globals()[_name] = type(_name, (WayBackTestCase,), _members)
+
+
+class DowngradeTests(LoadTestCase, MixedClusterTestCase):
+    """Three nodes."""
+
+    release = "0.1.0"
 
     def test_closed_cluster(self) -> None:
         """An upgraded leader protects leases at level 2. Only a new field raises the level, and it can be lowered."""
@@ -126,7 +91,7 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
 
     async def test_b101_upgrade_and_downgrade(self) -> None:
         """Released nodes are replaced one by one, use TLS, accounts and keys, and are downgraded, under load (B101)."""
-        old, peers = released_program(FIRST_RELEASE), {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
+        old, peers = released_program("0.1.0-early"), {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
         nodes = first, _, last = [self.make_node(name, peers=peers) for name in peers]
         for node in nodes:
             node.start(first_path=old)
@@ -167,6 +132,6 @@ class DowngradeTests(LoadTestCase, MixedClusterTestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         for node in nodes:
             node.configure(tls=None, encryption=None)
-            await self.step(self.restart_with, node, FIRST_RELEASE)
+            await self.step(self.restart_with, node, "0.1.0-early")
             self.assertNotIn("feature_level", node.status())
         await self.finish()

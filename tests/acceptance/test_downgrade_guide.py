@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -13,6 +13,7 @@ from tests.functional.cluster_test_case import metrics_of
 from tests.functional.load import Load
 from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, section
 from tests.functional.processes import ROOT, Node, free_port
+from tests.support.released.catalogue import COMMITS, identifier, releases_from
 from tests.support.released.programs import released_program
 from tests.unit.discovery.source_servers import NameServer
 
@@ -43,20 +44,22 @@ class DowngradeGuideTests(OperatorTestCase):
 
     def test_new_settings(self) -> None:
         """The other tests use every setting that a release lacks, so its guide has to name them all."""
-        for revision in ("d4a9355", "b7feff2", "5b46097", "d37e823", "6a47150"):
-            lacking = set(NEW_SETTINGS) if revision == "d4a9355" else set()
+        for revision in releases_from("0.3.0"):
+            lacking = set(NEW_SETTINGS) if revision == "0.3.0" else set()
             known = Path(released_program(revision), "raftkv/config/settings_table.py").read_text()
             self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, lacking)
 
-    async def test_back_to_0_7(self) -> None:
+    async def go_back_unchanged(self, version: str) -> None:
         """The cluster keeps its level, its settings, its encrypted engines, its backups and its newer clients."""
-        async with self.going_back("0.7.0", "c41b60c", level=7) as nodes:
+        async with self.going_back(version, level=7) as nodes:
             await self.type("raftkv feature-level 7 -a node1.example", "raftkv snapshot save backup -a node1.example")
-            for step in steps_back_to("0.7.0"):
+            for step in steps_back_to(version):
                 await self.type(*commands_in(step))
-            released = Path(released_program("c41b60c"), "raftkv/alarms.py").read_text()
+            released = Path(released_program(version), "raftkv/__init__.py").read_text()
             for node in nodes:
-                self.assertEqual((self.folder / node.name / "installed/raftkv/alarms.py").read_text(), released)
+                installed = self.folder / node.name / "installed"
+                self.assertFalse(installed.samefile(ROOT))
+                self.assertEqual((installed / "raftkv/__init__.py").read_text(), released)
                 self.assertEqual((node.status()["feature_level"], node.status()["encryption"]["in_use"]), (7, ["k1"]))
             with sync.KVClient(nodes[0].url, token=self.variables["RAFTKV_TOKEN"]) as client:
                 self.assertEqual(client.election("job").lead(lambda leadership: "done"), "done")
@@ -67,7 +70,7 @@ class DowngradeGuideTests(OperatorTestCase):
 
     async def test_back_to_0_6(self) -> None:
         """The cluster keeps its level, its settings, its encrypted engines, its backups and its newer clients."""
-        async with self.going_back("0.6.0", "899bc14", level=7) as nodes:
+        async with self.going_back("0.6.0", level=7) as nodes:
             await self.type("raftkv feature-level 7 -a node1.example", "raftkv snapshot save backup -a node1.example")
             self.assertIn("early_compactions", metrics_of(nodes[0]))
             for step in steps_back_to("0.6.0"):
@@ -88,7 +91,7 @@ class DowngradeGuideTests(OperatorTestCase):
 
     async def test_back_to_0_5(self) -> None:
         """A new cluster with standbys keeps level 7, its settings, its encrypted engines and its newer clients."""
-        async with self.going_back("0.5.0", "e2e4f22", level=7, has_standbys=True) as nodes:
+        async with self.going_back("0.5.0", level=7, has_standbys=True) as nodes:
             first = nodes[0]
             await self.type("raftkv feature-level 7 -a node1.example", "raftkv snapshot save backup -a node1.example")
             self.assertEqual(first.request("PUT", "/v1/kv/old/k", b"v").status // 100, 2)
@@ -109,7 +112,7 @@ class DowngradeGuideTests(OperatorTestCase):
 
     async def test_back_to_0_4(self) -> None:
         """The cluster leaves level 7, and keeps its settings, its encrypted engines and its tenant."""
-        async with self.going_back("0.4.0", "b7feff2", level=6) as nodes:
+        async with self.going_back("0.4.0", level=6) as nodes:
             await self.type(
                 "raftkv namespace set blue --max-scan-keys 1000 --write-bytes-per-second 1000000 -a node1.example"
             )
@@ -135,7 +138,7 @@ class DowngradeGuideTests(OperatorTestCase):
 
     async def go_back_to_0_3(self, *, keeps_engines: bool) -> list[Node]:
         former, tenants, encryption, level, settings, wheel = steps_back_to("0.3.0")
-        async with self.going_back("0.3.0", "d4a9355", level=5) as nodes:
+        async with self.going_back("0.3.0", level=5) as nodes:
             await self.type(*commands_in(former), *commands_in(tenants))
             if keeps_engines:
                 await self.type(*commands_in(encryption))
@@ -151,13 +154,11 @@ class DowngradeGuideTests(OperatorTestCase):
         return nodes
 
     @asynccontextmanager
-    async def going_back(
-        self, version: str, revision: str, *, level: int, has_standbys: bool = False
-    ) -> AsyncIterator[list[Node]]:
+    async def going_back(self, version: str, *, level: int, has_standbys: bool = False) -> AsyncIterator[list[Node]]:
         """Build the wheel of a release, and yield a cluster under load; then check that the release has all data."""
         (self.folder / "raftkv").symlink_to(ROOT)
         build = re.sub(r"-w raftkv-\S+", f"-w raftkv-{version}", commands_in(section("Releases"))[1])
-        await self.type(re.sub(r"@\w+", f"@{revision}", build))
+        await self.type(re.sub(r"@[\w.]+", f"@{COMMITS[version]}", build))
         nodes = await (self.start_with_standbys() if has_standbys else self.start_with_former_member())
         load = Load(nodes, writers=2, pause_seconds=0.1, token=self.add_tenant(nodes))
         try:
@@ -226,3 +227,17 @@ class DowngradeGuideTests(OperatorTestCase):
             self.assertEqual(response.status, 200, response.body)
         self.assertEqual(first.status()["feature_level"], 6)
         return token
+
+
+def _test_back_to(version: str) -> Callable[[DowngradeGuideTests], Awaitable[None]]:
+    async def test(self: DowngradeGuideTests) -> None:
+        """The commands of the release notes lead back to the release."""
+        await self.go_back_unchanged(version)
+
+    return test
+
+
+# If a way back needs more than its commands, give the class a test of this name.
+for _version in releases_from("0.7.0"):
+    if not hasattr(DowngradeGuideTests, _name := f"test_back_to_{identifier(_version)}"):
+        setattr(DowngradeGuideTests, _name, _test_back_to(_version))

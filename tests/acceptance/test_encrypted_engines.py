@@ -21,7 +21,7 @@ class EveryPowerLossTests(test_sealed_nodes.PowerLossTests):
 
 class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
     timeout = 900
-    release = "d4a9355"
+    release = "0.3.0"
 
     def change_engine(self, node: Node, engine: str) -> None:
         node.kill()
@@ -96,7 +96,7 @@ class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
             self.assertEqual(node.stop(), 0)
             node.configure(encryption=None)
             self.assert_refused_unchanged(node, "no key file")
-            for release in ("ad3ab6f", "ab90e17", "d4a9355"):
+            for release in ("0.1.0", "0.2.0", "0.3.0"):
                 self.assert_refused_unchanged(node, "format version", released_program(release))
             for command, status, expected in (
                 (f"wal check {node.data_dir}", 2, "no damage found"),
@@ -154,7 +154,7 @@ class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
 
     def test_keys_beside_release(self) -> None:
         """Different keys under one ID raise an alarm among the new nodes; those of 0.4.0 are not compared."""
-        self.release = "ba2592e"
+        self.release = "0.4.0"
         self.call(f"keys create {self.keys}")
         old, new, other = nodes = self.make_mixed_cluster(encryption={"keyFile": str(self.keys)}, **STEADY)
 

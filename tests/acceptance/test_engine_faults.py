@@ -13,7 +13,7 @@ from tests.functional.engine_nodes import EngineNodesTestCase, damage_tables
 from tests.functional.load import Load
 from tests.functional.processes import Node, free_port, sleep
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
-from tests.support.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 OFTEN: dict[str, Any] = {"snapshotInterval": 0.3, "snapshotThreshold": 4096, "logSegmentBytes": 65536}
 
@@ -169,7 +169,7 @@ class LmdbFaultTests(EngineFaultTests):
 class ReleasedDataTests(test_released.ReleasedTests):
     def test_conversions(self) -> None:
         """B115: released nodes change among all engines one by one, and back; the old program refuses an engine."""
-        old, nodes = released_program(FIRST_RELEASE), self.released_nodes()
+        old, nodes = released_program("0.1.0-early"), self.released_nodes()
 
         def restart(node: Node, engine: str | None) -> None:
             self.assertEqual(node.stop(), 0, self.logs())

@@ -124,7 +124,7 @@ class SupervisedTests(SupervisedTestCase):
 
 
 class UpgradeTests(MixedClusterTestCase):
-    release = "d4a9355"
+    release = "0.3.0"
     forks_nodes = False  # they get their memory limits after the start
 
     def set_limit(self, node: Node, limit: Any) -> None:

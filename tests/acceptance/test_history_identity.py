@@ -7,7 +7,7 @@ import shutil
 
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, free_port
-from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
 def history_of(node: Node) -> str | None:
@@ -16,7 +16,7 @@ def history_of(node: Node) -> str | None:
 
 
 class HistoryTests(MixedClusterTestCase, CommandTestCase):
-    release = THIRD_RELEASE
+    release = "0.2.0"
 
     def agreed(self, *nodes: Node) -> str:
         return self.wait_until(lambda: len(ids := set(map(history_of, nodes))) == 1 and ids.pop(), "one id")
@@ -30,7 +30,7 @@ class HistoryTests(MixedClusterTestCase, CommandTestCase):
         self.restart_with(b, None)
         self.make_leader(a)
         first = self.agreed(a, b)
-        self.restart_with(a, THIRD_RELEASE)
+        self.restart_with(a, "0.2.0")
         self.make_leader(a)
         self.restart_with(c, None)
         self.assertEqual(c.set("k", "2").status, 200)
@@ -56,7 +56,7 @@ class HistoryTests(MixedClusterTestCase, CommandTestCase):
             node.start()
         self.wait_ready(*lost, later)
         self.make_leader(later)
-        for program in (released_program(THIRD_RELEASE), None):
+        for program in (released_program("0.2.0"), None):
             kept.start(first_path=program)
             for node in (kept, later):
                 self.wait_until(lambda node=node: "other_history" in (node.status() or {}).get("alarms", ()), "alarms")
@@ -66,7 +66,7 @@ class HistoryTests(MixedClusterTestCase, CommandTestCase):
     def test_released_node_grows(self) -> None:
         """New nodes wait beside a released single node, and join after the advised restart; with TLS and workers."""
         first = self.make_node("n1", tls=True)
-        first.start(first_path=released_program(THIRD_RELEASE))
+        first.start(first_path=released_program("0.2.0"))
         self.wait_ready(first)
         self.assertEqual(first.set("k", "old").status, 200)
         ports = {"n1": first.raft_port, "n2": free_port(), "n3": free_port()}

@@ -15,7 +15,7 @@ READING = {"success": [{"op": "get", "key": "config"}, {"op": "delete", "key": "
 
 
 class KeptAnswerTests(MixedClusterTestCase):
-    release = "ba2592e"
+    release = "0.4.0"
     timeout = 900
 
     def prepare(self, node: Node) -> None:
@@ -49,7 +49,7 @@ class KeptAnswerTests(MixedClusterTestCase):
         At level 7 it continues, and its removal frees all.
         """
         node = self.make_node(limits=UPGRADED_LIMITS)
-        node.start(first_path=released_program("5b46097"))
+        node.start(first_path=released_program("0.5.0"))
         self.wait_ready(node)
         self.prepare(node)
         self.restart_with(node, None)

@@ -10,7 +10,7 @@ from raftkv.errors import NoRoom
 from tests.acceptance.bystander import Bystander
 from tests.functional.processes import Node, free_port
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
-from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 from tests.unit.engine.engine_stores import real_engine
 
 MIB = 1024 * 1024
@@ -122,7 +122,7 @@ class ReleasedTests(LargeValuesTestCase):
         """A node starts whose log has a delete for which ad3ab6f lacked the memory."""
         node = self.make_node(engine="lmdb", engineOverlayBytes=32 * MIB, history={"maxBytes": MIB})
         node.wrapper = ("prlimit", f"--data={350 * MIB}")
-        node.start(first_path=released_program(SECOND_RELEASE))
+        node.start(first_path=released_program("0.1.0"))
         self.wait_ready(node)
         revision = self.load(node, 400, 1_000_000)
         with socket.create_connection(("127.0.0.1", node.http_port)) as connection:
@@ -137,7 +137,7 @@ class ReleasedTests(LargeValuesTestCase):
     def test_waiting_candidates(self) -> None:
         """A node starts and takes snapshots whose waiting candidates have stopped ad3ab6f."""
         node = self.make_node(snapshotInterval=3600)
-        node.start(first_path=released_program(SECOND_RELEASE))
+        node.start(first_path=released_program("0.1.0"))
         self.wait_ready(node)
         self.call(node, "POST", "/v1/elections/e", {"value": "first", "ttl": 3000})
         body = b'{"value":"%b","ttl":3000,"wait":3000}' % (b"v" * 1_000_000)
@@ -168,7 +168,7 @@ class ReleasedTests(LargeValuesTestCase):
         engines = zip(peers, ("rocksdb", "rocksdb", "lmdb"), strict=True)
         old, *new = nodes = [self.make_node(name, peers=peers, engine=engine) for name, engine in engines]
         for node in nodes:
-            node.start(first_path=released_program(SECOND_RELEASE) if node is old else None)
+            node.start(first_path=released_program("0.1.0") if node is old else None)
         self.wait_ready(*nodes, limit_seconds=90)
         self.make_leader(old)
 
@@ -181,7 +181,7 @@ class ReleasedTests(LargeValuesTestCase):
         with Bystander(nodes):
             self.call(old, "DELETE", "/v1/kv?prefix=big/")
         self.wait_until(lambda: len(checksums()) == 1, "equal snapshots", 120)
-        for programs in ((None, SECOND_RELEASE, SECOND_RELEASE), (SECOND_RELEASE, None, None)):
+        for programs in ((None, "0.1.0", "0.1.0"), ("0.1.0", None, None)):
             for node, program in zip(nodes, programs, strict=True):
                 self.restart_with(node, program)
                 self.assert_past(node, before, 50, 200_000)
@@ -190,6 +190,6 @@ class ReleasedTests(LargeValuesTestCase):
         self.make_leader(new[0])
         self.call(new[0], "POST", "/v1/compact", {"revision": before + 1})
         checksums()
-        self.restart_with(new[1], SECOND_RELEASE)
+        self.restart_with(new[1], "0.1.0")
         self.assert_same_state(nodes)
         self.assertEqual([self.deletes_from(node, before + 1) for node in nodes], [50] * 3)

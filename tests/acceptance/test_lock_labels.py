@@ -6,11 +6,11 @@ import os
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import Node, free_port
-from tests.support.released.programs import FIRST_RELEASE, SECOND_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
 class LabelTests(MixedClusterTestCase):
-    release = SECOND_RELEASE  # the last one without labels
+    release = "0.1.0"  # the last one without labels
 
     def label(self, node: Node, label: str | None = None) -> str | None:
         """Acquire a lock and win an election through one node, and return the label that they get."""
@@ -53,11 +53,11 @@ class LabelTests(MixedClusterTestCase):
 
     def test_first_release(self) -> None:
         """Beside the first release."""
-        self.upgrade_and_return(FIRST_RELEASE)
+        self.upgrade_and_return("0.1.0-early")
 
     def test_second_release(self) -> None:
         """Beside the second release."""
-        self.upgrade_and_return(SECOND_RELEASE)
+        self.upgrade_and_return("0.1.0")
 
     def test_founded_with_a_release(self) -> None:
         """A cluster that has had an older founder is no new one."""

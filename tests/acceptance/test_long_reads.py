@@ -18,7 +18,7 @@ HISTORY = 100
 
 
 class LongReadTests(MixedClusterTestCase):
-    release = "5b46097"
+    release = "0.5.0"
     timeout = 600
 
     def put_many(self, node: Node, count: int, size_bytes: int) -> None:

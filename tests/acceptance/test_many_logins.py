@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import STEADY
-from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase
 
 
 class ManyLoginsTests(MixedClusterTestCase):
-    release = THIRD_RELEASE
+    release = "0.2.0"
 
     timeout = 600
 

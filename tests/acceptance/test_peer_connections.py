@@ -8,11 +8,11 @@ import time
 from typing import Any
 
 from tests.functional.processes import Node
-from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
 class PeerConnectionTestCase(MixedClusterTestCase):
-    release = THIRD_RELEASE
+    release = "0.2.0"
 
     timeout = 300
 

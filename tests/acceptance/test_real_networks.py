@@ -16,7 +16,7 @@ from benchmarks.hosts.isolated_run import Scenario, run
 from benchmarks.hosts.namespaces import missing
 from benchmarks.network import ROWS
 from tests.acceptance import host_scenarios
-from tests.support.released.programs import THIRD_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 # A recovery that is left to TCP takes 25 seconds or more, and so counts as none.
 SETUP = Setup(tls=True, scale=0.3, patience_seconds=20)
@@ -87,9 +87,7 @@ class RealNetworkTests(SynchronousTestCase):
 
     def test_released_node(self) -> None:
         """A distant node of 0.2.0 serves, keeps its connections and exchanges snapshots, in both roles."""
-        setups = [
-            replace(SETUP, sources={"n1": released_program(THIRD_RELEASE)}, leader=leader) for leader in ("n1", "n2")
-        ]
+        setups = [replace(SETUP, sources={"n1": released_program("0.2.0")}, leader=leader) for leader in ("n1", "n2")]
         scenarios = (host_scenarios.long_distance, node_scenarios.snapshot)  # which fails unless its follower serves
         found = self.figures([(scenario, setup) for scenario in scenarios for setup in setups])
         self.assertEqual(found[:2], [UNDISTURBED] * 2)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import shutil
 
 from tests.functional.commands import run_here
-from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
 class RecoveryTests(MixedClusterTestCase):
     """The directory of a node of the release, with a held lock."""
 
-    release = THIRD_RELEASE
+    release = "0.2.0"
 
     def test_release_continues(self) -> None:
         """The release starts with the recovered directory, and a node of this program joins it, and the reverse."""
@@ -28,7 +28,7 @@ class RecoveryTests(MixedClusterTestCase):
             raft = {key: value for key, value in other.settings["raft"].items() if key != "peers"}
             other.configure(raft={**raft, "join": [survivor.settings["rpcAddr"]]})
             for node in (survivor, other):
-                node.start(first_path=released_program(THIRD_RELEASE) if node is old else None)
+                node.start(first_path=released_program("0.2.0") if node is old else None)
                 self.wait_ready(node, limit_seconds=90)
             blocked = other.request("GET", "/v1/elections/e").json["leader"]
             self.assertGreater(blocked["token"], held["token"])

@@ -52,7 +52,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
         kept, replaced, leader, new = nodes = self.make_nodes(self.names.source, 4)
         self.publish(nodes[:3])
         for node in (kept, replaced):
-            node.start(first_path=released_program("d4a9355"))
+            node.start(first_path=released_program("0.3.0"))
         self.start(leader)
         self.call(f"set k v -a {leader.url}")
         self.enterContext(Bystander(nodes, discover=self.names.source))
@@ -68,9 +68,9 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             self.wait_for_voters(*rest)
             self.call(f"member transfer {kept.name} -a {leader.url}")
             self.publish(nodes)
-            gone.start(first_path=released_program("d4a9355"))
+            gone.start(first_path=released_program("0.3.0"))
             self.wait_for_voters(*nodes)
-        self.restart_with(leader, "d4a9355")
+        self.restart_with(leader, "0.3.0")
         self.assertEqual([(node.get("k"), node.status()["feature_level"]) for node in nodes], [("v", level)] * 4)
 
     def test_readiness_beside_release(self) -> None:
@@ -79,7 +79,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
         old, new = nodes[:3], nodes[3:]
         self.publish(old)
         for node in old:
-            node.start(first_path=released_program("ba2592e"))
+            node.start(first_path=released_program("0.4.0"))
         self.wait_ready(*old, limit_seconds=90)
         self.make_leader(old[2])
         self.enterContext(Bystander(nodes, discover=self.names.source))
@@ -95,7 +95,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             self.assertEqual(gone.stop(), 0)
             self.assertEqual(self.call(f"incr n -a {added.url} --timeout 30").strip(), str(number + 1))
         self.assertEqual([node.status()["alarms"] for node in new], [[]] * 3)
-        self.restart_with(new[0], "ba2592e")
+        self.restart_with(new[0], "0.4.0")
 
     def test_setting_comes_with_new_set(self) -> None:
         """Beside nodes of 0.6.0 without ``discovery.voters``, the last new node waits until three stops are safe."""
@@ -103,7 +103,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
         old, new, last = nodes[:3], nodes[3:], nodes[5]
         self.publish(old)
         for node in old:
-            node.start(first_path=released_program("d37e823"))
+            node.start(first_path=released_program("0.6.0"))
         self.wait_ready(*old)
         self.enterContext(Bystander(nodes, discover=self.names.source))
         last.path.write_text(last.path.read_text().replace('"expect"', '"voters"'))
@@ -131,7 +131,7 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
 
     timeout = 600
 
-    async def begin(self, released: int = 0, release: str = "5b46097") -> tuple[list[Node], list[Node]]:
+    async def begin(self, released: int = 0, release: str = "0.5.0") -> tuple[list[Node], list[Node]]:
         """Return the running old nodes, of which so many have a release, and the new ones."""
         nodes = self.make_nodes(self.names.source, 6, voters=3)
         old, new = nodes[:3], nodes[3:]
@@ -192,7 +192,7 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
 
     async def test_given_up_beside_standbys_of_release(self) -> None:
         """The same if the old nodes have 0.6.0."""
-        await self.give_up(*await self.begin(released=3, release="d37e823"))
+        await self.give_up(*await self.begin(released=3, release="0.6.0"))
 
     async def give_up(self, old: list[Node], new: list[Node]) -> None:
         await self.step(self.add, *new)
@@ -208,7 +208,7 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
         await self.step(self.add, *new)
         self.assertEqual([node.status()["role"] for node in old], ["learner"] * 3)
         await self.step(self.end, new, signal.SIGTERM)
-        await self.step(self.restart_with, old[2], "5b46097")
+        await self.step(self.restart_with, old[2], "0.5.0")
         await self.assert_carried_by(old)
 
     async def test_rolling_from_release(self) -> None:

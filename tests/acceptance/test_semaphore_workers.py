@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import FunctionalTestCase
-from tests.support.released.programs import FOURTH_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 
 class WorkerTests(FunctionalTestCase):
@@ -17,7 +17,7 @@ class WorkerTests(FunctionalTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.node = self.make_node()
-        self.node.start(first_path=released_program(FOURTH_RELEASE))
+        self.node.start(first_path=released_program("0.3.0"))
         self.wait_ready(self.node)
 
     def test_upgrade(self) -> None:

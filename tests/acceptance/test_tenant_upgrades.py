@@ -11,7 +11,7 @@ USER = "/v1/auth/users/app"
 
 
 class MixedTests(MixedClusterTestCase):
-    release = "d4a9355"
+    release = "0.3.0"
     timeout = 400
 
     def test_beside_release(self) -> None:
@@ -55,7 +55,7 @@ class MixedTests(MixedClusterTestCase):
 
 
 class WriteLimitTests(MixedClusterTestCase):
-    release = "ba2592e"
+    release = "0.4.0"
     timeout = 400
 
     def test_beside_release(self) -> None:

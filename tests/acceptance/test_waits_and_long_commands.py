@@ -10,7 +10,7 @@ import time
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import TWISTD, free_port, is_ready
-from tests.support.released.programs import SECOND_RELEASE, THIRD_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 #: Starts twistd with a pause after each step of a long command, so that few keys take long.
 SLOW_STEPS = (
@@ -20,7 +20,7 @@ SLOW_STEPS = (
 
 
 class FrozenNodeTests(MixedClusterTestCase):
-    release = THIRD_RELEASE
+    release = "0.2.0"
 
     timeout = 300
 
@@ -35,7 +35,7 @@ class FrozenNodeTests(MixedClusterTestCase):
         self.assertEqual(new.status()["feature_level"], 0)
         for node in (frozen, new):
             node.kill()  # without a last snapshot
-            node.start(first_path=released_program(SECOND_RELEASE))
+            node.start(first_path=released_program("0.1.0"))
             self.wait_ready(node, limit_seconds=90)
         self.assert_same_state(self.nodes)
 

@@ -9,11 +9,11 @@ from raftkv.kvstore.snapshot_chunks import HISTORY, RECORDS
 from raftkv.persistence.disk import LocalDisk
 from raftkv.simulation.features.wrong_snapshots import falsify
 from tests.functional.processes import RAFTKV, STEADY, Node, is_ready
-from tests.support.released.programs import THIRD_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase
 
 
 class WrongSnapshotTests(MixedClusterTestCase):
-    release = THIRD_RELEASE
+    release = "0.2.0"
 
     timeout = 300
 

@@ -39,6 +39,11 @@ def section(heading: str) -> str:
     return (ROOT / "docs" / "rolling-upgrades.md").read_text().split(f"# {heading}\n")[1].partition("\n## ")[0]
 
 
+def release_table() -> list[tuple[str, str]]:
+    """Return the version and the commit in each row of the table of releases, the newest first."""
+    return re.findall(r"(?m)^\| ([\d.]+).*? \| `([\w.]+)` \|", section("Releases"))
+
+
 def release_notes(heading: str) -> str:
     """Return a section of ``NEWS.rst`` or of the next release's draft, with its code marked as in Markdown."""
     text = (ROOT / "NEWS.rst").read_text()

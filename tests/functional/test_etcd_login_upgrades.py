@@ -6,7 +6,7 @@ import time
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import STEADY
-from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase
 
 TTL_SECONDS = 12
 
@@ -14,7 +14,7 @@ TTL_SECONDS = 12
 class MixedTests(MixedClusterTestCase):
     """The first node runs the newest release."""
 
-    release = SECOND_RELEASE
+    release = "0.1.0"
 
     timeout = 300
 
@@ -54,6 +54,6 @@ class MixedTests(MixedClusterTestCase):
         self.wait_until(lambda: not self.works(other, headers), "the end of the token")
         self.assertGreater(time.time() - asked, TTL_SECONDS / 2)  # the first renewal is tried after a quarter
 
-        self.restart_with(new, SECOND_RELEASE)
+        self.restart_with(new, "0.1.0")
         self.assertEqual([node.status()["feature_level"] for node in nodes], [2] * 3)
         self.assert_same_state(nodes)

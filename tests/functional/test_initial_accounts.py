@@ -9,7 +9,7 @@ from raftkv.access.passwords import hash_password
 from tests.functional.canaries import PASSWORD
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import ROOT
-from tests.support.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 
 class InitialAccountsTests(ClusterTestCase):
@@ -42,7 +42,7 @@ class InitialAccountsTests(ClusterTestCase):
         self.assertEqual(follower.control("POST", "/v1/snapshots").status, 200)
         follower.stop()
         follower.configure(auth=None)
-        follower.start(first_path=released_program(FIRST_RELEASE))
+        follower.start(first_path=released_program("0.1.0-early"))
         self.wait_ready(follower, limit_seconds=120)
         self.assertEqual(follower.request("GET", "/get?key=kept").json["value"], "yes")
         self.assertEqual(follower.request("DELETE", "/v1/kv/kept").status, 200)

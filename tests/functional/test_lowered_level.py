@@ -6,7 +6,7 @@ import subprocess
 
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import RAFTKV, environment
-from tests.support.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 
 class LoweredLevelTests(ClusterTestCase):
@@ -22,6 +22,6 @@ class LoweredLevelTests(ClusterTestCase):
         self.assertEqual(first.stop(), 0)
         joining = self.make_node("n2", join=[f"127.0.0.1:{first.rpc_port}"])
         for node in (first, joining):
-            node.start(first_path=released_program(FIRST_RELEASE))
+            node.start(first_path=released_program("0.1.0-early"))
         self.wait_ready(first, joining)
         self.assertEqual(joining.get("n"), "1")

@@ -8,7 +8,7 @@ from tests.functional.canaries import PASSWORD
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, free_port
-from tests.support.released.programs import FIRST_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 
 class ForwardedPortTests(CommandTestCase):
@@ -76,7 +76,7 @@ class UpgradeTests(CommandTestCase):
         """``status`` shows both nodes, and ``doctor`` the upgrade, whichever node is asked."""
         peers = {name: f"127.0.0.1:{free_port()}" for name in ("old", "new")}
         old, new = (self.make_node(name, peers=peers) for name in peers)
-        old.start(first_path=released_program(FIRST_RELEASE))
+        old.start(first_path=released_program("0.1.0-early"))
         new.start()
         self.wait_ready(old, new, limit_seconds=120)
         for node in (old, new):

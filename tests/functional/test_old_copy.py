@@ -7,7 +7,7 @@ import shutil
 
 from tests.functional.commands import run_here
 from tests.functional.processes import STEADY, Node
-from tests.support.released.programs import FIFTH_RELEASE, MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase, released_program
 
 
 class OldCopyTests(MixedClusterTestCase):
@@ -46,7 +46,7 @@ class OldCopyTests(MixedClusterTestCase):
 
     def test_released_follower(self) -> None:
         """A voter of 0.4.0 stays behind, and ``doctor`` reports that. Its upgrade repairs it."""
-        self.release = FIFTH_RELEASE
+        self.release = "0.4.0"
         node, leader, _ = nodes = self.make_mixed_cluster(**STEADY)
         self.revert(node, leader, first_path=released_program(self.release))
         self.wait_for_output(

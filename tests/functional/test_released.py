@@ -1,7 +1,8 @@
 """Data of a released revision can be opened, and a cluster of that revision can be upgraded node by node.
 
-``tests/support/released/REVISION`` has the data directories of three nodes, an archive and a backup, and everything
+``tests/support/released/VERSION`` has the data directories of three nodes, an archive and a backup, and everything
 that must be readable from them. ``features.*`` has the same for single nodes with optional features.
+``make released FLAGS=--data`` writes them.
 """
 
 from __future__ import annotations
@@ -18,20 +19,9 @@ from urllib.parse import quote
 
 from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
 from tests.functional.commands import run_here
-from tests.functional.processes import ROOT, Node
-from tests.support.released.programs import (
-    FIFTH_RELEASE,
-    FIRST_RELEASE,
-    FOURTH_RELEASE,
-    NEWEST_RELEASE,
-    SECOND_RELEASE,
-    SEVENTH_RELEASE,
-    SIXTH_RELEASE,
-    THIRD_RELEASE,
-    released_program,
-)
-
-RELEASED = ROOT / "tests" / "support" / "released"
+from tests.functional.processes import Node
+from tests.support.released.catalogue import NEWEST_RELEASE, RELEASED, STORED, identifier
+from tests.support.released.programs import released_program
 
 
 def unpack(archive: Path, folder: Path) -> None:
@@ -59,7 +49,7 @@ def start_restored(case: ClusterTestCase, node: Node, backup: str) -> None:
 class ReleasedTests(ClusterTestCase):
     """One cluster at a time, on the ports in the stored data."""
 
-    revision = FIRST_RELEASE
+    revision = "0.1.0-early"
 
     def setUp(self) -> None:
         super().setUp()
@@ -140,8 +130,11 @@ class ReleasedTests(ClusterTestCase):
         self.assertEqual(found, wanted)
 
     def test_upgrade(self) -> None:
-        """Nodes of the revision are replaced one by one, and each mixture takes writes through every node."""
-        old = released_program(self.revision)
+        """Nodes of the revision are replaced one by one, and each mixture takes writes through every node.
+
+        The newest data is also that of the newest release, which therefore runs on it.
+        """
+        old = released_program(NEWEST_RELEASE if self.revision == STORED[-1] else self.revision)
         nodes = self.released_nodes()
         for node in nodes:
             node.start(first_path=old)
@@ -168,38 +161,14 @@ class ReleasedTests(ClusterTestCase):
         return None if answer.status == 503 else answer
 
 
-class SecondReleaseTests(ReleasedTests):
-    revision = SECOND_RELEASE
-
-
-class ThirdReleaseTests(ReleasedTests):
-    revision = THIRD_RELEASE
-
-
-class FourthReleaseTests(ReleasedTests):
-    revision = FOURTH_RELEASE
-
-
-class FifthReleaseTests(ReleasedTests):
-    revision = FIFTH_RELEASE
-
-
-class SixthReleaseTests(ReleasedTests):
-    revision = SIXTH_RELEASE
-
-
-class SeventhReleaseTests(ReleasedTests):
-    revision = SEVENTH_RELEASE
-
-
 class NewestReleaseTests(ReleasedTests):
-    revision = NEWEST_RELEASE
+    revision = STORED[-1]
 
 
 class ReleasedFeatureTests(ClusterTestCase):
     """Closed nodes with accounts and a namespace, whose last write is only in the log."""
 
-    revision = SECOND_RELEASE
+    revision = "0.1.0"
 
     def node_with(self, feature: str, data_dir: str) -> Node:
         """Return a node that is not started, and whose requests are those of the administrator."""
@@ -270,20 +239,10 @@ class ReleasedFeatureTests(ClusterTestCase):
         self.check("encrypted")
 
 
-class ThirdFeatureTests(ReleasedFeatureTests):
-    """The same at feature level 4, with past values on disk."""
+class NewestFeatureTests(ReleasedFeatureTests):
+    """The same with encrypted engines and a tenant of etcd's API, which the data has from 0.4.0 on."""
 
-    revision = THIRD_RELEASE
-
-
-class FourthFeatureTests(ReleasedFeatureTests):
-    revision = FOURTH_RELEASE
-
-
-class FifthFeatureTests(ReleasedFeatureTests):
-    """The same at feature level 6, with a tenant of etcd's API."""
-
-    revision = FIFTH_RELEASE
+    revision = STORED[-1]
 
     def test_encrypted_rocksdb(self) -> None:
         """The encrypted commits of RocksDB are opened."""
@@ -294,15 +253,12 @@ class FifthFeatureTests(ReleasedFeatureTests):
         self.check("lmdb-encrypted")
 
 
-class SixthFeatureTests(FifthFeatureTests):
-    """The same at feature level 7, with its quotas."""
-
-    revision = SIXTH_RELEASE
-
-
-class SeventhFeatureTests(SixthFeatureTests):
-    revision = SEVENTH_RELEASE
+def _add_class(kind: str, base: type, version: str) -> None:
+    name = f"{kind}_{identifier(version)}_Tests"
+    globals()[name] = type(name, (base,), {"__module__": __name__, "revision": version})
 
 
-class NewestFeatureTests(SixthFeatureTests):
-    revision = NEWEST_RELEASE
+for _version in STORED[1:-1]:
+    _add_class("Release", ReleasedTests, _version)
+for _version in STORED[2:-1]:
+    _add_class("Feature", ReleasedFeatureTests if _version in ("0.2.0", "0.3.0") else NewestFeatureTests, _version)

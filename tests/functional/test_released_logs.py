@@ -15,17 +15,8 @@ from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import NODE_AUTHOR
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
-from tests.support.released.programs import (
-    FIFTH_RELEASE,
-    FIRST_RELEASE,
-    FOURTH_RELEASE,
-    NEWEST_RELEASE,
-    SECOND_RELEASE,
-    SEVENTH_RELEASE,
-    SIXTH_RELEASE,
-    THIRD_RELEASE,
-    released_program,
-)
+from tests.support.released.catalogue import releases_from
+from tests.support.released.programs import released_program
 from tests.unit.kvstore.accounts_test_case import on_prefix
 from tests.unit.kvstore.helpers import restore, snapshot
 
@@ -66,7 +57,7 @@ class ReplayTests(SynchronousTestCase):
             [commands.lock(b"l", lease=1, wait_ms=500), commands.delete(b"prod/7"), commands.keepalive(2)],
             [commands.revoke(2), commands.put(b"k", b"v", ttl_ms=5000)],
         ]
-        store = self.replay(FIRST_RELEASE, [commands.pack_batch(100 * n, n, batch) for n, batch in enumerate(log)])
+        store = self.replay("0.1.0-early", [commands.pack_batch(100 * n, n, batch) for n, batch in enumerate(log)])
         self.assertEqual((len(store), store.feature_level), (1, 0))
 
     def test_later_releases(self) -> None:
@@ -82,13 +73,8 @@ class ReplayTests(SynchronousTestCase):
             ([each for secret in secrets for each in (add_token(secret, 1), revoke_token(token_id(secret)))], bob),
         ]
         payloads = [commands.pack_batch(n, n, batch, [(author, len(batch))]) for n, (batch, author) in enumerate(log)]
-        self.replay(SECOND_RELEASE, payloads)
-        self.replay(THIRD_RELEASE, payloads)
-        self.replay(FOURTH_RELEASE, payloads)
-        self.replay(FIFTH_RELEASE, payloads)
-        self.replay(SIXTH_RELEASE, payloads)
-        self.replay(SEVENTH_RELEASE, payloads)
-        store = self.replay(NEWEST_RELEASE, payloads)
+        for version in releases_from("0.1.0"):
+            store = self.replay(version, payloads)
         self.assertEqual((len(store), store.feature_level), (0, 2))
         trail = audit_page(store, AuditQuery(), limit=2).entries
         self.assertEqual([each.action for each in trail], ["set_role", "set_user"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from tests.functional.processes import ROOT, FunctionalTestCase, Node
-from tests.support.released.programs import SECOND_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 
 class ReplacedPackageTests(FunctionalTestCase):
@@ -29,7 +29,7 @@ class ReplacedPackageTests(FunctionalTestCase):
 
     def test_upgrade(self) -> None:
         """The release continues on the commits of this program, with large values and after a large delete."""
-        self.install(released_program(SECOND_RELEASE))
+        self.install(released_program("0.1.0"))
         self.start(node := self.make_node(engine="lmdb"))
         for number in range(36):
             self.assertEqual(node.set(f"large/{number}", "v" * 1_000_000).status, 200)
@@ -48,7 +48,7 @@ class ReplacedPackageTests(FunctionalTestCase):
         revision = node.set("key", "a" * 5000).json["revision"]
         self.commit(node)
         node.set("key", "b")
-        self.install(released_program(SECOND_RELEASE))
+        self.install(released_program("0.1.0"))
         with contextlib.suppress(OSError):  # the node stops
             node.request("POST", "/v1/snapshots", limit=60)
         node.stop()

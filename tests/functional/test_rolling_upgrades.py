@@ -9,25 +9,20 @@ import time
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.functional.load import Load
-from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, section
+from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, release_table, section
 from tests.functional.processes import ROOT, free_port, sleep
-from tests.support.released.programs import (
-    FIRST_RELEASE,
-    FOURTH_RELEASE,
-    NEWEST_RELEASE,
-    SECOND_RELEASE,
-    THIRD_RELEASE,
-    released_program,
-)
+from tests.support.released.catalogue import COMMITS, NEWEST_RELEASE
+from tests.support.released.programs import released_program
 
 
 class ReleaseTableTests(SynchronousTestCase):
     def test_commits(self) -> None:
         """The table has the commits that the tests run, and the commands build its first two rows."""
-        rows = re.findall(r"(?m)^\| ([\d.]+).*? \| `(\w+)` \|", section("Releases"))
-        self.assertLessEqual({SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE}, {row[1] for row in rows})
-        self.assertIn(FIRST_RELEASE, release_notes("Going back to 0.1.0"))
-        self.assertEqual(re.findall(r"-w raftkv-(\S+) .*@(\w+)", section("Releases")), rows[:2])
+        rows = release_table()
+        early, *later = COMMITS.items()
+        self.assertEqual([row for row in later if row not in rows], [])
+        self.assertIn(early[1], release_notes("Going back to 0.1.0"))
+        self.assertEqual(re.findall(r"-w raftkv-(\S+) .*@([\w.]+)", section("Releases")), rows[:2])
 
 
 class RollingTests(OperatorTestCase):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import subprocess
 
 from tests.functional.processes import RAFTKV, environment
-from tests.support.released.programs import SECOND_RELEASE, MixedClusterTestCase
+from tests.support.released.programs import MixedClusterTestCase
 
 
 class MixedTests(MixedClusterTestCase):
     """The first node runs the newest release."""
 
-    release = SECOND_RELEASE
+    release = "0.1.0"
 
     timeout = 300
 
@@ -42,7 +42,7 @@ class MixedTests(MixedClusterTestCase):
         self.assertEqual(new.control("PUT", "/v1/namespaces/team", {"max_leases": None}).status, 200)
         command = [*RAFTKV, "feature-level", "2", "-a", f"unix:data/{new.name}/control.sock"]
         subprocess.run(command, cwd=self.folder, env=environment(), capture_output=True, check=True)
-        self.restart_with(old, SECOND_RELEASE)
+        self.restart_with(old, "0.1.0")
         self.assert_same_state(nodes)
 
     def test_key_of_administrator(self) -> None:
@@ -60,7 +60,7 @@ class MixedTests(MixedClusterTestCase):
         revision = new.request("PUT", "/v1/kv/later", b"v").json["revision"]
         self.assertEqual(new.control("POST", "/v1/compact", {"revision": revision}).status, 200)
         self.assert_same_state(nodes)
-        for node, program in ((new, None), (other, SECOND_RELEASE)):
+        for node, program in ((new, None), (other, "0.1.0")):
             self.assertEqual(node.control("POST", "/v1/snapshots").status, 200)
             self.restart_with(node, program)
         for leader in (old, new):

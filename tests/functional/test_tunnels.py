@@ -6,7 +6,7 @@ import json
 
 from raftkv.client import KVClient, NativeClient
 from tests.functional.commands import CommandTestCase
-from tests.support.released.programs import THIRD_RELEASE, released_program
+from tests.support.released.programs import released_program
 
 
 class TunnelTests(CommandTestCase):
@@ -49,5 +49,5 @@ class TunnelTests(CommandTestCase):
 
     async def test_released_servers(self) -> None:
         """All writes reach the given node, also if the nodes report no history."""
-        self.start_both(released_program(THIRD_RELEASE))
+        self.start_both(released_program("0.2.0"))
         await self.use_remote()

@@ -15,21 +15,13 @@ from unittest import SkipTest
 
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import ROOT, Node, free_port
-
-FIRST_RELEASE = "61d546c"
-SECOND_RELEASE = "ad3ab6f"
-THIRD_RELEASE = "ab90e17"
-FOURTH_RELEASE = "d4a9355"
-FIFTH_RELEASE = "ba2592e"
-SIXTH_RELEASE = "5b46097"
-SEVENTH_RELEASE = "d37e823"
-NEWEST_RELEASE = "6a47150"
+from tests.support.released.catalogue import COMMITS, NEWEST_RELEASE
 
 
 @cache
 def released_program(revision: str = NEWEST_RELEASE) -> str:
-    """Return a folder with the source of a released revision; skip the test if git's history lacks it."""
-    command = ["git", "archive", revision, "raftkv", "twisted"]
+    """Return a folder with the source of a version or a commit; skip the test if git's history lacks it."""
+    command = ["git", "archive", COMMITS.get(revision, revision), "raftkv", "twisted"]
     archive = shutil.which("git") and subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if not archive or archive.returncode:
         raise SkipTest(f"release {revision} is not installed: it needs a full clone, or 'git fetch --unshallow'")

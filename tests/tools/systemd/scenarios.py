@@ -21,13 +21,14 @@ from tests.acceptance.container_image import run_in_root
 from tests.functional.canaries import PASSWORD
 from tests.functional.manual_commands import blocks
 from tests.functional.processes import ROOT
+from tests.support.released.catalogue import COMMITS
 from tests.support.released.programs import released_program
 from tests.tools.systemd.virtual_machine import CLONE, VirtualMachine, make_root, pack
 
 PROGRAM = "/opt/raftkv/bin/raftkv"
 CONFIG = "/etc/raftkv/node.yaml"
 CURL = "curl -sS --unix-socket /var/lib/raftkv/control.sock"
-RELEASE = "d4a9355"
+RELEASE = "0.3.0"
 SINGLE = {"raft": {"nodeID": "node1", "dataDir": "/var/lib/raftkv"}}
 
 
@@ -48,7 +49,7 @@ def image() -> Path:
     atexit.register(shutil.rmtree, folder)
     make_root(root := folder / "root")
     shutil.copytree(released_program(RELEASE), root / "opt/released")
-    unit = subprocess.check_output(["git", "show", f"{RELEASE}:deploy/systemd/raftkv.service"], cwd=ROOT)
+    unit = subprocess.check_output(["git", "show", f"{COMMITS[RELEASE]}:deploy/systemd/raftkv.service"], cwd=ROOT)
     (root / "opt/released/raftkv.service").write_bytes(unit)
     for wheels in re.findall(r"(\S+)/\*\.whl", " ".join(PYTHON_STEPS)):
         build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", wheels, "."]
