@@ -7,21 +7,19 @@ that must be readable from them. ``features.*`` has the same for single nodes wi
 
 from __future__ import annotations
 
-import base64
-import contextlib
 import json
-import re
-import socket
 import tarfile
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
+from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.commands import run_here
 from tests.functional.processes import Node
 from tests.support.released.catalogue import NEWEST_RELEASE, RELEASED, STORED, identifier
+from tests.support.released.names import released_names
 from tests.support.released.programs import released_program
+from tests.support.released.stored_nodes import StoredNodesTestCase, login, served_names
 
 
 def unpack(archive: Path, folder: Path) -> None:
@@ -46,7 +44,7 @@ def start_restored(case: ClusterTestCase, node: Node, backup: str) -> None:
     case.wait_ready(node)
 
 
-class ReleasedTests(ClusterTestCase):
+class ReleasedTests(StoredNodesTestCase):
     """One cluster at a time, on the ports in the stored data."""
 
     revision = "0.1.0-early"
@@ -54,34 +52,7 @@ class ReleasedTests(ClusterTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.expected: dict[str, Any] = json.loads((RELEASED / self.revision / "expected.json").read_text())
-        self.addCleanup(self.wait_until(self._claim_ports, "the ports", 100).close)
         unpack(RELEASED / self.revision / "data.tar.gz", self.folder / "data")
-
-    def _claim_ports(self) -> socket.socket | None:
-        """Keep other processes that run these tests away from the ports."""
-        with contextlib.suppress(OSError):
-            return socket.create_server(("127.0.0.1", 21079))
-        return None
-
-    def released_nodes(self) -> list[Node]:
-        """Return the three nodes with the stored data, not started."""
-        ports = self.expected["ports"]
-        peers = {name: f"127.0.0.1:{raft}" for name, (_, _, raft) in ports.items()}
-        nodes = []
-        for name, (http, rpc, _) in ports.items():
-            node = self.make_node(
-                name,
-                peers=peers,
-                httpAddr=f"127.0.0.1:{http}",
-                rpcAddr=f"127.0.0.1:{rpc}",
-                archiveDir="data/archive",
-                archiveInterval=1,
-                logSegmentBytes=65536,
-                diskReserve=0,
-            )
-            node.http_port = http
-            nodes.append(node)
-        return nodes
 
     def read(self, node: Node, path: str) -> Any:
         """Return the document at a path, without clocks."""
@@ -165,26 +136,10 @@ class NewestReleaseTests(ReleasedTests):
     revision = STORED[-1]
 
 
-class ReleasedFeatureTests(ClusterTestCase):
+class ReleasedFeatureTests(StoredNodesTestCase):
     """Closed nodes with accounts and a namespace, whose last write is only in the log."""
 
     revision = "0.1.0"
-
-    def node_with(self, feature: str, data_dir: str) -> Node:
-        """Return a node that is not started, and whose requests are those of the administrator."""
-        keys = self.folder / "test.keys"
-        keys.touch(0o600)
-        keys.write_text(f"k1 {bytes(range(32)).hex()}\n")
-        engine = feature.removesuffix("encrypted").rstrip("-")
-        settings: dict[str, Any] = {"engine": engine} if engine else {}
-        if feature.endswith("encrypted"):
-            settings["encryption"] = {"keyFile": str(keys), "readableKeyNames": bool(engine)}
-        node = self.make_node(dataDir=data_dir, logSegmentBytes=65536, diskReserve=0, **settings)
-        node.headers = self.login("operator")
-        return node
-
-    def login(self, user: str) -> dict[str, str]:
-        return {"Authorization": "Basic " + base64.b64encode(f"{user}:test password".encode()).decode()}
 
     def check(self, feature: str) -> None:
         """Check state, rights, routes and metrics of the stored node, and the keys of its backup."""
@@ -196,11 +151,8 @@ class ReleasedFeatureTests(ClusterTestCase):
         for path, document in expected["state"].items():
             self.assert_includes(node.request("GET", path).json, without_clocks(document), path)
         for path, status in (("/ns/shop/v1/kv/cart/1", 200), ("/v1/kv/last", 403)):
-            self.assertEqual(node.request("GET", path, headers=self.login("app")).status, status)
-        paths = node.request("GET", "/openapi.json").json["paths"]
-        offered = {f"{method} {path}" for path in paths for method in paths[path]}
-        offered.update(re.findall(r"^# TYPE (\S+)", metrics_of(node), re.MULTILINE))
-        self.assertEqual(set(expected["offered"]) - offered, set())
+            self.assertEqual(node.request("GET", path, headers=login("app")).status, status)
+        self.assertEqual(released_names("route", "metric") - served_names(node), set())
         node.headers = {}
         self.assertEqual(node.request("GET", "/v1/kv/last").status, 401)
         self.assertEqual(node.stop(), 0, node.log())
