@@ -34,7 +34,7 @@ CLIENT_MODULES := $(addprefix test_,client_package pythons windows other_systems
 	frozen_clients recipes released_recipes periodic_jobs elected_application surviving_applications leases_and_locks \
 	semaphore_workers short_clients name_servers lost_network more_commands fleet)
 
-.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls planted mutants bench docs screenshot lint format upgrade clean distclean
+.PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls planted mutants released bench docs screenshot lint format upgrade clean distclean
 
 help: ## List the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 19
@@ -144,6 +144,9 @@ planted: $(VENV)/.installed ## Check that the simulator finds a seed for each pl
 
 mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes hours; can be resumed)
 	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
+
+released: $(VENV)/.tests ## Record the last release for the tests of compatibility (FLAGS=--data if it has a new format)
+	@$(BIN)/python -m tests.tools.released $(FLAGS)
 
 bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in an idle hour; needs "make components" and wrk (BENCH="--only put-1 --update")
 	@$(PIP) --editable '.[bench]' || \
