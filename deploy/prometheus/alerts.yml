@@ -65,7 +65,7 @@ groups:
         # The leader raises member_silent about another node. If a node is down, RaftkvNodeDown names that one instead.
         expr: |
           raftkv_alarm{alarm!~"cluster_full|digest_tie"} == 1
-            unless (raftkv_alarm{alarm="member_silent"} and on (job) max_over_time(up[2m]) == 0)
+            unless (raftkv_alarm{alarm="member_silent"} and on (job) max_over_time(up{job=~"raftkv.*"}[2m]) == 0)
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -24,20 +24,20 @@ def up(node: str, job: str = "raftkv") -> str:
     return f'up{{job="{job}",instance="{node}"}}'
 
 
-def alarm(name: str) -> str:
+def alarm(name: str, job: str = "raftkv") -> str:
     """Return the series of an alarm of the leader."""
-    return f'raftkv_alarm{{job="raftkv",instance="leader",alarm="{name}"}}'
+    return f'raftkv_alarm{{job="{job}",instance="leader",alarm="{name}"}}'
 
 
 @skipUnless(shutil.which("promtool"), "promtool is not installed")
 class AlertRuleTests(SynchronousTestCase):
     """Ten minutes of a cluster with a leader."""
 
-    def assert_fired(self, series: dict[str, str], *alerts: tuple[str, str]) -> None:
-        """Check which alerts fire at any time, each with the node that it names."""
-        series = {up("leader"): UP, 'raftkv_has_leader{job="raftkv",instance="leader"}': UP, **series}
+    def assert_fired(self, series: dict[str, str], *alerts: tuple[str, str], job: str = "raftkv") -> None:
+        """Check which alerts of a job fire at any time, each with the node that it names."""
+        series = {up("leader", job): UP, f'raftkv_has_leader{{job="{job}",instance="leader"}}': UP, **series}
         check = {
-            "expr": 'group by (alertname, instance) (count_over_time(ALERTS{alertstate="firing",job="raftkv"}[1h]))',
+            "expr": f'group by (alertname, instance) (count_over_time(ALERTS{{alertstate="firing",job="{job}"}}[1h]))',
             "eval_time": "10m",
             "exp_samples": [
                 {"labels": f'{{alertname="Raftkv{name}"' + f',instance="{node}"' * bool(node) + "}", "value": 1}
@@ -59,6 +59,13 @@ class AlertRuleTests(SynchronousTestCase):
     def test_dead_follower(self) -> None:
         """The only alert for a dead follower names it, and not the leader."""
         self.assert_fired({up("follower"): DOWN, alarm("member_silent"): RAISED}, ("NodeDown", "follower"))
+
+    def test_dead_follower_in_other_job(self) -> None:
+        """If ``RaftkvNodeDown`` does not cover the job's name, the leader's alarm reports a dead follower."""
+        job = "monitoring/raftkv"
+        self.assert_fired(
+            {up("follower", job): DOWN, alarm("member_silent", job): RAISED}, ("Alarm", "leader"), job=job
+        )
 
     def test_reboot(self) -> None:
         """A follower that returns after four minutes fires nothing, although it answers the leader a minute later."""
