@@ -283,10 +283,11 @@ def _cells(line: Line) -> tuple[str, str, str]:
 
 
 def _with_spread(line: Line) -> tuple[str, str, str, str]:
-    """Return both figures, their ratio with that of the worst and the best round, and the number of rounds."""
+    """Return both figures, their ratio with a range that includes it and every round, and the number of rounds."""
     ours, theirs, times = _cells(line)
     rounds = round_advantages(line)
-    spread = f" ({number(min(rounds))}\N{EN DASH}{number(max(rounds))})" if len(rounds) > 1 else ""
+    ratios = [*rounds, advantage(line)]  # a quotient of rounded figures can be outside all rounds
+    spread = f" ({number(min(ratios))}\N{EN DASH}{number(max(ratios))})" if len(rounds) > 1 else ""
     return ours, theirs, times + spread, str(len(rounds))
 
 

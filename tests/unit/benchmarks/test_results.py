@@ -278,6 +278,15 @@ class ShownTests(SynchronousTestCase):
         for name, figures in pages.items():
             self.assertIn(f"-->\n\n{figures(sessions)}\n<!--", (ROOT / name).read_text(), name)
 
+    def test_ratio_within_its_range(self) -> None:
+        """The range includes the ratio of the printed figures, which their rounding can put outside all rounds."""
+        for ours, theirs, text in (
+            (1.06, 3.24, "| 0.34 (0.33\N{EN DASH}0.34) |"),
+            (1.14, 3.16, "| 0.34 (0.34\N{EN DASH}0.36) |"),
+        ):
+            made = session({"raftkv": [ours] * 3, "etcd": [theirs] * 3}, named("grpc-cas-64"))
+            self.assertIn(text, report.page([made]))
+
     def test_level(self) -> None:
         """A difference within 15 % puts neither system ahead."""
         lines = [session({"raftkv": [rate], "etcd": [1.0]}).lines()[0] for rate in (0.8, 0.9, 1.1, 1.2)]
