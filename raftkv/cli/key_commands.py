@@ -57,6 +57,8 @@ def get(
 ) -> None:
     """Print the value of KEY. The exit status is 1 if the key does not exist.
 
+    Other errors give 1 too. To write a default, use "set --if-absent".
+
     The value is printed unchanged; a line feed is added in a terminal only.
     """
     if prefix:
