@@ -1,7 +1,7 @@
 """Reads the files that users give to a command or a node, without filling the memory if one is the wrong file.
 
 A file is recognized by its beginning, so that a command that cannot read it names the one that can. The beginning also
-shows the encoding of a text.
+shows the encoding of a text. A wrong file may contain a secret, so an error quotes only a file of the expected kind.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ _MAX_SECRET_BYTES: Final = 8192
 _MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
 _YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")  # NUL is half of a character in UTF-16
 _ACCOUNTS_SECTION: Final = re.compile(rb"""(users|roles|namespaces)["']?\s*:(?!\s*(\[|-\s))""")  # a map, not a list
+#: Keys that a file of each kind still has if it is full of mistakes.
+_USUAL_KEYS: Final = {"configuration": "raft|node_?id|data_?dir|(rpc|http)_?addr", "accounts": "users|roles|namespaces"}
 _PACKINGS: Final = (
     (rb"PK\x03\x04", "zip", "unzip"),
     (rb"\x1f\x8b", "gzip", "gunzip"),
@@ -98,6 +100,15 @@ def read_yaml_file(path: str | os.PathLike[str], expected: FileKind) -> tuple[by
     """Return the content of a file of settings, and the reason if it is of another kind or too large to try."""
     data = read_file(path, expected)
     return data, other_kind(data, expected) or _reason_not_to_parse(data, expected)
+
+
+def may_quote(data: bytes, expected: Literal["configuration", "accounts"]) -> bool:
+    """Return whether a file with mistakes was meant to be of this kind, so that an error may show parts of it.
+
+    Parsing cannot decide this: a password may be a mapping or a tag in YAML, and PyYAML's errors quote the text.
+    """
+    pattern = rf"""\b({_USUAL_KEYS[expected]})(["']\s*:|\s*:(\s|$))"""
+    return re.search(pattern, decode_text(data), re.IGNORECASE) is not None
 
 
 def _reason_not_to_parse(data: bytes, expected: FileKind) -> str:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import IO, Any
 
 import click
 
 from raftkv.cli.argument_parsing import check_text, read_standard_input
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
-from raftkv.cli.failures import CONDITION_STATUS
+from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import one_line, value_of
 from raftkv.client import Fence
 from raftkv.client.answers import fields_of
@@ -31,6 +31,8 @@ _TARGETS = {
     **dict.fromkeys(("mod_revision", "mod", "m"), "mod_revision"),
     "lease": "lease",
 }
+
+_Item = tuple[str, str]  #: how an error names a condition or an operation, and its text
 
 
 @click.command()
@@ -73,7 +75,7 @@ def txn(
     if compare or success or failure:
         if file is not None:
             raise click.UsageError("Give either FILE, or --if, --then and --else. Quote each condition and operation.")
-        document = _document(compare, success, failure)
+        document = _document(*([(repr(text), text) for text in part] for part in (compare, success, failure)))
     elif file is None and sys.stdin.isatty():
         raise click.UsageError("Expected a transaction, such as: raftkv txn --if 'missing(a)' --then 'set a 1'")
     else:
@@ -101,15 +103,20 @@ def txn(
 def parse_transaction(data: bytes) -> str:
     """Return the JSON for the content of a file.
 
-    :raises click.UsageError: it is invalid.
+    :raises click.ClickException: it is invalid.
     """
     try:
         text = decode_text(data, "strict")
     except UnicodeDecodeError as error:
         raise click.UsageError(f"the transaction is not UTF-8 text at byte {error.start}") from None
     if text.lstrip().startswith("{"):
+        if not re.search("compare|success|failure", text):  # it may be a secret, and a node quotes malformed JSON
+            try:
+                json.loads(text)
+            except (ValueError, RecursionError):
+                raise Failure("expected JSON with compare, success or failure", "bad_request") from None
         return text
-    parts: list[list[str]] = [[], [], []]
+    parts: list[list[_Item]] = [[], [], []]
     empty_lines = 0
     for number, line in enumerate(map(str.strip, text.split("\n")), 1):
         if not line:
@@ -117,20 +124,28 @@ def parse_transaction(data: bytes) -> str:
         elif not line.startswith("#"):
             if empty_lines >= len(parts):
                 raise click.UsageError(f"line {number}: expected nothing after the third empty line")
-            parts[empty_lines].append(line)
+            parts[empty_lines].append((f"line {number}", line))  # not quoted, since a wrong file may have a secret
     if not any(parts):
         raise click.UsageError("the transaction is empty")
     return _document(*parts)
 
 
-def _document(compare: Sequence[str], success: Sequence[str], failure: Sequence[str]) -> str:
+def _document(compare: Iterable[_Item], success: Iterable[_Item], failure: Iterable[_Item]) -> str:
     return json.dumps(
         {
-            "compare": list(map(_condition, compare)),
-            "success": list(map(_operation, success)),
-            "failure": list(map(_operation, failure)),
+            "compare": list(_parsed(_condition, compare)),
+            "success": list(_parsed(_operation, success)),
+            "failure": list(_parsed(_operation, failure)),
         }
     )
+
+
+def _parsed(parse: Callable[[str], dict[str, Any]], items: Iterable[_Item]) -> Iterator[dict[str, Any]]:
+    for name, text in items:
+        try:
+            yield parse(text)
+        except ValueError as problem:
+            raise click.UsageError(f"{name} {problem}") from None
 
 
 def _condition(text: str) -> dict[str, Any]:
@@ -141,7 +156,7 @@ def _condition(text: str) -> dict[str, Any]:
         if name in _TARGETS and operator is not None:
             value = _text(operand) if _TARGETS[name] == "value" else _number(operand)
             return {"key": _text(key), "target": _TARGETS[name], "op": operator.replace("==", "="), "value": value}
-    raise click.UsageError(f"{text!r} is not a condition, such as exists(KEY), value(KEY) = TEXT or mod(KEY) < 7")
+    raise ValueError("is not a condition, such as exists(KEY), value(KEY) = TEXT or mod(KEY) < 7")
 
 
 def _operation(text: str) -> dict[str, Any]:
@@ -167,7 +182,7 @@ def _operation(text: str) -> dict[str, Any]:
             return {"op": "range", "prefix": key} if options else {"op": "get", "key": key}
         case ["delete" | "del", key], [] | ["--prefix"]:
             return {"op": "delete", "prefix" if options else "key": key}
-    raise click.UsageError(f"{text!r} is not an operation, such as set KEY 'A VALUE', get KEY or delete KEY --prefix")
+    raise ValueError("is not an operation, such as set KEY 'A VALUE', get KEY or delete KEY --prefix")
 
 
 def _text(word: str) -> str:
@@ -176,12 +191,13 @@ def _text(word: str) -> str:
     try:
         return str(json.loads(word, strict=False))
     except ValueError:
-        raise click.UsageError(f"{word} has an invalid escape; double the backslash, or use single quotes") from None
+        raise ValueError("has an invalid escape; double the backslash, or use single quotes") from None
 
 
 def _number(word: str) -> int:
+    text = _text(word)
     try:
-        return int(_text(word))
+        return int(text)
     except ValueError:
         raise click.UsageError(f"expected a number, found {word!r}") from None
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
-from raftkv.config.yaml_document import YamlDocument, expand_variables
+from raftkv.config.yaml_document import FileMistake, YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import read_yaml_file
+from raftkv.file_kinds import may_quote, read_yaml_file
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
@@ -70,7 +70,11 @@ def check_file(path: str) -> CheckedFile:
         return CheckedFile(config=None, mistakes=(mistake,))
     if found:
         return CheckedFile(config=None, mistakes=(ConfigurationError(f"{path}: {found}"),))
-    return _check_text(text, path)
+    checked = _check_text(text, path)
+    if checked.mistakes and not may_quote(text, "configuration"):
+        mistake = FileMistake(path, 1, found="no section 'raft'", expected="the configuration of a node")
+        return CheckedFile(config=None, mistakes=(mistake,))
+    return checked
 
 
 def _without_mistakes(checked: CheckedFile, name: str) -> NodeConfig:

@@ -213,7 +213,8 @@ def compose_mapping(data: bytes | str, name: str) -> yaml.MappingNode:
     except (ValueError, OverflowError):  # PyYAML passes the number of an escape to chr() unchecked
         raise FileMistake(name, None, found="an escape beyond Unicode", expected=r"at most \U0010FFFF") from None
     if not isinstance(root, yaml.MappingNode):
-        raise FileMistake(name, 1, found=describe(root), expected="a mapping of settings")
+        found = "text" if isinstance(root, yaml.ScalarNode) else describe(root)  # it may be a key or a token
+        raise FileMistake(name, 1, found=found, expected="a mapping of settings")
     return root
 
 

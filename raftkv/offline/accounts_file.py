@@ -12,7 +12,7 @@ import yaml
 from raftkv.config.setting_kinds import Boolean, Fraction, Integer, InvalidValue, Kind, Size
 from raftkv.config.yaml_document import compose_mapping
 from raftkv.errors import BadRequest, ConfigurationError
-from raftkv.file_kinds import read_yaml_file
+from raftkv.file_kinds import may_quote, read_yaml_file
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
 from raftkv.kvstore.account_documents import namespace_command, role_command, user_command
@@ -46,8 +46,9 @@ def read_accounts_file(
     def warn_at(node: yaml.Node, message: str) -> None:
         warn(f"{path}, line {node.start_mark.line + 1}: {where}{message}")
 
+    data = _read(path)
     try:
-        for section, line, objects in _entries(_root(Path(path))):  # the message uses the last line
+        for section, line, objects in _entries(_root(data, str(path))):  # the message uses the last line
             where = f"{section!r:.80}: "
             if section not in _SECTIONS:
                 raise BadRequest(f"unknown section; expected any of {', '.join(_SECTIONS)}")
@@ -61,7 +62,12 @@ def read_accounts_file(
                     raise BadRequest("password_hash: expected it in quotes, since it has commas")
                 _SECTIONS[section](name, document)
                 found[section][name] = document
-    except BadRequest as mistake:
+    except (BadRequest, ConfigurationError) as mistake:
+        if not may_quote(data, "accounts"):
+            expected = f"a file of accounts with any of {', '.join(_SECTIONS)}"
+            raise ConfigurationError(f"{path}: found no known section, expected {expected}") from None
+        if isinstance(mistake, ConfigurationError):
+            raise
         raise ConfigurationError(f"{path}, line {line + 1}: {where}{mistake}") from None
     return found
 
@@ -94,18 +100,22 @@ def initial_commands(path: str | Path, warn: Callable[[str], object] = lambda _:
     return commands
 
 
-def _root(path: Path) -> yaml.Node | None:
+def _read(path: str | Path) -> bytes:
     try:
         data, found = read_yaml_file(path, "accounts")
     except OSError as error:
         raise ConfigurationError(f"{path}: the accounts file cannot be read: {error.strerror}") from None
     if found:
         raise ConfigurationError(f"{path}: {found}")
+    return data
+
+
+def _root(data: bytes, name: str) -> yaml.Node | None:
     try:
         root: yaml.Node | None = yaml.compose(data, Loader=yaml.SafeLoader)
     except (yaml.YAMLError, RecursionError, ValueError, OverflowError):
         # This corrects spaces or explains the mistake. It comes second, since a key may contain any character.
-        return compose_mapping(data, str(path))
+        return compose_mapping(data, name)
     return root
 
 

@@ -78,7 +78,7 @@ class DashTests(SynchronousTestCase):
 
     def test_configuration(self) -> None:
         """A configuration is read from standard input."""
-        done = CliRunner().invoke(main, ["config", "check", "-"], input="# a node\nnonsense: 1\n")
+        done = CliRunner().invoke(main, ["config", "check", "-"], input="raft: {nodeID: n, dataDir: d}\nnonsense: 1\n")
         self.assertIn("line 2", done.output)
 
     def test_keys(self) -> None:

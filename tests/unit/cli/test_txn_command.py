@@ -8,6 +8,7 @@ from random import Random
 from click import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.cli.failures import Failure
 from raftkv.cli.txn_command import parse_transaction
 
 
@@ -31,6 +32,12 @@ class TransactionTextTests(SynchronousTestCase):
                 },
             )
 
+    def test_json(self) -> None:
+        """A node explains the mistakes in JSON, but gets no malformed text that may be a password."""
+        for text in ("{}", '{"sucess": []}', "{success: [],}"):
+            self.assertEqual(parse_transaction(text.encode()), text)
+        self.assertNotIn("hunter", self.assertRaises(Failure, parse_transaction, b"{hunter2").message)
+
     def test_refused(self) -> None:
         """Text that could be misread is an error."""
         for text, message in {
@@ -38,7 +45,7 @@ class TransactionTextTests(SynchronousTestCase):
             "value(a) >=1": "not a condition",
             "value(a) = two words": "not a condition",
             "mod(a) = x": "expected a number",
-            "\nset a two words": "not an operation",
+            "\nset a two words": "line 2 is not an operation",
             "\nset a 'open": "not an operation",
             "\nset a --ttl": "not an operation",
             '\nset a "C:\\x"': "invalid escape",

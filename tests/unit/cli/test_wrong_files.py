@@ -6,6 +6,7 @@ import bz2
 import gzip
 import lzma
 import shutil
+from contextlib import chdir
 from pathlib import Path
 
 import zstandard
@@ -13,6 +14,8 @@ from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
+from raftkv.config import load_config
+from raftkv.errors import ConfigurationError
 from raftkv.persistence.log_segment import SEGMENT_MAGIC
 from raftkv.snapshot import log_archive, snapshot_format
 from tests.unit.offline.etcd_files import EtcdDatabase
@@ -56,3 +59,71 @@ class WrongFileTests(SynchronousTestCase):
                 done = CliRunner().invoke(main, [*map(str, command)])
                 self.assertEqual((bool(done.exit_code), advice in done.output), (True, True), (command, done.output))
         self.assertFalse((folder / "data").exists())
+
+
+SECRET = "Zq7Zq7Zq7"
+KEY = f"{SECRET:A<43}="
+#: Files of the usual secrets, and passwords that have a meaning in YAML or in a transaction.
+SECRET_FILES = [
+    *(
+        text.encode()
+        for text in (
+            f"k1 {KEY}\n",
+            f"# raft: the keys of the users: all\nk2 {KEY}\nk1 {KEY}\n",
+            f"rkv_{KEY[:-1]}\n",
+            f"-----BEGIN PRIVATE KEY-----\n{KEY}\n-----END PRIVATE KEY-----\n",
+            f'{{"https://127.0.0.1:8080": "rkv_{KEY[:-1]}"}}\n',
+            f"user: ann\npassword: !{SECRET}!x\n",
+            f"auth: {SECRET}\n",
+            *(form.replace("S", SECRET) for form in ("S", "ann:S", "raft:S", "raft:S: x", "S:", "S: x", "S: 1\nS: 2")),
+            *(form.replace("S", SECRET) for form in ("{S}", "[S]", "!S", "!S!x", "*S", "? S", "\nS", '\n"S\\q"')),
+        )
+    ),
+    f"k1 {KEY}\r\n".encode("utf-16"),
+    f"{SECRET}\u00e9".encode("latin-1"),
+]
+
+
+class SecretFileTests(SynchronousTestCase):
+    """A file of secrets in the place of another file."""
+
+    def setUp(self):
+        folder = Path(self.mktemp())
+        folder.mkdir()
+        self.enterContext(chdir(folder))
+
+    def test_not_quoted(self):
+        """Each command reports the mistake without showing the secret."""
+        node = "raft: {nodeID: n1, dataDir: data}\n"
+        Path("node.yaml").write_text(node)
+        Path("closed.yaml").write_text(node + "auth: {initial: secret}")
+        commands = [
+            *("config check secret", "config check secret --json", "config show secret", "config check closed.yaml"),
+            *("certs create secret", "snapshot status secret", "snapshot restore secret --config node.yaml"),
+            *(f"{each} secret -a unix:none" for each in ("auth apply", "import", "txn")),
+        ]
+        quoted = []
+        for content in SECRET_FILES:
+            Path("secret").write_bytes(content)
+            for command in commands:
+                if command.startswith("txn") and content.startswith(b'{"'):
+                    continue  # a node checks valid JSON, and names only the unknown field
+                done = CliRunner().invoke(main, command, catch_exceptions=False)
+                self.assertRegex(done.output, "(?i)error|warning", (command, content))
+                if SECRET[:3] in done.output:
+                    quoted.append(f"{command}: {done.output}")
+        self.assertEqual(quoted, [])
+
+    def test_mistakes_are_quoted(self):
+        """A configuration is recognized although its section is misspelt, missing or malformed."""
+        for text, expected in {
+            "Raft:\n  x: y": "Raft: found an unknown key",
+            "rfat:\n  nodeID: n": "rfat: found an unknown key",
+            "data_dir: d": "did you mean raft.dataDir?",
+            '{"raft":{"logLevel":"loud"}}': "found text 'loud'",
+            "raft:\n\tx: y": "found a tab",
+            "\n": "found no section 'raft', expected the configuration of a node",
+        }.items():
+            for encoding in ("utf-8", "utf-16"):
+                Path("node.yaml").write_text(text, encoding)
+                self.assertIn(expected, str(self.assertRaises(ConfigurationError, load_config, "node.yaml")))

@@ -64,7 +64,8 @@ class AccountsFileTests(SynchronousTestCase):
     def test_mistakes(self) -> None:
         """A mistake is reported with its place, and without a password or hash."""
         for text, expected in {
-            "user: {}": "line 1: 'user': unknown section",
+            "user: {}": "no known section, expected a file of accounts with any of namespaces, roles, users",
+            "roles: {}\nuser: {}": "line 2: 'user': unknown section",
             "users: [a]": "users: expected a map",
             "users:\n  a:\n  a:": "'a' is in the lines 2 and 3",
             "users:\n  a:\n  b/b:": "line 3: users.b/b: name: expected",
