@@ -42,7 +42,7 @@ class PageTests(CommandTestCase):
         process.terminate()
         self.assertEqual(process.wait(60), 0)
 
-        first, *commands = commands_of(PAGE.read_text().splitlines())
+        first, *commands = commands_of(PAGE.read_text().partition("## Certificates")[0].splitlines())
         _, addresses = self.start_cluster(*first.text.split()[1:])
         check_transcript(self, commands, addresses)
 
