@@ -24,7 +24,7 @@ from raftkv.dialing.socket_race import connect_socket
 from raftkv.errors import ConfigurationError
 from raftkv.tls import ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
-from raftkv.transport.certificate_files import expires_soon, member_name, names_of, read_certificates
+from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
 
 _FOLDER: Final = Path("certs")
 _LOCAL_FOLDER: Final = Path("raftkv-data/certs")  # of "raftkv cluster --tls"
@@ -38,6 +38,7 @@ class _Report:
 
     certificates: Sequence[Mapping[str, Any]]
     advice: str = ""
+    warning: str = ""
 
 
 @click.group()
@@ -62,7 +63,8 @@ def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
         except OSError as error:
             raise Failure(f"{error.filename or folder}: {error.strerror}", "failed") from None
         if as_json:
-            click.echo(json_line({"certificates": report.certificates}), nl=False)
+            warnings = {"warnings": [report.warning]} if report.warning else {}
+            click.echo(json_line({"certificates": report.certificates, **warnings}), nl=False)
             return
         rows = [
             (each["source"], each["state"], each["expires"][:10], each["issuer"], " ".join(each["names"]) or None)
@@ -72,6 +74,8 @@ def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
             print_table(("certificate", "state", "expires", "issuer", "names"), rows)
         if report.advice:
             click.echo(report.advice)
+        if report.warning:
+            click.echo(f"warning: {report.warning}", err=True)
 
     kind = click.Path(file_okay=False, path_type=Path)
     option = click.option(
@@ -145,10 +149,16 @@ def user(folder: CertificateFolder, name: str) -> _Report:
 )
 @_folder_command
 def renew(folder: CertificateFolder, days: int) -> _Report:
-    """Renew the certificates that expire soon."""
+    """Renew the certificates of nodes and users that expire soon. Warn if the CA expires within a year."""
     found = [_describe_file(folder, path, "renewed") for path in folder.renew(within_days=days)]
-    nothing = f"No certificate expires within {counted(days, 'day')}."
-    return _Report(found, f"Copy them to their nodes and users; {_COPY}." if found else nothing)
+    warning = ""
+    if end := folder.early_end():
+        warning = (
+            f"the CA {folder.authority_path} {'expires' if folder.now < end else 'expired'} on {date_text(end)}, "
+            "and all its certificates with it; see 'Replace the CA' in the manual"
+        )
+    nothing = f"No {'other ' if warning else ''}certificate expires within {counted(days, 'day')}."
+    return _Report(found, f"Copy them to their nodes and users; {_COPY}." if found else nothing, warning)
 
 
 @certs.command()

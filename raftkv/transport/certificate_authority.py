@@ -124,6 +124,11 @@ class CertificateFolder:
                 renewed.append(path)
         return renewed
 
+    def early_end(self) -> datetime | None:
+        """Return the expiry of the CA if a certificate that it issues today would outlast it."""
+        end = self._authority()[0].not_valid_after_utc
+        return end if end < self.now + _LIFE else None
+
     def revoke(self, name: str) -> list[x509.Certificate]:
         """Revoke all certificates of a node or user, copy the list to the nodes' folders, and return them.
 

@@ -92,6 +92,30 @@ class CertsTests(SynchronousTestCase):
         self.certs("revoke", "system:Apiserver")
         self.assertEqual(self.column("state", "show"), ["valid", "valid", "revoked"])
 
+    def create_authority(self, *, days_left: int) -> None:
+        """Create an old CA in a new folder, and a new certificate for a node."""
+        self.folder = Path(self.mktemp())
+        CertificateFolder(self.folder, now=datetime.now(UTC) - timedelta(days=3652 - days_left)).create_authority()
+        self.certs("create", "a=")
+
+    def test_renew_names_ending_authority(self) -> None:
+        """A CA that ends within a year is named, whether certificates are renewed or not."""
+        for days_left, verb in ((364, "expires"), (20, "expires"), (-1, "expired")):
+            self.create_authority(days_left=days_left)
+            warning = f"the CA {self.folder / 'ca.crt'} {verb} on "
+            done = self.certs("renew")
+            self.assertIn(warning, done.stderr)
+            self.assertEqual(done.stdout, "No other certificate expires within 60 days.\n")
+            document = json.loads(self.certs("renew", "--days", "366", "--json").stdout)
+            self.assertIn(warning, document["warnings"][0])
+            self.assertEqual([each["state"] for each in document["certificates"]], ["renewed"])
+
+    def test_renew_with_lasting_authority(self) -> None:
+        """A CA that outlasts a new certificate causes no warning."""
+        self.create_authority(days_left=366)
+        self.assertEqual(self.certs("renew").output, "No certificate expires within 60 days.\n")
+        self.assertEqual(list(json.loads(self.certs("renew", "--days", "9999", "--json").stdout)), ["certificates"])
+
     def test_renew_and_revoke(self) -> None:
         """Only due certificates that are not revoked are renewed; a revocation includes those before a renewal."""
         past = CertificateFolder(self.folder, now=datetime.now(UTC) - timedelta(days=310))
