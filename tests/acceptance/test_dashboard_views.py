@@ -198,6 +198,63 @@ class ViewTests(DashboardTestCase):
         self.administer("PUT", "/v1/auth/users/bob", {"roles": []})
         self.see("Your account")
 
+    def test_mistyped_boolean(self) -> None:
+        """A boolean is JSON, so an edit that makes it invalid is saved only after a question."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        node.set("dark", "true")
+        browser = self.open(node)
+        browser.run("location.hash = 'keys/dark'")
+        self.click("Edit")
+        self.fill("Value", "false")
+        self.click("Save")
+        self.see("5 bytes", "Revision 1")
+        self.click("Edit")
+        self.fill("Value", "True")
+        self.click("Save")
+        self.see("Save invalid JSON?")
+        (self.folder / "question.png").write_bytes(browser.picture())
+        self.assertEqual(node.get("dark"), "false")
+        self.click("Save anyway")
+        self.see("4 bytes", "Revision 2")
+        self.click("Edit")
+        self.fill("Value", "any text")
+        self.click("Save")
+        self.see("8 bytes")
+
+    def test_deleted_key(self) -> None:
+        """The page of a deleted key names the command for its values, also after the key was created again."""
+        node = self.closed_node()
+        self.administer("PUT", "/v1/namespaces/shop", {})
+        self.administer("POST", "/set", {"key": "dark", "value": "true"})
+        self.administer("DELETE", "/v1/kv/dark")
+        browser = self.open(node)
+        self.log_in("alice")
+        self.see("alice")
+        browser.run("location.hash = 'keys/dark'")
+        self.see("This key does not exist", "run raftkv history KEY.")
+        (self.folder / "deleted.png").write_bytes(browser.picture())
+        self.administer("POST", "/set", {"key": "dark", "value": "false"})
+        self.see("The key was created at revision 3.", "run raftkv history KEY.")
+        (self.folder / "created.png").write_bytes(browser.picture())
+        browser.run("location.hash = 'keys@shop/dark'")
+        self.see("run raftkv history KEY --namespace shop.")
+
+    def test_own_locks(self) -> None:
+        """A role with the right to some locks sees them, although it cannot list all locks."""
+        node = self.closed_node()
+        self.administer("PUT", "/v1/auth/roles/shop", {"grants": [{"prefix": "shop/", "rights": ["lock"]}]})
+        self.administer("PUT", "/v1/auth/users/shop", {"roles": ["shop"], "password": PASSWORD})
+        for name in ("shop/stock", "other/stock"):
+            self.administer("POST", f"/v1/locks/{name}", {"ttl": 600})
+        browser = self.open(node)
+        self.log_in("shop")
+        self.click("Locks")
+        self.see("shop/stock")
+        self.assertNotIn("other/stock", self.text())
+        self.assertEqual(browser.run("fetch('v1/locks').then(({status}) => status)"), 403)
+
     def test_closed_cluster_without_leader(self) -> None:
         """Status and metrics stay available to a user who has logged in, however old the node's accounts are."""
         node, *others = self.make_cluster(tls=True, electionTimeout=2, auth={"maxStaleness": 5})

@@ -1,6 +1,6 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
-import { linkTo } from "./address.js";
+import { DEFAULT_NAMESPACE, linkTo, place as currentPlace } from "./address.js";
 import { deleteKey, putKey, readAuthor, readKey, readLease, watch } from "./api.js";
 import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
@@ -13,6 +13,7 @@ const SHOWN_CHARACTERS = 20_000;
 const COLOURED_CHARACTERS = 100_000; // an element for each word of a megabyte would block the page for seconds
 const SHOWN_BYTES = 2048;
 const VERSIONS_AT_ONCE = 10;
+const JSON_BOOLEAN = /^\s*(true|false)\s*$/;
 
 const coloured = (json) => [
   jsonParts(json.slice(0, COLOURED_CHARACTERS)).map(([text, kind]) => (kind ? html`<span class="json-${kind}">${text}</span>` : text)),
@@ -88,7 +89,8 @@ function KeyForm({ name, record, base, onDone, children }) {
   const [state, setState] = useState({});
   const submit = async (event) => {
     event.preventDefault();
-    const mistake = file === null && !editor.isBase64 && indentedJson(editor.text) && jsonMistake(value);
+    const wasJson = JSON_BOOLEAN.test(editor.text) || indentedJson(editor.text); // digits may be any text, such as a version
+    const mistake = file === null && !editor.isBase64 && wasJson && jsonMistake(value);
     if (mistake && !(await ask("Save invalid JSON?", `The value was JSON, and programs may fail to read it now: ${mistake}`, "Save anyway"))) return;
     setState({ isBusy: true });
     const content = file !== null ? { value_base64: file } : editor.stored(value);
@@ -195,6 +197,13 @@ function Version({ version, later, mayAudit, onRestore }) {
   `;
 }
 
+/** How to find the values before a delete. The command lacks the key's name, which a shell could take for more commands. */
+function DeletedValues() {
+  const { namespace } = currentPlace();
+  const command = `raftkv history KEY${namespace === DEFAULT_NAMESPACE ? "" : ` --namespace ${namespace}`}`;
+  return html`<p class="note">To see values from before a delete, run <code>${command}</code>.</p>`;
+}
+
 /** Earlier values of a key, read one after the other from the newest. */
 function History({ record, mayAudit, onRestore }) {
   const [versions, setVersions] = useState([]);
@@ -231,6 +240,7 @@ function History({ record, mayAudit, onRestore }) {
     </ol>`}
     <${Failure} error=${error} />
     ${end ? html`<p class="note">${end}</p>` : html`<button type="button" onClick=${more}>Show earlier values</button>`}
+    ${(versions.at(-1) ?? record).version === 1 && html`<${DeletedValues} />`}
   `;
 }
 
@@ -265,6 +275,7 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
     return html`
       ${title}
       <p>This key does not exist, or was deleted.</p>
+      <${DeletedValues} />
       ${mayWrite && html`<button type="button" onClick=${() => setDraft({ record: { value: "" }, base: 0 })}>Create it</button>`}
     `;
   const edit = (from) => setDraft({ record: { ...from, lease: record.lease }, base: record.mod_revision });
