@@ -3,7 +3,6 @@
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
-from periodic_async import every
 
 from raftkv.client.aio import KVClient
 
@@ -13,7 +12,7 @@ async def lifespan(app):
     async def send_mail(leadership):
         await client.increment("shop/mails", lock=leadership)
 
-    async with KVClient.from_env() as client, every(3600, client, "shop/mailer", send_mail):
+    async with KVClient.from_env() as client, client.election("shop/mailer").every(3600, send_mail):
         yield
 
 

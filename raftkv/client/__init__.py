@@ -1,7 +1,7 @@
 """Clients of a cluster.
 
-- :class:`KVClient`: for Twisted, over HTTP; every call returns a Deferred. The classes of its objects, such as
-  ``Lock`` and ``Leadership``, are here too.
+- :class:`KVClient`: for Twisted, over HTTP; a call that sends a request returns a Deferred. The classes of its
+  objects, such as ``Lock`` and ``Leadership``, are here too.
 - :class:`raftkv.client.aio.KVClient`: the same for asyncio. :class:`raftkv.client.sync.KVClient`: the same, blocking.
 - :class:`NativeClient`: for Twisted, over the RPC port. It is faster, and has calls for keys, ranges, transactions and
   leases.
@@ -110,6 +110,7 @@ if TYPE_CHECKING:
         Leaders,
         Leadership,
         Lease,
+        LiveSettings,
         Lock,
         Pages,
         Registration,
@@ -157,6 +158,7 @@ __all__ = [
     "Lease",
     "LeaseInfo",
     "LeaseNotFound",
+    "LiveSettings",
     "Lock",
     "LockHeld",
     "LockInfo",

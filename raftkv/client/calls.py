@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from random import Random
-from typing import Any
+from typing import Any, TypeVar
 
 from raftkv.client import operations
 from raftkv.client.key_calls import KeyCalls, page_limit
@@ -32,6 +32,7 @@ from raftkv.client.programs.iteration import ItemIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
 from raftkv.client.programs.semaphore_program import SemaphoreProgram, read_semaphore
+from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.results import (
@@ -49,6 +50,8 @@ from raftkv.client.validation import (
     checked_fence,
     service_instance,
 )
+
+T = TypeVar("T")
 
 
 class Calls(KeyCalls):
@@ -169,6 +172,20 @@ class Calls(KeyCalls):
             self._engine, prefix, max_stale=max_stale, timeout=timeout, start_within=start_within, fallback=fallback
         )
 
+    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> SettingsProgram[T]:
+        """Make typed settings that follow the keys with a prefix, during a ``with`` block or after ``start()``.
+
+        ``settings("shop/", Settings).current.page_size`` is the value of ``shop/page_size``, or else the field's
+        default. An invalid value is logged and ignored.
+
+        :param model: a dataclass, or a model of pydantic 2. Each field needs a default that is safe at any time. Its
+            validators run in the client's thread or event loop, so they must not wait or use the client.
+        :param start_within: the longest wait of the start, in seconds. If no node has responded by then, or the client
+            is refused, the settings start with their defaults, and catch up later. ``None``: the start fails instead.
+        :raises TypeError: a field has no default, or that of a dataclass has a type that JSON lacks.
+        """
+        return SettingsProgram(self._engine, prefix, model, start_within=start_within)
+
     # -- leases that are kept alive ------------------------------------------------------------------------------------
 
     def lease(self, ttl: float, *, timeout: float | None = None) -> LeaseProgram:
@@ -192,7 +209,7 @@ class Calls(KeyCalls):
 
         The key has its own lease. If it disappears during the block, for instance because the cluster was unreachable
         for longer than ``ttl``, it is set again. A value that another program has set since is not replaced, and not
-        deleted at the end.
+        deleted at the end. Without a block, call ``start()`` of the result, and later ``stop()``.
 
         :param ttl: seconds after which the key is deleted if this program stops.
         :param timeout: seconds for each of the calls; ``None``: the client's.

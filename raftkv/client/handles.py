@@ -13,6 +13,7 @@ import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
+from datetime import time, timedelta
 from functools import partial, update_wrapper
 from random import Random
 from threading import get_ident
@@ -32,6 +33,8 @@ from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseKeeper, LeaseProgram
 from raftkv.client.programs.lock_program import CampaignProgram, ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.programs.periodic_program import PeriodicProgram, Schedule
+from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.record_mapping import CacheSnapshot, RecordMapping
 from raftkv.client.reporting import ClientCounters, WriteLine, write_to_logging
@@ -218,6 +221,35 @@ class CacheHandle(RecordMapping, Handle[CacheProgram]):
             self._program.stop()
 
 
+class SettingsHandle(Handle[SettingsProgram[T]]):
+    """The part of typed settings that does not wait."""
+
+    _operation_prefix = "settings."
+
+    def __init__(self, engine: Any, program: SettingsProgram[T]) -> None:
+        super().__init__(engine, program)
+        self._cancel_warning = warn_unless_started(self, "settings")
+
+    @property
+    def current(self) -> T:
+        """The latest valid settings: the same object until they change. This sends no request."""
+        return self._program.read().current
+
+    @property
+    def ignored(self) -> dict[str, str]:
+        """The reason for each key that does not apply, by the key without the prefix. A reason can show the value."""
+        return dict(self._program.read().ignored)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the settings follow the cluster, as for a cache. Ignored keys do not affect it."""
+        return self._program.is_current
+
+    def __del__(self) -> None:
+        if hasattr(self, "_program"):
+            self._program.stop()
+
+
 class LeaseHandle(Handle[LeaseProgram]):
     """The part of a lease that does not wait. A call that takes a lease also accepts this object."""
 
@@ -300,11 +332,11 @@ class LeadershipHandle(LockHandle):
 class CandidateHandle(Handle[CandidateProgram]):
     """The part of a candidate that does not wait."""
 
-    _operation_prefix = "run."
-
-    def __init__(self, engine: Any, program: CandidateProgram) -> None:
+    def __init__(self, engine: Any, program: CandidateProgram, verb: str = "run") -> None:
+        """:param verb: the method that returns it."""
         super().__init__(engine, program)
-        self._cancel_warning = warn_unless_started(self, "run")
+        self._operation_prefix = f"{verb}."
+        self._cancel_warning = warn_unless_started(self, verb)
 
     @property
     def is_leader(self) -> bool:
@@ -328,21 +360,30 @@ class ElectionHandle(Handle[ElectionProgram]):
     def _lead(
         self, work: Callable[[Any], Awaitable[T] | T], value: str | bytes | None, **options: Any
     ) -> LeadProgram[T]:
-        return self._leading(work, self._campaigning(value, **options), persists=False)
+        return self._leading(work, self._campaigning(value, **options), "lead")
 
-    def _run(self, work: Callable[[Any], object], value: str | bytes | None, **options: Any) -> CandidateProgram:
+    def _run(
+        self, work: Callable[[Any], object], value: str | bytes | None, verb: str = "run", **options: Any
+    ) -> CandidateProgram:
         campaign = self._campaigning(value, **options)
         if not callable(work):
             raise TypeError(f"work: found {work!r}, expected a function that takes the leadership")
         campaign()  # raises here if an argument is invalid
-        return CandidateProgram(self._engine, lambda: self._leading(work, campaign, persists=True))
+        return CandidateProgram(self._engine, lambda: self._leading(work, campaign, verb))
+
+    def _periodic(
+        self, period: float | timedelta, job: Callable[[Any], object], at: time | None
+    ) -> Callable[[LeadershipHandle], Awaitable[None]]:
+        """Return the coroutine function that ``every`` runs in each term."""
+        program = PeriodicProgram(self._engine, self._program.name, Schedule(period, at), job)
+        return lambda leadership: program.serve(leadership, leadership._program)
 
     def _leading(
-        self, work: Callable[[Any], Awaitable[T] | T], campaign: Callable[[], CampaignProgram], *, persists: bool
+        self, work: Callable[[Any], Awaitable[T] | T], campaign: Callable[[], CampaignProgram], verb: str
     ) -> LeadProgram[T]:
-        what = f"{'run' if persists else 'lead'}() of the election {self._program.name.decode()!r}"
+        what = f"{verb}() of the election {self._program.name.decode()!r}"
         return LeadProgram(
-            self._engine, what, work, campaign=campaign, leadership=self._leadership_class, persists=persists
+            self._engine, what, work, campaign=campaign, leadership=self._leadership_class, persists=verb != "lead"
         )
 
 

@@ -159,6 +159,14 @@ class Reporter:
         message += "the leadership ends anyway" if gives_up else "the client waits for it"
         self._write(message, is_warning=True, what=what, duration_seconds=seconds)
 
+    def suspended(self, what: str, reason: str) -> None:
+        """Report a periodic job whose key prevents its runs. The caller does so once for each value."""
+        self._write("{what} does not run while {reason}", is_warning=True, what=what, reason=reason)
+
+    def ignored(self, key: str, reason: str) -> None:
+        """Report a setting that does not apply. The caller does so once for each value."""
+        self._write("the setting {key} is ignored: {reason}", is_warning=True, key=repr(key), reason=reason)
+
     def warn(self, now: float, message: str, **fields: object) -> None:
         """Report a problem that no caller receives as an error, at most once a minute."""
         self._log(now, message, 1, is_warning=True, **fields)
@@ -167,7 +175,7 @@ class Reporter:
         """Report that the client's addresses lead to several clusters."""
         self._write("{reason}", is_warning=True, reason=reason)
 
-    def callback_failed(self, what: str, error: Exception) -> None:
+    def callback_failed(self, what: str, error: BaseException) -> None:
         """Report an exception of a function that the user's program has registered."""
         self._write("{what} failed", error=error, what=what)
 

@@ -18,14 +18,16 @@ _IN_BLOCK: Final = "use it in a 'with' block"
 _ADVICE: Final = {
     "cache": f"{_IN_BLOCK}, or call its start()",
     "campaign": f"{_IN_BLOCK}, or call its campaign()",
+    "every": f"{_IN_BLOCK}, or call its start()",
     "export_lines": "iterate over it",
     "lease": f"{_IN_BLOCK}, or call its start()",
     "lock": f"{_IN_BLOCK}, or call its acquire()",
     "observe": "iterate over it",
-    "register": _IN_BLOCK,
-    "register_service": _IN_BLOCK,
+    "register": f"{_IN_BLOCK}, or call its start()",
+    "register_service": f"{_IN_BLOCK}, or call its start()",
     "run": f"{_IN_BLOCK}, or call its start()",
     "semaphore": f"{_IN_BLOCK}, or call its acquire()",
+    "settings": f"{_IN_BLOCK}, or call its start()",
     "watch": "iterate over it",
 }
 

@@ -66,11 +66,11 @@ def log_increments(client_class):
     logging.info("job loaded")
 """,
     "observed_job": """
-import fastapi_job, periodic_async
 from fastapi_job import KVClient, app
 from logged_calls import log_increments
+from raftkv.client.aio import Election
 
-fastapi_job.every = lambda seconds, *others: periodic_async.every(1, *others)
+Election.every = lambda self, period, job, every=Election.every: every(self, 1, job)
 log_increments(KVClient)
 """,
     "observed_timer": f"""
@@ -99,15 +99,15 @@ with KVClient.from_env() as client:
     client.election("shop/saver").lead(work, "")
 """,
     "service": """
-import logging, signal, sys, time, logged
+import dataclasses, logging, signal, sys, time, logged
 from service_discovery import announce
-from typed_settings import follow_settings
 from raftkv.client.sync import KVClient
 
+client, Settings = KVClient.from_env(), dataclasses.make_dataclass("Settings", [("page_size", int, 20)])
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-with KVClient.from_env() as client, follow_settings(client) as settings, announce(client, "shop", sys.argv[1]):
+with client, client.settings("shop/settings/", Settings) as settings, announce(client, "shop", sys.argv[1]):
     while True:
-        logging.info("page size %d", settings().page_size)
+        logging.info("page size %d", settings.current.page_size)
         time.sleep(0.5)
 """,
 }

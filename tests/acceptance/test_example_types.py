@@ -18,6 +18,28 @@ _SKETCHES = ("architecture.md",)  # pages whose code is not meant to run
 _FRAMEWORKS = ("celery-types", "django-stubs", "fastapi")
 #: The reader's own module, which the hooks for gunicorn import.
 _JOBS = "from raftkv.client.sync import KVClient\nmailer = KVClient.from_env().election('mailer').run(print)\n"
+#: Each flavour's settings have the type of their class.
+_INFERRED = """
+from dataclasses import dataclass
+from typing import assert_type
+
+import raftkv.client
+from raftkv.client import aio, sync
+
+@dataclass
+class Settings:
+    size: int = 20
+
+async def read(blocking: sync.KVClient, asynchronous: aio.KVClient, twisted: raftkv.client.KVClient) -> None:
+    assert_type(blocking.settings("", Settings).start().current.size, int)
+    assert_type((await asynchronous.settings("", Settings).start()).current.size, int)
+    assert_type((await twisted.settings("", Settings).start()).current.size, int)
+    with blocking.settings("", Settings) as first:
+        assert_type(first, sync.LiveSettings[Settings])
+    async with asynchronous.settings("", Settings) as second, twisted.settings("", Settings) as third:
+        assert_type(second, aio.LiveSettings[Settings])
+        assert_type(third, raftkv.client.LiveSettings[Settings])
+"""
 
 
 def code_of(page: str) -> str:
@@ -37,6 +59,7 @@ class ExampleTypeTests(SynchronousTestCase):
             if page.name not in _SKETCHES and (code := code_of(page.read_text())).strip():
                 (examples / f"page_{page.stem.replace('-', '_')}.py").write_text(code)
         (examples / "jobs.py").write_text(_JOBS)
+        (examples / "inferred.py").write_text(_INFERRED)
         self.assertIn("client.transaction(", (examples / "page_python_client.py").read_text())
         packages = str(folder / "packages")
         pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", packages]

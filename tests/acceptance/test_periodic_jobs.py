@@ -1,4 +1,4 @@
-"""Runs the manual's recipes for an hourly job in real servers, with a shorter period."""
+"""Runs ``every`` in real servers, in each place that the manual names."""
 
 from __future__ import annotations
 
@@ -21,13 +21,12 @@ _PATIENCE_SECONDS = 120
 _MODULES = {
     "jobs": """
 import logging, os, logged
-from periodic import every
 from raftkv.client.sync import KVClient
 
 def report(leadership):
     logging.info("report completed by the first version")
 
-job = every(int(os.environ["PERIOD"]), KVClient.from_env(), "shop/report", report)
+job = KVClient.from_env().election("shop/report").every(int(os.environ["PERIOD"]), report)
 mailer = job
 """,
     "hooks": blocks("examples.md", "Where to start and stop", "python")[0],
@@ -37,25 +36,16 @@ def application(request, start):
     return []
 """,
     "asyncio_site": """
-import asyncio, contextlib, logging, os, logged
+import contextlib, logging, os, logged
 from fastapi import FastAPI
-from periodic_async import every
 from raftkv.client.aio import KVClient
-
-class ObservedClient(KVClient):
-    async def set(self, *arguments, **options):
-        try:
-            return await super().set(*arguments, **options)
-        except asyncio.CancelledError:
-            logging.info("cancelled while storing")
-            raise
 
 async def report(leadership):
     logging.info("report completed")
 
 @contextlib.asynccontextmanager
 async def lifespan(app):
-    async with ObservedClient.from_env() as client, every(int(os.environ["PERIOD"]), client, "shop/report", report):
+    async with KVClient.from_env() as client, client.election("shop/report").every(int(os.environ["PERIOD"]), report):
         yield
 
 app = FastAPI(lifespan=lifespan)
@@ -110,14 +100,13 @@ with job:
 """,
     "twisted_script": """
 import logging, os, logged
-from periodic_async import every
 from raftkv.client import KVClient
 from twisted.internet import reactor
 
 async def report(leadership):
     logging.info("report completed")
 
-job = every(int(os.environ["PERIOD"]), KVClient.from_env(), "shop/report", report)
+job = KVClient.from_env().election("shop/report").every(int(os.environ["PERIOD"]), report)
 reactor.callWhenRunning(job.start)
 reactor.addSystemEventTrigger("before", "shutdown", job.stop)
 reactor.run()
@@ -157,11 +146,11 @@ class RateTests(JobTestCase):
     period_seconds = PERIOD_SECONDS
 
     def test_blocking(self) -> None:
-        """The blocking recipe completes one run in each period."""
+        """The blocking client completes one run in each period."""
         self.check_rate("-c", "hooks.py", "plain_site")
 
     def test_asyncio(self) -> None:
-        """The recipe for asyncio completes one run in each period."""
+        """The client for asyncio completes one run in each period."""
         # Forked workers, since those of uvicorn's own supervisor can need more than a period to start.
         self.check_rate("--preload", "-k", "uvicorn.workers.UvicornWorker", "asyncio_site:app")
 
@@ -183,8 +172,7 @@ class RateTests(JobTestCase):
         starts = [float(text) for text in self.values(KEY, first_revision)]
         self.assertEqual(starts, [starts[0] + number * PERIOD_SECONDS for number in range(len(starts))])
         runs = len(self.program.events("report completed"))
-        repeats = len(self.program.events("cancelled while storing"))  # which the manual allows
-        self.assertIn(runs - len(starts), range(repeats + 1), self.program.log())
+        self.assertEqual(runs, len(starts) - 1, self.program.log())  # the first period has none
         terms = len(self.values(f"elections/{KEY}", first_revision))
         print(f"\n      {runs} runs in {len(starts)} periods, with {terms} leaders ", end="")
         self.assertGreater(terms, len(starts), "the workers were not replaced often enough")
@@ -255,5 +243,5 @@ class PlaceTests(JobTestCase):
         self.check("script")
 
     def test_twisted(self) -> None:
-        """The recipe for asyncio also works with Twisted's client."""
+        """Twisted's system events start and stop the job."""
         self.check("twisted_script")

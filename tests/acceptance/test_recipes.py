@@ -18,9 +18,10 @@ from typing import Any
 
 from tests.acceptance.example_programs import Site
 from tests.acceptance.shop_account import ShopTestCase
-from tests.functional.processes import ROOT, environment
+from tests.functional.processes import ROOT, TWISTD, environment
 
 EXAMPLES = ROOT / "docs" / "examples"
+RELEASED = ROOT / "tests" / "support" / "recipes_0_7_1"  # users have copies of these
 # Evaluates each line of its input, and prints the result. An exception ends it, through the blocks that it has entered.
 CALLER = """
 import asyncio, contextlib, sys, raftkv.client.sync
@@ -74,11 +75,11 @@ def next_working(callers: list[Caller]) -> Caller:
 
 
 class RecipeTests(ShopTestCase):
-    """One test for each file of ``docs/examples``, and for each recipe within a page."""
+    """One test for each file of ``docs/examples``, each recipe within a page, and each that 0.7.1 had."""
 
     def processes(self, *command: str) -> list[Caller]:
         options = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        variables = environment(self.variables, first_path=str(EXAMPLES))
+        variables = environment(self.variables, first_path=f"{EXAMPLES}:{RELEASED}")
         callers = [Caller(command, env=variables, bufsize=0, start_new_session=True, **options) for _ in range(3)]
         for caller in callers:
             self.addCleanup(caller.__exit__, None, None, None)
@@ -88,7 +89,9 @@ class RecipeTests(ShopTestCase):
     def start(self, *lines: str, then: str = "") -> list[Caller]:
         """Start three callers of the example that the test is named after."""
         name = self._testMethodName.removeprefix("test_")
-        imports = [f"from {name} import *"] if (EXAMPLES / f"{name}.py").exists() else []
+        imports = (
+            [f"from {name} import *"] if any((each / f"{name}.py").exists() for each in (EXAMPLES, RELEASED)) else []
+        )
         callers = self.processes(sys.executable, "-Bc", CALLER, "\n".join([*imports, *lines]))
         for caller in callers if then else ():
             caller.send(then)
@@ -147,6 +150,48 @@ class RecipeTests(ShopTestCase):
         )
         self.complete_in_turn(callers)
 
+    def test_every(self) -> None:
+        """The run of a killed process is repeated. That of the next one fails, and is not."""
+        self.client.set("shop/report", "0")
+        job = "client.election('shop/report').every(10**9, lambda leadership: step())"
+        callers = self.start("import threading", f"with {job}: threading.Event().wait()")
+        next_working(callers).kill()
+        second = next_working(callers)
+        second.send("1 / 0")
+        self.wait_until(lambda: self.client.get("shop/report") != "0", "the run to be stored", 120)
+        second.kill()
+        election = self.client.election("shop/report")
+        self.wait_until(lambda: (info := election.info()).leader and not info.candidates, "the third to lead", 120)
+        self.assertEqual(select.select([callers[0].stdout], [], [], 3)[0], [])
+        self.assertIn('"error": "ZeroDivisionError"', self.client.get("shop/report.last-run"))
+
+    def test_shop_service(self) -> None:
+        """Under twistd, the service registers, runs its job once with the settings, and cleans up at its stop."""
+        self.client.put_many({"shop/settings/batch_size": "7", "shop/mailer": "0"})
+        began = time.time()
+        services = self.processes(*TWISTD, "--pidfile=", "-ny", str(EXAMPLES / "shop.tac"))
+        election = self.client.election("shop/mailer")
+        self.wait_until(lambda: election.info().candidates == 2 and self.client.get("shop/mails"), "the run", 120)
+        self.assertEqual(self.client.count(prefix="services/shop/"), 3)
+        for service in services:
+            service.terminate()
+            self.assertNotIn(b"Traceback", service.communicate(timeout=120)[0])
+        hours = int(time.time() // 3600 - began // 3600)
+        self.assertIn(self.client.get("shop/mails"), ["7", "14"][: hours + 1])
+        self.assertEqual((self.client.count(prefix="services/shop/"), election.info().leader), (0, None))
+
+    def test_fastapi_settings(self) -> None:
+        """Each server follows the setting, and keeps it after a value that the model refuses."""
+        callers = self.start(
+            "run, life = enter(asyncio.Runner()).run, app.router.lifespan_context(app)",
+            "run(life.__aenter__())",
+            "blocks.callback(lambda: run(life.__aexit__(None, None, None)))",
+        )
+        self.client.set("shop/settings/page_size", "50")
+        last = self.survivor(callers, "run(page_size())", 50)
+        self.client.set("shop/settings/page_size", "501")
+        self.wait_for_result(last, "run(page_size()), list(app.state.settings.ignored)", (50, ["page_size"]))
+
     def test_cron(self) -> None:
         """The shell script starts its job once, also if that run fails or is killed. It reports only real errors."""
         (script,) = re.findall(r"^output=.*?^esac$", (ROOT / "docs/examples.md").read_text(), re.MULTILINE | re.DOTALL)
@@ -184,7 +229,8 @@ class RecipeTests(ShopTestCase):
         """The job runs during the lifespan, whose end resigns."""
         callers = self.start("run, life = enter(asyncio.Runner()).run, app.router.lifespan_context(app)")
         for caller in callers:
-            self.client.delete_prefix("shop/mail")  # the counter, and the time of the last run
+            self.client.delete("shop/mails")
+            self.client.set("shop/mailer", "0")
             caller.ask("run(life.__aenter__())")
             self.wait_for_result(caller, "run(asyncio.sleep(0.1)) or bool(client.get('shop/mails'))", True)
             caller.ask("run(life.__aexit__(None, None, None))")

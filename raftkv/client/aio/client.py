@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from datetime import time, timedelta
 from types import FunctionType, MethodType, TracebackType
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
@@ -20,6 +21,7 @@ from raftkv.client.handles import (
     LeadershipHandle,
     LeaseHandle,
     LockHandle,
+    SettingsHandle,
     WatchHandle,
     documented,
     returns,
@@ -30,6 +32,7 @@ from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.reporting import write_to_logging
 from raftkv.client.results import Record
@@ -39,8 +42,8 @@ S = TypeVar("S", bound=Handle[Any])
 T = TypeVar("T")
 
 _PLAIN_FUNCTION: Final = (
-    "run() got {what}, which is not a coroutine function, and calls it in the event loop. If it blocks, the whole loop "
-    "stops and the leadership expires. Write 'async def', or use raftkv.client.sync.KVClient for a blocking job"
+    "{verb}() got {what}, which is not a coroutine function, and calls it in the event loop. If it blocks, the whole "
+    "loop stops and the leadership expires. Write 'async def', or use raftkv.client.sync.KVClient for a blocking job"
 )
 
 
@@ -65,6 +68,15 @@ def coroutine_self(
         return self
 
     return documented(call, method, "Self")
+
+
+def _warn_if_plain(work: Callable[..., object], verb: str) -> None:
+    # Lambdas, partials and other objects usually return a coroutine. isinstance() would take a mock for its spec.
+    function = work.__func__ if type(work) is MethodType else work
+    if type(function) is FunctionType and function.__name__ != "<lambda>":
+        inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
+        if not inspect.iscoroutinefunction(inner):
+            write_to_logging(_PLAIN_FUNCTION, is_warning=True, verb=verb, what=function.__qualname__)
 
 
 class _Iterator(Generic[T]):
@@ -112,6 +124,19 @@ class Cache(CacheHandle):
     __aexit__ = coroutine(CacheProgram.leave)
 
 
+class LiveSettings(SettingsHandle[T]):
+    """Typed settings, which are kept current during an ``async with`` block, or after :meth:`start`.
+
+    They end like a :class:`Cache`, and behave like one in the child of a fork.
+    """
+
+    start = coroutine_self(SettingsProgram.start)
+    close = coroutine(SettingsProgram.close)
+    wait_for = coroutine(SettingsProgram.wait_for)
+    __aenter__ = coroutine_self(SettingsProgram.start)
+    __aexit__ = coroutine(SettingsProgram.leave)
+
+
 class Lease(LeaseHandle):
     """A lease that is kept alive during an ``async with`` block, and revoked at its end.
 
@@ -126,8 +151,10 @@ class Lease(LeaseHandle):
 
 
 class Registration(Handle[RegistrationProgram]):
-    """A key that exists during an ``async with`` block."""
+    """A key that exists during an ``async with`` block, or from :meth:`start` to :meth:`stop`."""
 
+    start = coroutine_self(RegistrationProgram.start)
+    stop = coroutine(RegistrationProgram.stop)
     __aenter__ = coroutine_self(RegistrationProgram.enter)
     __aexit__ = coroutine(RegistrationProgram.leave)
 
@@ -221,13 +248,26 @@ class Election(ElectionHandle):
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
         program = self._run(work, value, ttl=ttl, label=label, timeout=timeout)
-        # Lambdas, partials and other objects usually return a coroutine. isinstance() would take a mock for its spec.
-        function = work.__func__ if type(work) is MethodType else work
-        if type(function) is FunctionType and function.__name__ != "<lambda>":
-            inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
-            if not inspect.iscoroutinefunction(inner):
-                write_to_logging(_PLAIN_FUNCTION, is_warning=True, what=function.__qualname__)
+        _warn_if_plain(work, "run")
         return Candidate(self._engine, program)
+
+    def every(
+        self, period: float | timedelta, job: Callable[[Leadership], Awaitable[object]], *, at: time | None = None
+    ) -> Candidate:
+        """Run ``job`` once in each period among all candidates, during an ``async with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. The first run is in the period after the
+        first start. A job that raises is logged, and not repeated. If its process dies or its leadership ends, the next
+        leader repeats it. The key with the election's name has the schedule's state, and ``NAME.last-run`` a report.
+
+        :param period: in seconds, at least 1. Periods count from 1970 in UTC.
+        :param job: called with the leadership, like the function of :meth:`run`. A stop cancels it, and the next leader
+            repeats it.
+        :param at: the time of day, for a period of one day; in UTC unless it has a ``tzinfo``.
+        """
+        program = self._run(self._periodic(period, job, at), None, "every")
+        _warn_if_plain(job, "every")
+        return Candidate(self._engine, program, "every")
 
 
 class KVClient(ClientHandle):
@@ -253,6 +293,11 @@ class KVClient(ClientHandle):
     compact = coroutine(Calls.compact)
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
+
+    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
+        return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
+
+    settings.__doc__ = Calls.settings.__doc__  # returns() cannot carry the type of the model
 
     range = returns(Items[Record], Calls.range)
     keys = returns(Items[str], Calls.keys)

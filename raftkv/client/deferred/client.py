@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from datetime import time, timedelta
 from functools import partial
 from random import Random
 from types import TracebackType
@@ -28,6 +29,7 @@ from raftkv.client.handles import (
     LeadershipHandle,
     LeaseHandle,
     LockHandle,
+    SettingsHandle,
     WatchHandle,
     documented,
     make_engine,
@@ -39,6 +41,7 @@ from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.reactors import without_global
 from raftkv.client.results import Record
@@ -125,6 +128,19 @@ class Cache(CacheHandle):
     __aexit__ = deferred(CacheProgram.leave)
 
 
+class LiveSettings(SettingsHandle[T]):
+    """Typed settings, which are kept current during an ``async with`` block, or after :meth:`start`.
+
+    They end like a :class:`Cache`, and behave like one in the child of a fork.
+    """
+
+    start = deferred_self(SettingsProgram.start)
+    close = deferred(SettingsProgram.close)
+    wait_for = deferred(SettingsProgram.wait_for)
+    __aenter__ = deferred_self(SettingsProgram.start)
+    __aexit__ = deferred(SettingsProgram.leave)
+
+
 class Lease(LeaseHandle):
     """A lease that is kept alive during an ``async with`` block, and revoked at its end.
 
@@ -139,8 +155,10 @@ class Lease(LeaseHandle):
 
 
 class Registration(Handle[RegistrationProgram]):
-    """A key that exists during an ``async with`` block."""
+    """A key that exists during an ``async with`` block, or from :meth:`start` to :meth:`stop`."""
 
+    start = deferred_self(RegistrationProgram.start)
+    stop = deferred(RegistrationProgram.stop)
     __aenter__ = deferred_self(RegistrationProgram.enter)
     __aexit__ = deferred(RegistrationProgram.leave)
 
@@ -234,9 +252,29 @@ class Election(ElectionHandle):
         """
         return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
+    def every(
+        self, period: float | timedelta, job: Callable[[Leadership], object], *, at: time | None = None
+    ) -> Candidate:
+        """Run ``job`` once in each period among all candidates, during an ``async with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. The first run is in the period after the
+        first start. A job that raises is logged, and not repeated. If its process dies or its leadership ends, the next
+        leader repeats it. The key with the election's name has the schedule's state, and ``NAME.last-run`` a report.
+
+        :param period: in seconds, at least 1. Periods count from 1970 in UTC.
+        :param job: called with the leadership; it can return a Deferred or a coroutine. A stop cancels it, and the next
+            leader repeats it.
+        :param at: the time of day, for a period of one day; in UTC unless it has a ``tzinfo``.
+        """
+        return Candidate(self._engine, self._run(self._periodic(period, job, at), None, "every"), "every")
+
 
 class KVClient(CallsHandle):
-    """A client for Twisted. Every call returns a :class:`~twisted.internet.defer.Deferred`. ``async with`` closes it.
+    """A client for Twisted. ``async with`` closes it.
+
+    A call that sends a request returns a :class:`~twisted.internet.defer.Deferred`. Calls such as :meth:`lock`,
+    :meth:`register`, :meth:`cache`, :meth:`watch` and :meth:`range` send nothing and return an object. With
+    ``inlineCallbacks``, yield the result of its method, as in ``yield client.lock("a").acquire()``.
 
     Calls fail with a :class:`raftkv.errors.RaftKVError`, whose ``outcome`` says whether a write may have been applied.
     If a Deferred is cancelled, the connection of its call is closed; a write that was already sent may have been
@@ -334,6 +372,11 @@ class KVClient(CallsHandle):
     compact = deferred(Calls.compact)
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
+
+    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
+        return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
+
+    settings.__doc__ = Calls.settings.__doc__  # returns() cannot carry the type of the model
 
     range = returns(Items[Record], Calls.range)
     keys = returns(Items[str], Calls.keys)

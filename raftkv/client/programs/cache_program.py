@@ -15,7 +15,7 @@ import codecs
 import math
 import time
 from base64 import b64encode
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -120,6 +120,8 @@ class CacheProgram:
     :ivar run_blocking: runs a coroutine of the client to its end, if the flavour can do that during a read.
     """
 
+    _noun = "the cache"  # in messages
+
     def __init__(
         self,
         engine: Engine,
@@ -147,7 +149,7 @@ class CacheProgram:
             raise BadRequest("fallback: could never be read, since its age exceeds any max_stale; give only one")
         self._fallback = _fallback_records(self.prefix, {} if fallback is None else fallback)
         self._start_within = start_within
-        self._what = f"the cache of {self.prefix!r}"
+        self._what = f"{self._noun} of {self.prefix!r}"
         self._engine = engine
         self._max_stale = math.inf if max_stale is None else max_stale
         self._silence_seconds = min(SILENCE_SECONDS, self._max_stale)
@@ -219,9 +221,9 @@ class CacheProgram:
         if self._process is this_process() and (copy := self._copy) is not None:  # in this order, see start()
             return copy
         if not self._is_inherited:
-            raise Conflict("the cache is not filled in this process; use 'with', or start() first")
+            raise Conflict(f"{self._noun} is not filled in this process; use 'with', or start() first")
         if self.run_blocking is None:
-            raise Conflict("the cache was filled before a fork; await its start() once in this process")
+            raise Conflict(f"{self._noun} was filled before a fork; await its start() once in this process")
         self.run_blocking(self._start_if_inherited)
         return self._current()
 
@@ -240,7 +242,7 @@ class CacheProgram:
     async def start(self) -> None:
         """Read the range, and keep it current from then on."""
         if not self._stop.is_set and self._process is this_process():
-            raise Conflict("the cache was started already; close it first, or make another one")
+            raise Conflict(f"{self._noun} was started already; close it first, or make another one")
         # A fork in the middle of a revision has left a part of it.
         inherited = self._copy if self._copy is not None and self._copy.changes % 2 == 0 else None
         self._stop, self._over, self._shown, self._copy = Flag(), Flag(), Flag(), None
@@ -479,6 +481,8 @@ class CacheProgram:
         if stop is not self._stop:  # the cache has ended, and was started again
             copy.close()
             return
+        if copy.watch is not None or copy.revision:  # not the fallback
+            self._before_copy(copy.records)
         before, self._copy = self._copy, copy
         if before is not None:
             before.close()
@@ -516,6 +520,7 @@ class CacheProgram:
         watch.at_hand.clear()
         if revision == copy.revision and not events:
             return
+        self._before_events(events)
         records = copy.records
         copy.changes += 1
         for place, event in enumerate(events):
@@ -529,6 +534,12 @@ class CacheProgram:
         copy.revision = revision
         copy.changes += 1
         await self._announce(lambda: events)
+
+    def _before_copy(self, records: Mapping[str, Record]) -> None:
+        """For a subclass: readers are about to see another copy of the cluster's keys."""
+
+    def _before_events(self, events: Iterable[Event]) -> None:
+        """For a subclass: readers are about to see these changes."""
 
     async def _announce(self, make_events: Callable[[], list[Event]]) -> None:
         """Wake the callers of :meth:`wait_for`, and call the callbacks if there are events."""

@@ -106,7 +106,7 @@ class LeadProgram(Generic[T]):
             self.term = None
         if isinstance(task.error, Stopped) and task.error.__context__ is not None:
             self._report_cleanup(task.error.__context__)
-        stop = _exit_in(task.error, [self._handled]) or cancellation
+        stop = exit_in(task.error, [self._handled]) or cancellation
         if stop is None and self._engine.closing.is_set and (self._persists or not task.results):
             stop = ClientClosed()
         if stop is not None:
@@ -292,7 +292,7 @@ def _is_of_client(error: BaseException) -> bool:
     return all(isinstance(each, RaftKVError | Stopped) for each in _leaves(error))
 
 
-def _exit_in(error: BaseException | None, ignored: list[BaseException | None]) -> BaseException | None:
+def exit_in(error: BaseException | None, ignored: list[BaseException | None]) -> BaseException | None:
     """Return the ``SystemExit`` or ``KeyboardInterrupt`` that an error is, or has replaced during a cleanup."""
     if error is None or any(error is each for each in ignored):
         return None
@@ -301,4 +301,4 @@ def _exit_in(error: BaseException | None, ignored: list[BaseException | None]) -
     ignored.append(error)
     if isinstance(error.__cause__, _EXITS):  # "raise ... from" has handled it
         return None
-    return next(filter(None, (_exit_in(each, ignored) for each in (*_leaves(error), error.__context__))), None)
+    return next(filter(None, (exit_in(each, ignored) for each in (*_leaves(error), error.__context__))), None)

@@ -362,12 +362,25 @@ class RegistrationProgram:
         self._stop = Flag()
         self._stop.set()
         self._over = Flag()  # set when the background coroutine has ended
+        self._entered = Flag()  # unset while the start is pending
+        self._entered.set()
+
+    async def start(self) -> None:
+        """Set the key like the start of a ``with`` block, and keep it until :meth:`stop`."""
+        await self.enter()
+
+    async def stop(self) -> None:
+        """Delete the key like the end of a ``with`` block. This does nothing unless it was started in this process."""
+        if self._process is this_process():
+            await self._engine.runtime.wait(self._entered, math.inf)  # or the pending start would set the key later
+            if not self._stop.is_set:
+                await self.leave()
 
     async def enter(self) -> None:
         """Set the key, in place of an older registration, and set it again whenever it has disappeared."""
         if not self._stop.is_set:
             raise Conflict("the key is registered already; make another registration")
-        self._stop, self._over = Flag(), Flag()
+        self._stop, self._over, self._entered = Flag(), Flag(), Flag()
         self._lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
         self._was_set, self._is_first_attempt = False, True
         self._process = this_process()
@@ -389,6 +402,8 @@ class RegistrationProgram:
                 with suppress(RaftKVError):  # it ends after its time to live
                     await self._lease.revoke()
             raise
+        finally:
+            self._entered.set()
         self._engine.runtime.if_lost(self.leave)
 
     async def leave(

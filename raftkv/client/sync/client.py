@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import atexit
+import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
+from datetime import time, timedelta
 from functools import partial
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
@@ -21,6 +23,7 @@ from raftkv.client.handles import (
     LeadershipHandle,
     LeaseHandle,
     LockHandle,
+    SettingsHandle,
     WatchHandle,
     documented,
     returns,
@@ -30,6 +33,7 @@ from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.results import Record
 from raftkv.client.sync.runtime import BlockingRuntime, leave, run, take
@@ -141,6 +145,23 @@ class Cache(CacheHandle):
     __exit__ = blocking_end(CacheProgram.leave)
 
 
+class LiveSettings(SettingsHandle[T]):
+    """Typed settings, which are kept current during a ``with`` block, or after :meth:`start`.
+
+    They end like a :class:`Cache`, and behave like one in the child of a fork.
+    """
+
+    def __init__(self, engine: Any, program: SettingsProgram[T]) -> None:
+        super().__init__(engine, program)
+        program.run_blocking = partial(run, engine)
+
+    start = blocking_self(SettingsProgram.start)
+    close = blocking(SettingsProgram.close)
+    wait_for = blocking(SettingsProgram.wait_for)
+    __enter__ = blocking_self(SettingsProgram.start)
+    __exit__ = blocking_end(SettingsProgram.leave)
+
+
 class Lease(LeaseHandle):
     """A lease that is kept alive during a ``with`` block, and revoked at its end.
 
@@ -155,8 +176,10 @@ class Lease(LeaseHandle):
 
 
 class Registration(Handle[RegistrationProgram]):
-    """A key that exists during a ``with`` block."""
+    """A key that exists during a ``with`` block, or from :meth:`start` to :meth:`stop`."""
 
+    start = blocking_self(RegistrationProgram.start)
+    stop = blocking(RegistrationProgram.stop)
     __enter__ = blocking_self(RegistrationProgram.enter)
     __exit__ = blocking_end(RegistrationProgram.leave)
 
@@ -270,6 +293,26 @@ class Election(ElectionHandle):
         """
         return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
+    def every(
+        self, period: float | timedelta, job: Callable[[Leadership], object], *, at: time | None = None
+    ) -> Candidate:
+        """Run ``job`` once in each period among all candidates, during a ``with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. The first run is in the period after the
+        first start. A job that raises is logged, and not repeated. If its process dies or its leadership ends, the next
+        leader repeats it. The key with the election's name has the schedule's state, and ``NAME.last-run`` a report.
+
+        :param period: in seconds, at least 1. Periods count from 1970 in UTC.
+        :param job: called with the leadership, in a thread of its own. A stop waits for it, and the run counts unless
+            the job resigns.
+        :param at: the time of day, for a period of one day; in UTC unless it has a ``tzinfo``.
+        """
+        if inspect.iscoroutinefunction(job):
+            raise TypeError(f"job: {job!r} is async; write 'def', or use the client for asyncio or Twisted")
+        engine, serve = self._engine, self._periodic(period, job, at)
+        program = self._run(lambda leadership: run(engine, partial(serve, leadership)), None, "every")
+        return Candidate(engine, program, "every")
+
 
 class KVClient(ClientHandle):
     """A client whose methods block until they have the result. ``with`` closes it.
@@ -293,6 +336,11 @@ class KVClient(ClientHandle):
     compact = blocking(Calls.compact)
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
+
+    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
+        return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
+
+    settings.__doc__ = Calls.settings.__doc__  # returns() cannot carry the type of the model
 
     range = returns(Items[Record], Calls.range)
     keys = returns(Items[str], Calls.keys)

@@ -6,9 +6,11 @@ from tests.tools.mutants.mutant import Edit, Mutant
 
 LEAD_PROGRAM = "raftkv/client/programs/lead_program.py"
 LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
+PERIODIC_PROGRAM = "raftkv/client/programs/periodic_program.py"
 PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
 RECOVERY = "raftkv/client/programs/recovery.py"
 RETRY = "raftkv/client/retry.py"
+SETTINGS_PROGRAM = "raftkv/client/programs/settings_program.py"
 
 MUTANTS = (
     Mutant(
@@ -17,6 +19,27 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(RETRY, "type(error) in _RECORDED_RESULTS and ", ""),),
         hints=("tests.unit.client.test_outcomes",),
+    ),
+    Mutant(
+        name="every-without-fence",
+        rule="A former leader cannot store the end of a periodic job.",
+        reference="our design",
+        edits=(Edit(PERIODIC_PROGRAM, "checked_fence(lock.fence)", "None"),),
+        hints=("tests.unit.client.test_every",),
+    ),
+    Mutant(
+        name="every-counts-cancelled-run",
+        rule="A periodic job that swallows its cancellation is repeated.",
+        reference="our design",
+        edits=(Edit(PERIODIC_PROGRAM, "(task.is_cancelled or error is not None)", "error is not None"),),
+        hints=("tests.unit.client.test_every",),
+    ),
+    Mutant(
+        name="settings-split-transaction",
+        rule="A running worker takes all values of a transaction or none.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "for key in keys if pending[key].is_early]", "for key in keys]"),),
+        hints=("tests.unit.client.test_settings",),
     ),
     Mutant(
         name="client-gives-back-held-lock",

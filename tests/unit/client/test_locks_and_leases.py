@@ -10,6 +10,7 @@ from raftkv import errors
 from raftkv.client import Fence, Leader, LockInfo
 from raftkv.client.programs import lock_program
 from raftkv.kvstore import commands
+from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 SHORT = 1.0  # a time to live of which a test may wait for the end, and that a busy machine does not miss
@@ -146,6 +147,30 @@ class RegistrationTests(FlavouredTestCase):
             self.fails(errors.Conflict, self.entering(registration))
             self.leave(registration)
             self.assertIsNone(self.value())
+        self.assertEqual(self.cluster.store.lease_count, 0)
+
+    def test_start_and_stop(self) -> None:
+        """The key exists from ``start`` to ``stop``. A ``stop`` without a start sends nothing."""
+        registration = self.client.register("worker/7", "here", ttl=30)
+        for _ in range(2):
+            self.cluster.seen.clear()
+            self.run_call(registration.stop)
+            self.assertEqual(self.cluster.seen, [])
+            self.assertIs(self.run_call(registration.start), registration)
+            self.assertEqual(self.value(), b"here")
+            self.fails(errors.Conflict, registration.start)
+            self.run_call(registration.stop)
+            self.assertIsNone(self.value())
+
+    def test_stop_during_start(self) -> None:
+        """A ``stop`` while the start is pending leaves neither the key nor its lease."""
+        registration = self.make(attempt_timeout=0.2).register("worker/7", "here", ttl=30)
+        self.cluster.plan("hang", "POST /v1/leases")
+        starting = self.driver.start(registration.start)
+        self.cluster.wait_for(lambda: bool(self.cluster.seen))
+        self.run_call(registration.stop)
+        starting.result(GUARD_SECONDS)
+        self.assertIsNone(self.value())
         self.assertEqual(self.cluster.store.lease_count, 0)
 
     def test_set_again(self) -> None:

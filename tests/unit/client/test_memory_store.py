@@ -152,8 +152,8 @@ class ExampleTests(MemoryTestCase):
         self.assertEqual([run_daily(self.client, "report", list) for _ in range(2)], [True, False])
 
     def test_typed_settings(self) -> None:
-        """Settings have their types and defaults, and a wrong type is refused."""
-        example = self.load("typed_settings.py")
+        """With the recipe of 0.7.1, settings have their types and defaults, and a wrong type is refused."""
+        example = self.load("../../tests/support/recipes_0_7_1/typed_settings.py")
         self.client.set("shop/settings/shows_tips", "false")
         with example.follow_settings(self.client) as settings:
             self.assertEqual(settings(), example.Settings(page_size=20, shows_tips=False))

@@ -1,4 +1,4 @@
-"""The manual's recipes for an hourly job, with clocks that the test sets, and one term of leadership after another."""
+"""The recipes for an hourly job that users have copied from 0.7.1, with set clocks, and one term after another."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.client import LockNotHeld, aio
 from raftkv.testing import MemoryStore
 
-EXAMPLES = Path(__file__).parents[3] / "docs" / "examples"
+RECIPES = Path(__file__).parents[2] / "support" / "recipes_0_7_1"
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 MIDNIGHT = 20_000 * DAY
 
@@ -27,7 +27,7 @@ class BlockingTests(SynchronousTestCase):
         self.store = MemoryStore()
         self.client = self.store.client()
         self.addCleanup(self.client.close)
-        self.every = runpy.run_path(str(EXAMPLES / self.recipe))["every"]
+        self.every = runpy.run_path(str(RECIPES / self.recipe))["every"]
         self.every.__globals__["time"] = SimpleNamespace(time=lambda: MIDNIGHT + self.now)
         self.now = self.end = 0.0
         self.runs: list[float] = []

@@ -6,6 +6,7 @@ import gc
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import make_dataclass
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -16,11 +17,13 @@ from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 BLOCKS: dict[str, Callable[[Any], Any]] = {
     "cache": lambda client: client.cache("c/"),
     "campaign": lambda client: client.election("e").campaign("me"),
+    "every": lambda client: client.election("p").every(3600, lambda leadership: None),
     "lease": lambda client: client.lease(600),
     "lock": lambda client: client.lock("l"),
     "register": lambda client: client.register("k", "v"),
     "register_service": lambda client: client.register_service("web", address="a:80"),
     "semaphore": lambda client: client.semaphore("s", 2),
+    "settings": lambda client: client.settings("s/", make_dataclass("Settings", [])),
     "watch": lambda client: client.watch("k"),
 }
 ITERATORS: dict[str, Callable[[Any], Any]] = {

@@ -1,0 +1,188 @@
+"""The function that ``every`` gives to ``run``: it calls a job once in each period, among all candidates.
+
+- The key ``NAME`` has the start of the last finished period, in Unix time. The manual of 0.7.1 had a recipe with the
+  same key, value and election, whose copies can run beside this code.
+- A job starts only after a fenced write has succeeded, and its end counts only if another one succeeds.
+- A job that has returned or raised is finished. One that was cancelled, or whose leadership has ended, is not.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import math
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, date, datetime, timedelta
+from datetime import time as time_of_day
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from raftkv.client import operations
+from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.programs.lead_program import exit_in
+from raftkv.client.programs.lock_program import LockProgram
+from raftkv.client.requests import Put, Transaction
+from raftkv.client.runtime import Stopped, Task
+from raftkv.client.validation import LATEST, checked_fence, seconds_number
+from raftkv.errors import BadRequest, RaftKVError
+
+_DAY: Final = timedelta(days=1)
+_READ_EVERY_SECONDS: Final = 60.0  # so that the leader notices an operator's write, and a step of the clock
+_MIN_PAUSE_SECONDS: Final = 0.001  # rounding can put the end of a period into that period
+
+
+class Period(NamedTuple):
+    """In Unix time.
+
+    :ivar done_from: the lowest stored value with which its run is not due.
+    """
+
+    start: float
+    end: float
+    done_from: float
+
+
+class Schedule:
+    """The periods of a job; the parameters are those of ``every``."""
+
+    def __init__(self, period: float | timedelta, at: time_of_day | None) -> None:
+        seconds = period.total_seconds() if isinstance(period, timedelta) else period
+        self._seconds = seconds_number("period", seconds, at_least=1)
+        if at is not None and not isinstance(at, time_of_day):
+            raise BadRequest(f"at: found {at!r}, expected a datetime.time")
+        if at is not None and seconds != _DAY.total_seconds():
+            raise BadRequest(f"at: needs a period of one day, found {seconds:g} seconds")
+        self._at = at if at is None or at.tzinfo else at.replace(tzinfo=UTC)
+
+    def period_at(self, now: float) -> Period:
+        """Return the period that contains a Unix time."""
+        if (at := self._at) is None:
+            start = now // self._seconds * self._seconds
+            return Period(start, start + self._seconds, start)
+
+        def start_on(day: date) -> float:
+            return datetime.combine(day, at).timestamp()
+
+        day = datetime.fromtimestamp(now, at.tzinfo).date()
+        while start_on(day) > now:
+            day -= _DAY
+        # Any run of that day counts, since `at` may have changed. But summer time can move the previous one into it.
+        midnight = datetime.combine(day, time_of_day(), at.tzinfo).timestamp()
+        return Period(start_on(day), start_on(day + _DAY), max(midnight, start_on(day - _DAY) + 1))
+
+
+class PeriodicProgram:
+    """A job with its schedule.
+
+    :param name: of the election.
+    :raises TypeError: a call with the leadership would not run ``job``.
+    """
+
+    def __init__(self, engine: Engine, name: bytes, schedule: Schedule, job: Callable[[Any], object]) -> None:
+        _check_job(job)
+        self._engine = engine
+        self._key = name
+        self._last_run_key = name + b".last-run"
+        self._schedule = schedule
+        self._job = job
+        self._what = f"the job of the election {name.decode()!r}"
+        self._reported: bytes | None = None  # the unusable value of the key that was logged
+
+    async def serve(self, leadership: object, lock: LockProgram) -> None:
+        """Run the job whenever it is due, until the term ends.
+
+        :param leadership: the job's argument, which stands for ``lock``.
+        """
+        while True:
+            record = await self._engine.call(operations.get_record(self._key, LATEST))
+            now = time.time()
+            period = self._schedule.period_at(now)
+            if record is None:
+                await self._write(lock, Put(self._key, str(period.start)))
+            elif self._last_start(record.value, now) < period.done_from:
+                await self._run(leadership, lock, period)
+            if await lock.wait_for_stop(min(max(period.end - time.time(), _MIN_PAUSE_SECONDS), _READ_EVERY_SECONDS)):
+                return
+
+    def _last_start(self, value: bytes, now: float) -> float:
+        """Return the time in the key. If it is in the future or no number, log that once, and return infinity."""
+        try:
+            start = float(value)
+        except ValueError:
+            start = math.nan
+        if -math.inf < start <= now:
+            self._reported = None
+            return start
+        if value != self._reported:
+            self._reported = value
+            found = "a time in the future" if math.isfinite(start) else "no number"
+            self._engine.reporter.suspended(self._what, f"the key {self._key.decode()!r} has {found}")
+        return math.inf
+
+    async def _run(self, leadership: object, lock: LockProgram, period: Period) -> None:
+        """Run the job once, and store its end unless it has to be repeated."""
+        run = {"state": "running", "host": socket.gethostname(), "started": _now_text(), "ended": None, "error": None}
+        await self._write(lock, Put(self._last_run_key, json.dumps(run)))
+        if lock.stopping.is_set or lock.keeper.is_lost:
+            return
+        error = await self._call_job(leadership)
+        if error is not None:
+            self._engine.reporter.callback_failed(self._what, error)
+        if not lock.is_in_use or lock.keeper.is_lost:  # it may have returned early, and the lease can outlast an outage
+            return
+        run["state"], run["error"] = ("succeeded", None) if error is None else ("failed", type(error).__name__)
+        run["ended"] = _now_text()
+        end = Put(self._key, str(period.start)), Put(self._last_run_key, json.dumps(run))
+        try:
+            await self._write(lock, *end, timeout_seconds=lock.keeper.ttl)
+        except self._engine.runtime.cancellation:  # a stop at this moment must not repeat a finished job
+            with suppress(RaftKVError):  # then the next leader does
+                await self._write(lock, *end, timeout_seconds=SETTLING_SECONDS)
+            raise
+
+    async def _call_job(self, leadership: object) -> BaseException | None:
+        """Return the error of a finished job, if any. Raise a cancellation that has interrupted it, or its exit.
+
+        The job is a task of its own, since it can turn a cancellation into any error or result.
+        """
+        runtime = self._engine.runtime
+        task: Task[object] = runtime.start_work(partial(self._job, leadership))
+        cancellation: BaseException | None = None
+        while not task.ended.is_set:
+            try:
+                await runtime.wait(task.ended, math.inf)
+            except runtime.cancellation as caught:
+                cancellation = caught
+            task.cancel()  # which does nothing after its end
+        error = task.error
+        if cancellation is not None and (task.is_cancelled or error is not None):
+            raise (error.__context__ if isinstance(error, Stopped) else error) or cancellation
+        if error is not None and exit_in(error, []):
+            raise error
+        if any(inspect.isgenerator(each) or inspect.isasyncgen(each) for each in task.results):
+            return TypeError("the job has returned a generator, whose code does not run")
+        return error
+
+    async def _write(self, lock: LockProgram, *puts: Put, timeout_seconds: float | None = None) -> None:
+        request = operations.transaction(Transaction(success=puts), checked_fence(lock.fence))
+        await self._engine.call(request, timeout_seconds=timeout_seconds)
+
+
+def _now_text() -> str:
+    return datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="seconds")
+
+
+def _check_job(job: Callable[[Any], object]) -> None:
+    if inspect.isgeneratorfunction(job) or inspect.isasyncgenfunction(job):
+        raise TypeError(f"job: {job!r} is a generator, which a call does not run; with Twisted, add @inlineCallbacks")
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            own = inspect.signature(job, follow_wrapped=False)
+            own.bind(None)
+            if any(each.kind is each.VAR_POSITIONAL for each in own.parameters.values()):
+                inspect.signature(job).bind_partial(None)  # a decorator passes the leadership on, and may add arguments
+    except TypeError:
+        raise TypeError(f"job: found {job!r}, expected a function with one parameter, the leadership") from None

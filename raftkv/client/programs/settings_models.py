@@ -1,0 +1,158 @@
+"""Makes an instance of the user's class of settings from stored values. pydantic is used, but never imported.
+
+The result depends only on the values, so workers with the same values have equal settings.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from types import NoneType, UnionType
+from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import orjson
+
+T = TypeVar("T")
+
+_SCALARS: Final = (bool, int, float, str, NoneType)
+_BOOLEANS: Final = {
+    **dict.fromkeys(("true", "on", "yes", "1"), b"true"),
+    **dict.fromkeys(("false", "off", "no", "0"), b"false"),
+}
+
+
+class InvalidValue(Exception):
+    """A value does not fit its field. The text can contain the value."""
+
+
+class SettingsModel(Generic[T]):
+    """A dataclass, or a model of pydantic 2.
+
+    :ivar keys: those of its fields, without the prefix.
+    :ivar build: returns an instance, given the values of some keys. It raises whatever a validator raises.
+    :raises TypeError: it is neither, or has a field that is not supported.
+    """
+
+    def __init__(self, model: type[T]) -> None:
+        self.build: Callable[[Mapping[str, bytes]], T]
+        if isinstance(model, type) and hasattr(model, "model_validate_json"):
+            fields = model.model_fields  # type: ignore[attr-defined]  # each model of pydantic has it
+            required = [name for name, field in fields.items() if field.is_required()]
+            self.keys = {key for name, field in fields.items() for key in _pydantic_keys(model, name, field)}
+            self.build = partial(_build_pydantic, model)
+        elif isinstance(model, type) and dataclasses.is_dataclass(model):
+            given = [field for field in dataclasses.fields(model) if field.init]
+            required = [each.name for each in given if each.default is each.default_factory is dataclasses.MISSING]
+            hints = get_type_hints(model)
+            self.keys = {field.name for field in given}
+            self.build = partial(_build_dataclass, model, hints)
+            if other := [field.name for field in given if not _is_supported(hints[field.name])]:
+                raise TypeError(
+                    f"{model.__name__}.{other[0]}: found {hints[other[0]]}, expected JSON's types, Literal or a union "
+                    "of them; for other types, use a model of pydantic"
+                )
+        else:
+            raise TypeError(f"model: found {model!r}, expected a dataclass or a model of pydantic 2, as a class")
+        if required:
+            raise TypeError(f"{model.__name__}.{required[0]}: needs a default, for a start during an outage")
+
+
+def _meanings(key: str, value: bytes) -> list[bytes]:
+    """Return what a value can mean, each as JSON: itself, its text, and a boolean."""
+    try:
+        text = value.decode()
+    except UnicodeDecodeError:
+        raise InvalidValue(f"{key}: the value is not UTF-8") from None
+    meanings = []
+    with suppress(orjson.JSONDecodeError):
+        if isinstance(parsed := orjson.loads(value), str):
+            text = parsed  # and never the text with its quotes, which could pass a validator that this one fails
+        else:
+            meanings.append(value)
+    meanings.append(orjson.dumps(text))
+    if boolean := _BOOLEANS.get(text.strip().lower()):
+        meanings.append(boolean)
+    return meanings
+
+
+# -- dataclasses -------------------------------------------------------------------------------------------------------
+
+
+def _build_dataclass(model: Callable[..., T], hints: Mapping[str, Any], values: Mapping[str, bytes]) -> T:
+    arguments = {}
+    for key, value in values.items():
+        hint = hints[key]
+        fitting = [each for meaning in _meanings(key, value) for each in _fits(orjson.loads(meaning), hint)]
+        if not fitting:
+            expected = hint.__name__ if isinstance(hint, type) else hint
+            raise InvalidValue(f"{key}: found {value.decode()!r:.80}, expected {expected}")
+        arguments[key] = fitting[0]
+    return model(**arguments)
+
+
+def _is_supported(hint: Any) -> bool:
+    kind, parts = get_origin(hint) or hint, get_args(hint)
+    if kind is Literal:
+        return all(type(part) in _SCALARS for part in parts)
+    if kind is dict and parts and (len(parts) != 2 or parts[0] is not str):
+        return False
+    return kind in (*_SCALARS, None, Any, list, dict, Union, UnionType) and all(map(_is_supported, parts))
+
+
+def _fits(value: Any, hint: Any) -> list[Any]:
+    """Return a list with a parsed value as its type needs it; an empty one if it has another type."""
+    kind, parts = get_origin(hint) or hint or NoneType, get_args(hint)
+    if kind in (Union, UnionType):
+        return [each for part in parts for each in _fits(value, part)][:1]
+    if kind is Literal:
+        return [part for part in parts if type(part) is type(value) and part == value]
+    if kind is float and type(value) is int:
+        return [float(value)]
+    if kind is not Any and type(value) is not kind:
+        return []
+    if not parts:
+        return [value]
+    items = [each for item in (value.values() if kind is dict else value) for each in _fits(item, parts[-1])]
+    if len(items) < len(value):
+        return []
+    return [dict(zip(value, items, strict=True)) if kind is dict else items]
+
+
+# -- pydantic ----------------------------------------------------------------------------------------------------------
+
+
+def _pydantic_keys(model: Any, name: str, field: Any) -> Iterator[str]:
+    """Yield the keys from which pydantic takes a field."""
+    config = model.model_config
+    alias = field.validation_alias if config.get("validate_by_alias", True) else None
+    if alias is None or config.get("populate_by_name") or config.get("validate_by_name"):
+        yield name
+    for choice in getattr(alias, "choices", [] if alias is None else [alias]):
+        yield choice if isinstance(choice, str) else choice.path[0]
+
+
+def _build_pydantic(model: Any, values: Mapping[str, bytes]) -> Any:
+    """Validate the first meaning of each value, and then the next one of those that pydantic has refused."""
+    meanings = {key: _meanings(key, value) for key, value in values.items()}
+    while True:
+        members = b",".join(orjson.dumps(key) + b":" + left[0] for key, left in meanings.items())
+        try:
+            return model.model_validate_json(b"{" + members + b"}")  # a strict model takes a date only from JSON
+        except ValueError as error:
+            if not hasattr(error, "errors"):
+                raise
+            problems = error.errors()
+        refused = {
+            key
+            for problem in problems
+            for key in problem["loc"][:1]
+            # A boolean only if the field asks for one: a lax int would take "off" for 0.
+            if len(left := meanings.get(key, [])) > 1
+            and (left[1] not in _BOOLEANS.values() or problem["type"].startswith("bool_"))
+        }
+        if not refused:
+            raise InvalidValue("; ".join(": ".join(map(str, [*each["loc"], each["msg"]])) for each in problems))
+        for key in refused:
+            del meanings[key][0]

@@ -1,0 +1,528 @@
+"""``every``: its runs in all flavours, and its schedule over whole days. The tests set the wall clock."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import runpy
+import socket
+import sys
+import threading
+import time as real_time
+from datetime import UTC, datetime, time, timedelta
+from functools import partial, wraps
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+from zoneinfo import ZoneInfo
+
+from twisted.internet import defer
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv import errors
+from raftkv.client.programs import periodic_program
+from raftkv.client.programs.lock_program import LockProgram
+from raftkv.client.programs.periodic_program import Schedule
+from raftkv.kvstore import commands
+from raftkv.testing import MemoryStore
+from tests.unit.client.fakecluster import GUARD_SECONDS
+from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, DeferredDriver, awaited, in_all_flavours
+from tests.unit.client.logged_case import LoggedTestCase
+
+RECIPES = Path(__file__).parents[2] / "support" / "recipes_0_7_1"
+MINUTE, HOUR, DAY = 60, 3600, 86_400
+MIDNIGHT = datetime(2030, 3, 29, tzinfo=UTC).timestamp()  # two days before Europe's summer time
+BERLIN = ZoneInfo("Europe/Berlin")
+READ, WRITE = "GET /v1/kv/report", "POST /v1/txn"
+
+
+class EveryTestCase(LoggedTestCase):
+    """An hourly job whose leader reads its key without a noticeable pause. Times are seconds after a midnight.
+
+    :ivar runs: when each run began.
+    """
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.now = 0.0
+        self.runs: list[float] = []
+        self.is_released = False
+        self.clock = SimpleNamespace(time=lambda: MIDNIGHT + self.now)
+        self.patch(periodic_program, "time", self.clock)
+        self.patch(periodic_program, "_READ_EVERY_SECONDS", 0.02)
+        self.election = self.client.election("report")
+        self.store("report", "0")
+
+    def job(self, body: Any = None) -> Any:
+        """Return a job for the flavour, which notes its run and awaits a coroutine function."""
+
+        async def job(leadership: Any) -> None:
+            self.runs.append(self.now)
+            if body is not None:
+                await body(leadership)
+
+        return (lambda leadership: next(job(leadership).__await__(), None)) if self.is_blocking else job
+
+    async def hold(self, leadership: Any = None) -> None:
+        """Wait within a job until the test releases it."""
+        while not self.is_released:
+            if self.driver_class is DeferredDriver:
+                await deferLater(self.driver.reactor, 0.005)
+            else:
+                await awaited(lambda: (real_time if self.is_blocking else asyncio).sleep(0.005))
+
+    def start(self, job: Any = None, candidate: Any = None) -> Any:
+        candidate = candidate or self.election.every(HOUR, job or self.job())
+        self.addCleanup(self.run_call, candidate.stop)
+        self.addCleanup(setattr, self, "is_released", True)
+        return self.run_call(candidate.start)
+
+    def count(self, line: str) -> int:
+        return sum(seen.line == line for seen in self.cluster.seen)
+
+    def settle(self) -> None:
+        """Wait until the leader has done all that is due."""
+        wanted = self.count(READ) + 2
+        self.cluster.wait_for(lambda: self.count(READ) >= wanted)
+
+    def wait_for_runs(self, count: int) -> None:
+        self.cluster.wait_for(lambda: len(self.runs) >= count)
+
+    def term(self, now: float, job: Any = None) -> None:
+        """Let a new candidate lead for a moment."""
+        self.now = now
+        candidate = self.start(job)
+        self.settle()
+        self.run_call(candidate.stop)
+
+    def last_run(self) -> dict[str, Any]:
+        return json.loads(self.stored("report.last-run"))
+
+    def depose(self) -> None:
+        self.cluster.apply(commands.unlock(b"elections/report"))
+
+
+class RunTests(EveryTestCase):
+    """What all flavours share."""
+
+    def test_missing_key(self) -> None:
+        """The first start stores its period, and the job runs in the next one."""
+        self.cluster.apply(commands.delete(b"report"))
+        self.term(HOUR + MINUTE)
+        self.assertEqual(self.stored("report"), str(MIDNIGHT + HOUR))
+        self.assertIsNone(self.stored("report.last-run"))
+        self.term(2 * HOUR)
+        self.assertEqual(self.runs, [2 * HOUR])
+
+    def test_takeovers(self) -> None:
+        """A new leader repeats no stored run, and makes one for any number of missed periods."""
+        for now in (0, 1, HOUR - 1, 5 * HOUR + 1, 5 * HOUR + 2):
+            self.term(now)
+        self.assertEqual(self.runs, [0, 5 * HOUR + 1])
+        self.assertEqual((self.warnings, self.errors), ([], []))
+
+    def test_long_job(self) -> None:
+        """Periods that pass during a run cause one more run, after its end."""
+        self.start(self.job(self.hold))
+        self.wait_for_runs(1)
+        self.now = 3 * HOUR
+        real_time.sleep(0.06)
+        self.assertEqual(self.runs, [0])
+        self.is_released = True
+        self.settle()
+        self.assertEqual(self.runs, [0, 3 * HOUR])
+
+    def test_failure(self) -> None:
+        """A job that raises causes one error with its traceback, and counts, whatever the class of its error."""
+        kinds = [ZeroDivisionError, errors.DiskFull, defer.CancelledError, asyncio.CancelledError]
+        for number, kind in enumerate(kinds):
+
+            async def fail(_: object, kind: Any = kind) -> None:
+                raise kind
+
+            self.term(number * HOUR, self.job(fail))
+            self.assertEqual((self.last_run()["state"], self.last_run()["error"]), ("failed", kind.__name__))
+        self.assertEqual(self.runs, [0, HOUR, 2 * HOUR, 3 * HOUR])
+        self.assertEqual([type(error) for _, error in self.errors], kinds)
+        self.assertEqual({line for line, _ in self.errors}, {"the job of the election 'report' failed"})
+        self.assertEqual(self.warnings, [])
+
+    def test_lost_leadership(self) -> None:
+        """The end of a former leader's run is refused, so the next leader repeats it."""
+
+        async def lose_once(_: object) -> None:
+            if len(self.runs) == 1:
+                self.depose()
+
+        self.start(self.job(lose_once))
+        self.wait_for_runs(2)
+        self.settle()
+        self.assertEqual(self.runs, [0, 0])
+        self.assertIn("every() of the election 'report' has lost its leadership", *self.warnings)
+
+    def test_leadership_in_doubt(self) -> None:
+        """A job that returns because its leadership seems lost does not count, even if the cluster has kept that."""
+
+        async def give_up_once(leadership: Any) -> None:
+            if len(self.runs) == 1:
+                leadership._program.keeper._valid_until = 0
+                self.assertTrue(leadership.lost)
+
+        self.start(self.job(give_up_once))
+        self.wait_for_runs(2)
+        self.assertEqual(self.errors, [])
+
+    def test_resigning_job(self) -> None:
+        """A run that resigns does not count."""
+
+        async def resign_once(leadership: Any) -> None:
+            if len(self.runs) == 1:
+                await awaited(leadership.resign)
+
+        self.start(self.job(resign_once))
+        self.wait_for_runs(2)
+        self.settle()
+        self.assertEqual((self.runs, self.errors), ([0, 0], []))
+
+    def test_exit(self) -> None:
+        """``sys.exit()`` ends the candidate, and leaves the run to the next leader."""
+
+        async def end(_: object) -> None:
+            sys.exit(3)
+
+        self.start(self.job(end))
+        self.cluster.wait_for(lambda: bool(self.warnings))
+        self.assertEqual(self.warnings, ["every() of the election 'report' has ended with SystemExit: 3"])
+        if self.driver_class is AsyncioDriver:  # as after run(), the exit also leaves the event loop
+            self.driver._thread.join(GUARD_SECONDS)
+            self.driver._thread = threading.Thread(target=self.driver.loop.run_forever, daemon=True)
+            self.driver._thread.start()
+        self.term(1)
+        self.assertEqual(self.runs, [0, 1])
+
+    def test_refused_writes(self) -> None:
+        """No job starts while its end could not be stored."""
+        self.refuse(WRITE, errors.DiskFull())
+        self.start()
+        self.cluster.wait_for(lambda: self.count(WRITE) >= 2)
+        self.assertEqual(self.runs, [])
+        self.cluster.before.clear()
+        self.wait_for_runs(1)
+
+    def test_unusable_key(self) -> None:
+        """A key in the future or without a number prevents runs, is kept, and is logged once."""
+        self.store("report", "soon")
+        self.start()
+        for value in ("soon", "", "nan", "-inf", str(MIDNIGHT + DAY)):
+            self.store("report", value)
+            self.settle()
+            self.assertEqual(self.stored("report"), value)
+        start = "the job of the election 'report' does not run while the key 'report' has "
+        self.assertEqual(self.warnings, [f"{start}no number"] * 4 + [f"{start}a time in the future"])
+        self.assertEqual(self.runs, [])
+        self.store("report", "0")
+        self.wait_for_runs(1)
+
+    def test_last_run(self) -> None:
+        """The second key shows a running job. Its end is stored in both keys at once."""
+        self.start(self.job(self.hold))
+        self.wait_for_runs(1)
+        run = {"host": socket.gethostname(), "started": "2030-03-29T00:00:00+00:00", "error": None}
+        self.assertEqual(self.last_run(), {**run, "state": "running", "ended": None})
+        self.now, self.is_released = 5, True
+        self.settle()
+        self.assertEqual(self.last_run(), {**run, "state": "succeeded", "ended": "2030-03-29T00:00:05+00:00"})
+        records = self.all_of(self.client.range(prefix="report"))
+        self.assertEqual(len({record.mod_revision for record in records}), 1)
+
+    def test_beside_the_recipe(self) -> None:
+        """Workers with the recipe of 0.7.1 and with ``every`` take turns, and repeat none of each other's runs."""
+        recipe = runpy.run_path(str(RECIPES / ("periodic.py" if self.is_blocking else "periodic_async.py")))["every"]
+        recipe.__globals__["time"] = self.clock
+
+        def term_of_recipe(now: float) -> None:
+            self.now, reads = now, self.count(READ)
+            candidate = self.start(candidate=recipe(HOUR, self.client, "report", self.job()))
+            self.cluster.wait_for(lambda: self.count(READ) > reads)
+            self.cluster.wait_for(lambda: self.stored("report") == str(MIDNIGHT + now // HOUR * HOUR))
+            real_time.sleep(0.05)
+            self.run_call(candidate.stop)
+
+        term_of_recipe(0)
+        self.term(1)
+        self.term(HOUR)
+        term_of_recipe(HOUR + 1)
+        self.assertEqual(self.runs, [0, HOUR])
+
+    def test_returned_generator(self) -> None:
+        """A job that only returns a generator has failed."""
+        self.term(0, lambda leadership: (each for each in ()))
+        self.assertEqual(self.last_run()["error"], "TypeError")
+
+    def test_invalid_job(self) -> None:
+        """A job that a call with the leadership would not run is refused at once."""
+
+        def generator(leadership: object) -> Any:
+            yield
+
+        async def asynchronous_generator(leadership: object) -> Any:
+            yield
+
+        @defer.inlineCallbacks
+        def decorated() -> Any:
+            yield
+
+        for job in (None, lambda: None, lambda one, two: None, generator, asynchronous_generator, decorated):
+            self.assertIn("job: ", str(self.assertRaises(TypeError, self.election.every, HOUR, job)))
+        self.assertRaises(TypeError, self.election.every, HOUR, partial(generator))
+
+    def test_decorated_job(self) -> None:
+        """A decorator may add arguments or omit the leadership, and a built-in function needs no signature."""
+        adding = wraps(lambda session, leadership: None)(lambda *arguments: None)
+        omitting = wraps(lambda: None)(lambda leadership: None)
+        for job in (adding, omitting, int, mock.Mock()):
+            self.run_call(self.election.every(HOUR, job).stop)
+
+    def test_invalid_schedule(self) -> None:
+        """A bad period or time of day is refused at once."""
+        for period in (0.999, -1, True, "60", None, float("nan"), float("inf"), timedelta(0)):
+            self.assertIn("period: ", str(self.assertRaises(errors.BadRequest, self.election.every, period, print)))
+        for period, at in ((HOUR, time(3)), (2 * DAY, time(3)), (DAY, "03:00"), (DAY, 3), (DAY, datetime.now(UTC))):
+            self.assertIn("at: ", str(self.assertRaises(errors.BadRequest, self.election.every, period, print, at=at)))
+
+
+in_all_flavours(globals(), RunTests)
+
+
+class BlockingTests(EveryTestCase):
+    """Jobs that a stop cannot cancel."""
+
+    driver_class = BlockingDriver
+
+    def test_stop(self) -> None:
+        """A stop waits for the job, whose run counts even if it then fails."""
+        for number, (divisor, state) in enumerate([(1, "succeeded"), (0, "failed")]):
+            self.now = number * HOUR
+            job = lambda own, by=divisor: (self.runs.append(self.now), own.wait_for_stop(), 1 / by)  # noqa: E731
+            candidate = self.start(job)
+            self.wait_for_runs(number + 1)
+            candidate.stop()
+            self.assertEqual((self.stored("report"), self.last_run()["state"]), (str(MIDNIGHT + self.now), state))
+
+    def test_resignation_at_a_stop(self) -> None:
+        """A job that resigns at a stop leaves its run to the next leader, without a warning."""
+        candidate = self.start(lambda own: (self.runs.append(self.now), own.wait_for_stop(), own.resign()))
+        self.wait_for_runs(1)
+        candidate.stop()
+        self.term(1)
+        self.assertEqual((self.runs, self.warnings), ([0, 1], []))
+
+    def test_stop_before_the_job(self) -> None:
+        """No job starts after a stop has begun."""
+        self.election = self.make(attempt_timeout=0.3).election("report")
+        self.cluster.plan("hang", WRITE)
+        candidate = self.start()
+        self.cluster.wait_for(lambda: self.count(WRITE) == 1)
+        candidate.stop()
+        self.assertEqual((self.runs, self.stored("report")), ([], "0"))
+
+    def test_job_that_stops(self) -> None:
+        """A job can stop its own candidate, and counts."""
+        candidate = self.election.every(HOUR, lambda _: candidate.stop())
+        self.start(candidate=candidate)
+        self.cluster.wait_for(lambda: self.stored("report") != "0" and not candidate.is_leader)
+
+    def test_coroutine_function(self) -> None:
+        """``async def`` is refused at once."""
+        self.assertRaises(TypeError, self.election.every, HOUR, self.hold)
+
+    def test_awaitable_result(self) -> None:
+        """A job that returns something to await has failed."""
+        self.term(0, lambda _: defer.Deferred())
+        self.assertEqual(self.last_run()["error"], "TypeError")
+
+
+class AsyncioTests(EveryTestCase):
+    """Jobs that a stop cancels."""
+
+    driver_class: Any = AsyncioDriver
+
+    def test_cancelled(self) -> None:
+        """A cancelled run does not count, even if the job turns the cancellation into an error or a result."""
+        for number, outcome in enumerate(("raise", "error", "result")):
+
+            async def body(_: object, outcome: str = outcome) -> None:
+                try:
+                    await self.hold()
+                except (asyncio.CancelledError, defer.CancelledError):
+                    if outcome == "error":
+                        raise ConnectionError("aborted") from None
+                    if outcome == "raise":
+                        raise
+
+            candidate = self.start(self.job(body))
+            self.wait_for_runs(number + 1)
+            self.run_call(candidate.stop)
+            self.assertEqual(self.stored("report"), "0")
+        self.assertEqual(self.errors, [])
+        self.assertIn("'report' failed while it stopped: ConnectionError: aborted", *self.warnings)
+
+    def test_cleanup(self) -> None:
+        """A stop waits for the cleanup of the job, whose fenced write succeeds."""
+
+        async def body(leadership: Any) -> None:
+            try:
+                await self.hold()
+            finally:
+                await self.client.set("saved", "yes", lock=leadership)
+
+        candidate = self.start(self.job(body))
+        self.wait_for_runs(1)
+        self.run_call(candidate.stop)
+        self.assertEqual(self.stored("saved"), "yes")
+
+    def test_stop_while_storing(self) -> None:
+        """A stop just after the end of the job does not cause a second run."""
+
+        async def body(_: object) -> None:
+            self.cluster.plan("hang", WRITE)
+
+        candidate = self.start(self.job(body))
+        self.cluster.wait_for(lambda: self.count(WRITE) == 2)
+        self.run_call(candidate.stop)
+        self.assertEqual(self.stored("report"), str(MIDNIGHT))
+
+    def test_lambda(self) -> None:
+        """The result of a lambda is awaited."""
+        self.start(lambda leadership: self.job(self.hold)(leadership))
+        self.wait_for_runs(1)
+        self.assertEqual(self.last_run()["state"], "running")
+
+    def test_plain_function(self) -> None:
+        """A plain function runs. Only asyncio warns of it."""
+
+        def plain(leadership: object) -> None:
+            self.runs.append(self.now)
+
+        with mock.patch("raftkv.client.reporting._logger") as logger:
+            self.term(0, plain)
+        self.assertEqual(self.runs, [0])
+        lines = [call.args[1][:11] for call in logger.warning.call_args_list]
+        self.assertEqual(lines, ["every() got"] * (self.driver_class is AsyncioDriver))
+
+
+class DeferredTests(AsyncioTests):
+    """Twisted cancels them too."""
+
+    driver_class = DeferredDriver
+
+    def test_inline_callbacks(self) -> None:
+        """The Deferred of ``inlineCallbacks`` is awaited."""
+
+        @defer.inlineCallbacks
+        def job(leadership: Any) -> Any:
+            yield self.client.increment("runs", lock=leadership)
+            raise KeyError
+
+        self.term(0, job)
+        self.assertEqual((self.stored("runs"), self.last_run()["error"]), ("1", "KeyError"))
+
+
+class CalendarTests(SynchronousTestCase):
+    """Whole days, on a clock that each pause of the leader advances. Times are in UTC, in 2030."""
+
+    def setUp(self) -> None:
+        self.client = MemoryStore().client()
+        self.addCleanup(self.client.close)
+        self.now = 0.0
+        self.runs: list[str] = []
+        self.patch(periodic_program, "time", SimpleNamespace(time=lambda: self.now))
+
+    def lead(self, begin: str, end: str, period: Any = DAY, at: time | None = None, *, reads: float = DAY) -> None:
+        """Lead between two times, and read the key at least every so many seconds."""
+        self.now, until = (datetime.fromisoformat(f"2030-{each}Z").timestamp() for each in (begin, end))
+        is_over = threading.Event()
+
+        async def pause(lock: LockProgram, seconds: float) -> bool:
+            self.now += seconds
+            if self.now < until:
+                return False
+            is_over.set()
+            return await wait_for_stop(lock)
+
+        def job(_: object) -> None:
+            self.runs.append(f"{datetime.fromtimestamp(self.now, UTC):%m-%d %H:%M}")
+
+        wait_for_stop = LockProgram.wait_for_stop
+        with (
+            mock.patch.object(LockProgram, "wait_for_stop", pause),
+            mock.patch.object(periodic_program, "_READ_EVERY_SECONDS", reads),
+            self.client.election("report").every(period, job, at=at),
+        ):
+            self.assertTrue(is_over.wait(GUARD_SECONDS))
+
+    def test_hours(self) -> None:
+        """An hourly job runs at each full hour of a day, while the leader reads its key in between."""
+        self.lead("01-01 23:10", "01-02 23:10", timedelta(hours=1), reads=25 * MINUTE)
+        self.assertEqual(self.runs, [f"01-02 {hour:02}:00" for hour in range(24)])
+
+    def test_weeks(self) -> None:
+        """Weeks begin on Thursday."""
+        self.lead("01-01 00:00", "01-12 00:00", timedelta(weeks=1))
+        self.assertEqual(self.runs, ["01-03 00:00", "01-10 00:00"])
+
+    def test_time_of_day(self) -> None:
+        """``at`` is in UTC. A missed day is run at once, and does not replace the run of the present day."""
+        self.lead("01-01 02:00", "01-02 12:00", at=time(3))
+        self.lead("01-05 02:00", "01-05 12:00", at=time(3))
+        self.assertEqual(self.runs, ["01-01 03:00", "01-02 03:00", "01-05 02:00", "01-05 03:00"])
+
+    def test_changed_time(self) -> None:
+        """After a change of ``at``, the job does not run a second time on that day."""
+        self.lead("01-01 02:00", "01-01 04:00", at=time(3))
+        self.lead("01-01 04:00", "01-02 05:30", at=time(5))
+        self.lead("01-02 05:30", "01-03 02:00", at=time(1))
+        self.lead("01-03 02:00", "01-04 02:00")
+        self.assertEqual(self.runs, ["01-01 03:00", "01-02 05:00", "01-03 01:00", "01-04 00:00"])
+
+    def test_summer_time(self) -> None:
+        """A local time that is skipped or repeated runs once on that day."""
+        self.lead("03-30 00:00", "04-02 00:00", at=time(2, 30, tzinfo=BERLIN), reads=HOUR)
+        self.assertEqual(self.runs, ["03-30 01:30", "03-31 01:30", "04-01 00:30"])
+        self.runs.clear()
+        self.lead("10-26 00:30", "10-29 00:00", at=time(2, 30, tzinfo=BERLIN), reads=HOUR)
+        self.assertEqual(self.runs, ["10-26 00:30", "10-27 00:30", "10-28 01:30"])
+
+    def test_forced_run(self) -> None:
+        """The leader of a daily job notices a reset key within a minute."""
+        now = self.now = MIDNIGHT + HOUR
+        pauses: list[float] = []
+        has_run = threading.Event()
+
+        async def pause(lock: LockProgram, seconds: float) -> bool:
+            pauses.append(seconds)
+            return await wait_for_stop(lock, 0.01)
+
+        wait_for_stop = LockProgram.wait_for_stop
+        self.patch(LockProgram, "wait_for_stop", pause)
+        with self.client.watch("report") as watch, self.client.election("report").every(DAY, lambda _: has_run.set()):
+            self.assertEqual(float(next(watch).record.text), now - HOUR)
+            self.client.set("report", "0")
+            self.assertTrue(has_run.wait(GUARD_SECONDS))
+        self.assertEqual(set(pauses), {MINUTE})
+
+    def test_years(self) -> None:
+        """Each day of a year has one run, also if summer time skips midnight, or moves ``at`` past it."""
+        for zone in ("Europe/Berlin", "America/Havana", "America/Nuuk", "Australia/Lord_Howe", "Pacific/Kiritimati"):
+            for hour in (0, 1, 2, 23):
+                schedule = Schedule(DAY, time(hour, 30, tzinfo=ZoneInfo(zone)))
+                periods = [schedule.period_at(MIDNIGHT - 30 * DAY)]
+                for _ in range(365):
+                    last, period = periods[-1], schedule.period_at(periods[-1].end)
+                    self.assertEqual(schedule.period_at(last.end - 1), last)
+                    self.assertEqual(period.start, last.end)
+                    self.assertTrue(last.start < period.done_from <= period.start, (zone, hour, period))
+                    periods.append(period)
+                self.assertApproximates(periods[-1].start - periods[0].start, 365 * DAY, HOUR)

@@ -1,0 +1,523 @@
+"""``settings``: its life in all flavours, the meanings of values, and which writes apply."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Mapping
+from dataclasses import InitVar, dataclass, field, make_dataclass
+from datetime import date
+from decimal import Decimal
+from types import SimpleNamespace
+from typing import Any, Literal, Optional
+
+import pydantic
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv import errors
+from raftkv.client import Delete, Event, Put, Record
+from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
+from raftkv.client.programs.settings_program import SettingsProgram
+from raftkv.client.reporting import Reporter
+from raftkv.kvstore import commands
+from tests.support.property_tests import seeded
+from tests.unit.client.fakecluster import GUARD_SECONDS
+from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, in_all_flavours
+from tests.unit.client.forking import Child
+from tests.unit.client.logged_case import LoggedTestCase
+
+INVALID = object()
+SEE_IGNORED = "is invalid; the attribute 'ignored' of the settings has the reason"
+
+
+def check(settings: Any) -> None:
+    """The rules of both classes. Their texts have the values."""
+    if settings.low > settings.high:
+        raise ValueError(f"{settings.low} is above {settings.high}")
+    if bool(settings.user) != bool(settings.password):
+        raise KeyError(f"only one of {settings.user} and {settings.password}")
+    if settings.size == 13:
+        sys.exit("unlucky")
+
+
+@dataclass(frozen=True)
+class Plain:
+    size: int = 20
+    dark: bool = False
+    low: int = 0
+    high: int = 10
+    user: str = ""
+    password: str = ""
+
+    def __post_init__(self) -> None:
+        check(self)
+
+
+class Model(pydantic.BaseModel, frozen=True):
+    size: int = 20
+    dark: bool = False
+    low: int = 0
+    high: int = 10
+    user: str = ""
+    password: str = ""
+
+    @pydantic.model_validator(mode="after")
+    def checked(self) -> Model:
+        check(self)
+        return self
+
+
+class SettingsTestCase(LoggedTestCase):
+    """Settings below ``s/``."""
+
+    def start(self, **options: Any) -> Any:
+        settings = self.client.settings("s/", Plain, **{"start_within": 60, **options})
+        self.addCleanup(self.run_call, settings.close)
+        return self.run_call(settings.start)
+
+    def write(self, settings: Any, **values: str | None) -> None:
+        """Write in one transaction, and wait until the settings have seen it."""
+        changes = [Delete(f"s/{key}") if value is None else Put(f"s/{key}", value) for key, value in values.items()]
+        result = self.run_call(lambda: self.client.transaction(success=changes))
+        self.run_call(lambda: settings.wait_for(result.revision))
+
+
+class LifeTests(SettingsTestCase):
+    """Settings that follow a cluster."""
+
+    def test_changes(self) -> None:
+        """The settings follow writes, transactions and deletes."""
+        self.store("s/size", "50")
+        settings = self.start()
+        self.assertEqual((settings.current, settings.is_current), (Plain(size=50), True))
+        self.write(settings, size=None, dark="on")
+        self.assertEqual(settings.current, Plain(dark=True))
+        self.write(settings, size="5O", dark="off")
+        self.assertEqual((settings.current, set(settings.ignored)), (Plain(dark=True), {"size", "dark"}))
+
+    def test_read(self) -> None:
+        """A read sends no request, and returns the same object until a value changes."""
+        settings = self.start()
+        self.write(settings, size="50")
+        first, requests = settings.current, len(self.cluster.seen)
+        self.assertIs(settings.current, first)
+        self.assertEqual(len(self.cluster.seen), requests)
+        self.write(settings, size="50", other="1")
+        self.write(settings, size="many")
+        self.assertIs(settings.current, first)
+
+    def test_warning_without_a_read(self) -> None:
+        """An invalid value is logged when it arrives, and does not prevent the start of another worker."""
+        self.store("s/size", "50")
+        running = self.start()
+        self.store("s/size", "5O")
+        self.cluster.wait_for(lambda: bool(self.warnings))
+        self.assertEqual((running.current.size, self.start().current.size), (50, 20))
+        self.assertEqual(self.warnings, [f"the setting 's/size' is ignored: its value {SEE_IGNORED}"] * 2)
+        self.assertEqual(json.dumps(running.ignored), """{"size": "size: found '5O', expected int"}""")
+
+    def test_block(self) -> None:
+        """The settings can be read only while they run, and can be started again."""
+        settings = self.client.settings("s/", Plain)
+        for _ in range(2):
+            error = self.assertRaises(errors.Conflict, getattr, settings, "current")
+            self.assertIn("use 'with', or start() first", str(error))
+            self.assertIs(self.enter(settings), settings)
+            self.assertEqual(settings.current, Plain())
+            self.leave(settings)
+            self.assertFalse(settings.is_current)
+
+    def test_outage_at_the_start(self) -> None:
+        """The defaults apply until the cluster responds. Its first copy then counts as that of a new worker."""
+        self.run_call(lambda: self.client.transaction(success=[Put("s/size", "5O"), Put("s/dark", "on")]))
+        self.refuse("GET /v1/kv", errors.NoLeader())
+        settings = self.start(start_within=0.05)
+        self.assertEqual((settings.current, settings.is_current), (Plain(), False))
+        self.assertIn("the settings cache of 's/' starts with no keys", self.warnings[0])
+        self.cluster.before.clear()
+        self.run_call(lambda: settings.wait_for(1))
+        self.assertEqual(settings.current, Plain(dark=True))
+
+    def test_read_during_the_start(self) -> None:
+        """A read during the start has the defaults, unless the start requires the cluster."""
+        self.refuse("GET /v1/kv", errors.NoLeader())
+        patient, strict = both = [self.client.settings("s/", Plain, start_within=each) for each in (60, None)]
+        starts = []
+        for settings in both:
+            starts.append(self.driver.start(settings.start))
+            self.cluster.wait_for(lambda settings=settings: not settings._program._stop.is_set)
+        self.assertEqual(patient.current, Plain())
+        self.assertRaises(errors.Conflict, getattr, strict, "current")
+        self.cluster.before.clear()
+        for start in starts:
+            self.run_call(start.result(GUARD_SECONDS).close)
+
+    def test_start_that_needs_the_cluster(self) -> None:
+        """With ``start_within=None``, the start fails instead."""
+        self.refuse("GET /v1/kv", errors.NoLeader())
+        self.fails(errors.RequestTimeout, self.make(timeout=0.1).settings("s/", Plain, start_within=None).start)
+
+    def test_reloaded(self) -> None:
+        """After a compaction of the next changes, the settings catch up, and keep their last valid values."""
+        settings = self.start()
+        self.write(settings, size="50", dark="on")
+        with self.cluster.changed:
+            self.refuse("GET /v1/watch", errors.NoLeader())
+            self.cluster.break_streams()
+        self.cluster.wait_for(lambda: not self.cluster._streaming)
+        self.cluster.apply(commands.put(b"s/size", b"5O"), commands.delete(b"s/dark"), commands.put(b"s/low", b"1"))
+        self.run_call(lambda: self.client.compact(4))
+        self.cluster.before.clear()
+        self.run_call(lambda: settings.wait_for(4))
+        self.assertEqual(self.client.counters.refilled_caches, 1)
+        self.assertEqual(settings.current, Plain(size=50, low=1))
+
+
+in_all_flavours(globals(), LifeTests)
+
+
+class BlockingForkTests(SettingsTestCase):
+    """Settings that were started before a fork."""
+
+    driver_class: Any = BlockingDriver
+
+    def resume(self, settings: Any) -> None:
+        """Do what the flavour needs in a child."""
+
+    def test_child(self) -> None:
+        """A child follows changes, inherits the last valid values, and logs what it ignores."""
+        settings = self.start()
+        self.write(settings, size="50")
+        self.write(settings, size="5O")
+
+        def read() -> Any:
+            self.driver = self.driver_class()
+            self.warnings.clear()
+            self.run_call(lambda: self.client.set("s/dark", "on"))
+            self.resume(settings)
+            first = settings.current
+            self.write(settings, size="77")
+            return first, settings.current, len(self.warnings)
+
+        self.assertEqual(Child(read).result(), (Plain(size=50, dark=True), Plain(size=77, dark=True), 1))
+
+    def test_child_in_an_outage(self) -> None:
+        """A child that no node serves has its parent's values."""
+        settings = self.start()
+        self.write(settings, size="50")
+        self.refuse("GET /v1/kv", errors.Forbidden("no role"))
+
+        def read() -> Any:
+            self.driver = self.driver_class()
+            self.resume(settings)
+            return settings.current.size, settings.is_current
+
+        self.assertEqual(Child(read).result(), (50, False))
+
+
+class AsyncioForkTests(BlockingForkTests):
+    """With asyncio, a child has to start them. A read says so, instead of returning old values for ever."""
+
+    driver_class = AsyncioDriver
+
+    def resume(self, settings: Any) -> None:
+        self.assertIn("await its start()", str(self.assertRaises(errors.Conflict, getattr, settings, "current")))
+        self.run_call(settings.start)
+
+
+class MeaningTests(SynchronousTestCase):
+    """The value that a field of a dataclass gets."""
+
+    def model(self, hint: Any) -> Any:
+        return make_dataclass("Settings", [("x", hint, None)])
+
+    def check(self, hint: Any, meanings: Mapping[str | bytes, Any], model: Any = None) -> None:
+        build = SettingsModel(model or self.model(hint)).build
+        for text, expected in meanings.items():
+            values = {"x": text.encode() if isinstance(text, str) else text}
+            if expected is INVALID:
+                self.assertRaises(InvalidValue, build, values)
+            else:
+                self.assertEqual(repr(build(values).x), repr(expected), text)
+
+    def test_text(self) -> None:
+        """Quotes are optional, and what looks like another type stays text."""
+        texts = ("hello", "1.10", "true", "null", "", " a\n", '"', '1, "y": 2', "ü", "NaN", r'"\ud800"')
+        self.check(str, {'"hello"': "hello", '"1"': "1", b"\xff": INVALID, **{text: text for text in texts}})
+
+    def test_booleans(self) -> None:
+        """Four pairs of words are booleans, in any case."""
+        self.check(bool, dict.fromkeys(("true", "True", "ON", "yes\n", "1", '"on"'), True))
+        self.check(bool, dict.fromkeys(("false", "FALSE", "Off", "no", "0"), False))
+        self.check(bool, dict.fromkeys(("", "2", "null", "of"), INVALID))
+
+    def test_numbers(self) -> None:
+        """A number is JSON, and no word is one."""
+        self.check(int, {"1": 1, "-50\n": -50, **dict.fromkeys(("5O", "1.5", "", "off", "[" * 100_000), INVALID)})
+        self.check(float, {"1": 1.0, "1e3": 1000.0, "1,5": INVALID})
+
+    def test_unions(self) -> None:
+        """The first meaning that fits any member applies."""
+        self.check(str | None, {"null": None, '"null"': "null", "5": "5"})
+        self.check(Optional[bool], {"null": None, "off": False})  # noqa: UP045
+        self.check(str | int, {"5": 5, "five": "five"})
+        self.check(bool | str, {"true": True, "on": "on"})
+
+    def test_literals(self) -> None:
+        """Only the listed values fit."""
+        self.check(Literal["a", "1", 2], {"a": "a", "1": "1", "2": 2, "b": INVALID})
+
+    def test_containers(self) -> None:
+        """Each item has to fit."""
+        self.check(list[float], {"[1, 2.5]": [1.0, 2.5], "[]": [], '[1, "a"]': INVALID, "1": INVALID})
+        self.check(dict[str, list[int]], {'{"a": [1]}': {"a": [1]}, '{"a": [null]}': INVALID, "[]": INVALID})
+        self.check(list, {'[1, "a"]': [1, "a"]})
+        self.check(Any, {"{}": {}, "text": "text"})
+
+
+class PydanticMeaningTests(MeaningTests):
+    """The same for a model of pydantic."""
+
+    def model(self, hint: Any, **config: Any) -> Any:
+        return pydantic.create_model("Settings", x=(hint, None), __config__=config)
+
+    def test_own_rules(self) -> None:
+        """pydantic decides what fits, also for its further types."""
+        self.check(int, {"true": 1})
+        self.check(Decimal, {'"1.10"': Decimal("1.10")})
+        self.check(set[int], {"[1, 1]": {1}})
+
+    def test_quotes(self) -> None:
+        """The quotes of a text do not help it past a constraint."""
+        self.check(pydantic.constr(min_length=3), {"abc": "abc", '"ab"': INVALID})
+
+    def test_aliases(self) -> None:
+        """An alias is the key, and the name only if the model allows it."""
+        choices = pydantic.AliasChoices("c", pydantic.AliasPath("d", 0))
+        fields: Any = {
+            "a": (str, pydantic.Field("", alias="A")),
+            "b": (int, pydantic.Field(0, validation_alias=choices)),
+        }
+        model = SettingsModel(pydantic.create_model("Settings", **fields))
+        self.assertEqual(model.keys, {"A", "c", "d"})
+        self.assertEqual(model.build({"A": b"1.10", "d": b"[5]"}).model_dump(), {"a": "1.10", "b": 5})
+        by_name = pydantic.create_model("Settings", **fields, __config__={"validate_by_name": True})
+        self.assertEqual(SettingsModel(by_name).keys, {"A", "a", "b", "c", "d"})
+
+
+class StrictMeaningTests(MeaningTests):
+    """The same for a strict model."""
+
+    def model(self, hint: Any) -> Any:
+        return pydantic.create_model("Settings", x=(hint, None), __config__={"strict": True})
+
+    def test_own_rules(self) -> None:
+        """A date needs no quotes, and a boolean is no number."""
+        self.check(date, {"2030-01-02": date(2030, 1, 2)})
+        self.check(int, {"true": INVALID})
+
+
+class ClassTests(SettingsTestCase):
+    """The classes that ``settings`` refuses at the call."""
+
+    driver_class = BlockingDriver
+
+    def refusal(self, model: Any) -> str:
+        return str(self.assertRaises(TypeError, self.client.settings, "s/", model))
+
+    def test_no_default(self) -> None:
+        """Each field needs a default."""
+        for model in (make_dataclass("S", [("x", int)]), pydantic.create_model("S", x=(int, ...))):
+            self.assertEqual(self.refusal(model), "S.x: needs a default, for a start during an outage")
+        self.refusal(make_dataclass("S", [("x", InitVar[int])]))
+
+    def test_other_types(self) -> None:
+        """A dataclass with a type that JSON lacks gets the advice to use pydantic."""
+        for hint in (date, set[str], tuple[int, ...], dict[int, str], list[date], date | None, Plain, Literal[b""]):
+            self.assertRegex(self.refusal(make_dataclass("S", [("x", hint, None)])), r"^S\.x: .* pydantic$")
+
+    def test_no_class(self) -> None:
+        """An instance or another class is refused."""
+        for model in (Plain(), Model(), dict, None):
+            self.assertIn("expected a dataclass or a model of pydantic 2", self.refusal(model))
+
+    def test_computed_field(self) -> None:
+        """A factory is a default, and a field that the constructor does not take is no key."""
+        model = make_dataclass("S", [("x", list, field(default_factory=list)), ("y", date, field(init=False))])
+        self.assertEqual(SettingsModel(model).keys, {"x"})
+
+
+class Worker:
+    """The settings of one process, which get their records without a cluster."""
+
+    def __init__(self, model: Any, records: Mapping[str, Record]) -> None:
+        self.lines: list[str] = []
+        reporter = Reporter(lambda message, is_warning, **fields: self.lines.append(message.format(**fields)))
+        self.program = SettingsProgram(SimpleNamespace(reporter=reporter), "s/", model, start_within=None)
+        self.program._before_copy(records)
+
+    @property
+    def changed(self) -> dict[str, Any]:
+        """The fields that differ from their defaults."""
+        return {key: value for key, value in vars(self.program._state.current).items() if value != vars(Plain())[key]}
+
+    @property
+    def ignored(self) -> Mapping[str, str]:
+        return self.program._state.ignored
+
+
+class WriteTests(SynchronousTestCase):
+    """Which writes a running worker and a new one apply to a dataclass."""
+
+    model: Any = Plain
+
+    def setUp(self) -> None:
+        self.records: dict[str, Record] = {}
+        self.revision = 0
+        self.running = self.new()
+
+    def new(self) -> Worker:
+        return Worker(self.model, self.records)
+
+    def events(self, **values: str | bytes | None) -> list[Event]:
+        """Store one transaction, and return its events."""
+        self.revision += 1
+        events = []
+        for name, text in values.items():
+            key, record = f"s/{name}", None
+            if text is None:
+                self.records.pop(key, None)
+            else:
+                value = text.encode() if isinstance(text, str) else text
+                record = Record(key=key, value=value, create_revision=1, mod_revision=self.revision, version=1)
+                self.records[key] = record
+            kind: Any = "put" if record else "delete"
+            events.append(Event(type=kind, key=key, revision=self.revision, record=record, previous=None, is_last=True))
+        return events
+
+    def write(self, **values: str | bytes | None) -> None:
+        self.running.program._before_events(self.events(**values))
+
+    def test_invalid_value(self) -> None:
+        """A running worker keeps the field's last value, a new one has its default, and other writes apply."""
+        for invalid in ("5O", "13", b"\xff"):
+            self.write(size="50")
+            self.write(size=invalid)
+            self.write(dark="on")
+            self.assertEqual(self.running.changed, {"size": 50, "dark": True})
+            self.assertEqual(self.new().changed, {"dark": True})
+            self.assertEqual([list(each.ignored) for each in (self.running, self.new())], [["size"]] * 2)
+
+    def test_events_that_arrive_together(self) -> None:
+        """A valid value is the last one even if the invalid one arrives with it."""
+        self.running.program._before_events(self.events(size="50") + self.events(size="5O"))
+        self.assertEqual(self.running.changed, {"size": 50})
+
+    def test_log(self) -> None:
+        """Each invalid value is logged once, without the value or the validator's text, which ``ignored`` has."""
+        for value in ("secret", "secret", "other"):
+            self.write(password=value)
+            self.write(size=str(len(value)))
+        self.running.program._before_copy(self.records)
+        self.assertEqual(self.running.lines, [f"the setting 's/password' is ignored: its value {SEE_IGNORED}"] * 2)
+        self.assertEqual(self.running.ignored, {"password": "KeyError: 'only one of  and other'"})
+
+    def test_transaction(self) -> None:
+        """A running worker takes all values of a transaction or none, and a new one each valid one."""
+        self.write(size="5O", dark="on")
+        self.write(high="20")
+        self.running.program._before_copy(self.records)
+        self.assertEqual(self.running.changed, {"high": 20})
+        self.assertIn("size: ", self.running.ignored["dark"])
+        self.assertIn(f"the setting 's/dark' is ignored: its transaction {SEE_IGNORED}", self.running.lines)
+        self.assertEqual(self.new().changed, {"high": 20, "dark": True})
+        self.write(size="50")
+        self.assertEqual((self.running.changed, self.running.ignored), ({"high": 20, "dark": True, "size": 50}, {}))
+
+    def test_later_write(self) -> None:
+        """A refused value applies when a later write makes it valid, also beside mistyped values."""
+        self.write(size="5O")
+        self.write(dark="of")
+        self.write(low="15")
+        self.assertEqual(self.running.changed, {})
+        self.write(high="20")
+        self.assertEqual([self.running.changed, self.new().changed], [{"low": 15, "high": 20}] * 2)
+
+    def test_values_that_need_each_other(self) -> None:
+        """Two writes that are valid only together apply beside a mistyped value."""
+        self.write(user="ann")
+        self.write(size="5O")
+        self.write(password="x")
+        self.assertEqual([self.running.changed, self.new().changed], [{"user": "ann", "password": "x"}] * 2)
+
+    def test_conflict(self) -> None:
+        """Of two values that exclude each other, a new worker takes the older one, like a running worker."""
+        self.write(low="5")
+        self.write(high="4")
+        self.assertEqual([self.running.changed, self.new().changed], [{"low": 5}] * 2)
+
+    def test_unknown_key(self) -> None:
+        """An unknown key is logged once and listed while it exists. The rest of its transaction applies."""
+        self.write(sise="50", dark="on")
+        self.write(sise="60")
+        self.assertEqual(self.running.changed, {"dark": True})
+        self.assertEqual(self.running.lines, ["the setting 's/sise' is ignored: there is no such field"])
+        self.assertEqual(self.running.ignored, {"sise": "there is no such field"})
+        self.write(sise=None)
+        self.assertEqual(self.running.ignored, {})
+
+    def test_delete(self) -> None:
+        """A deleted key has its default, even if its transaction is refused."""
+        self.write(size="50", dark="on")
+        self.write(size=None, dark="of")
+        self.assertEqual(self.running.changed, {"dark": True})
+
+    def test_delete_that_breaks_a_rule(self) -> None:
+        """A default applies only when it is valid beside the other values."""
+        self.write(low="15", high="20")
+        self.write(high=None)
+        self.assertEqual(self.running.changed, {"low": 15, "high": 20})
+        self.assertEqual(self.running.lines, [f"the setting 's/high' is ignored: its default {SEE_IGNORED}"])
+        self.write(low="5")
+        self.assertEqual((self.running.changed, self.running.ignored), ({"low": 5}, {}))
+
+    def test_any_writes(self) -> None:
+        """After any writes, the settings are valid, and if all stored values are valid together, it has those."""
+        texts = st.sampled_from([None, None, "0", "1", "5", "13", "15", "20", "on", "5O", "", "null", "[]"])
+        transactions = st.dictionaries(
+            st.sampled_from([*vars(Plain()), "unknown"]), texts | st.binary(max_size=3), min_size=1, max_size=3
+        )
+        build = SettingsModel(self.model).build
+
+        @seeded(120)
+        @given(st.lists(st.tuples(transactions, st.booleans()), min_size=4, max_size=15))
+        def run(steps: list[tuple[dict[str, Any], bool]]) -> None:
+            self.setUp()
+            for values, is_reloaded in steps:
+                events = self.events(**values)
+                if is_reloaded:
+                    self.running.program._before_copy(self.records)
+                else:
+                    self.running.program._before_events(events)
+                stored = {key[2:]: record.value for key, record in self.records.items() if key != "s/unknown"}
+                states = [worker.program._state for worker in (self.running, self.new())]
+                for state in states:
+                    check(state.current)
+                    self.assertEqual(state.current, build(state.accepted))
+                    differing = {key for key in vars(Plain()) if stored.get(key) != state.accepted.get(key)}
+                    self.assertEqual(set(state.ignored) - {"unknown"}, differing)
+                try:
+                    expected = build(stored)
+                except (InvalidValue, ValueError, KeyError, SystemExit):
+                    continue
+                self.assertEqual([state.current for state in states], [expected] * 2)
+
+        run()
+
+
+class PydanticWriteTests(WriteTests):
+    """The same for a model of pydantic."""
+
+    model = Model
