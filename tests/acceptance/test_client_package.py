@@ -56,6 +56,23 @@ def test_failover(raftkv_cluster):
     second.kill()
     assert client.get("k") == "v"
 """
+JOB_AND_SETTINGS_TEST = """
+import dataclasses, queue
+from raftkv.client.sync import KVClient
+
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    page_size: int = 20
+
+def test_job(raftkv_env):
+    client, sizes = KVClient.from_env(), queue.Queue()
+    client.set("shop/mailer", "0")
+    with client, client.settings("shop/settings/", Settings) as settings:
+        settings.wait_for(raftkv_env.client().set("shop/settings/page_size", "50").revision)
+        with client.election("shop/mailer").every(3600, lambda leadership: sizes.put(settings.current.page_size)):
+            assert sizes.get(timeout=60) == 50
+        assert client.get("shop/mailer") != "0"
+"""
 UV = (sys.executable, "-m", "uv")
 
 
@@ -145,6 +162,13 @@ class ClientPackageTests(FunctionalTestCase):
         self.call(*UV, "remove", "--dev", "raftkv")
         self.call(*UV, "sync", "--reinstall-package", "raftkv-client")
         self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
+
+    def test_job_and_settings(self) -> None:
+        """``every`` and ``settings`` need only the client, and work in a test with ``raftkv_env``."""
+        self.pip("install", str(self.source / CLIENT), "pytest")
+        (self.folder / "test_it.py").write_text(JOB_AND_SETTINGS_TEST)
+        self.variables["PATH"] = f"{os.defpath}:{Path(sys.executable).parent}"
+        self.assertIn("1 passed", self.call(self.python, "-m", "pytest", "-c", os.devnull, "--rootdir=.", "test_it.py"))
 
     def test_beside_raftkv(self) -> None:
         """Both install from a git URL and work together. Different versions are an error at the import."""
