@@ -512,6 +512,8 @@ class CacheProgram:
                 raise _ClusterReplaced
             await self._apply(copy, copy.watch)
             await copy.watch.step()
+            if self._engine.closing.is_set:  # Twisted continues here before the flag's other callbacks have run
+                self.stop()
 
     async def _apply(self, copy: _Copy, watch: WatchProgram) -> None:
         """Apply all events that have arrived. They are those of whole revisions."""

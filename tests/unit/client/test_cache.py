@@ -400,15 +400,16 @@ class EndTests(CacheTestCase):
         self.nothing_left()
 
     def test_client_closed(self) -> None:
-        """Closing the client ends its caches."""
+        """Closing the client ends its caches, also those that were filled in the background."""
         client = self.make()
-        flags = client.cache("flags/")
-        self.enter(flags)
+        caches = [self.enter(client.cache("flags/", start_within=seconds)) for seconds in (None, 60)]
+        self.cluster.wait_for(lambda: self.cluster.streams == 2)
         self.run_call(client.close)
-        with self.assertRaises(errors.Conflict):
-            flags["a"]
         self.nothing_left()
-        self.leave(flags)
+        for flags in caches:
+            with self.assertRaises(errors.Conflict):
+                flags["a"]
+            self.leave(flags)
 
     def test_end_during_an_outage(self) -> None:
         """A cache ends at once also while it tries to reach the cluster."""
