@@ -12,6 +12,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -68,10 +69,12 @@ def cpu_seconds(python: str, folder: Path, replayed: int) -> float:
 
     :raises RuntimeError: it has replayed another number of entries.
     """
+    last_index = int(max(os.listdir(folder / "archive" / _CLUSTER_ID / _NODES[0]))[:20])
+    last_time = datetime.fromtimestamp(last_index * 60, UTC)
     with tempfile.TemporaryDirectory(dir=folder) as data:
         (folder / "new.yaml").write_text(json.dumps({"raft": {"nodeID": "new", "dataDir": data}}))
         command = [python, "-m", "raftkv.cli", "snapshot", "restore", "backup.snapshot", "--config", "new.yaml"]
-        command += ["--archive", "archive", "--to-time", "2100-01-01T00:00:00Z", "--json"]
+        command += ["--archive", "archive", "--to-time", last_time.isoformat(), "--json"]
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
         facts = json.loads(subprocess.run(command, cwd=folder, stdout=subprocess.PIPE, check=True).stdout)
         after = resource.getrusage(resource.RUSAGE_CHILDREN)

@@ -8,7 +8,7 @@ import secrets
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import click
@@ -25,7 +25,7 @@ from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.file_kinds import BEGINNING_BYTES, other_kind
-from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
+from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, iso_time, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts, backup_file
 from raftkv.offline.backup_folder import MIN_KEPT, BackupFolder, cluster_id_of
 from raftkv.offline.backup_restore import RestoredDirectory, refuse_used, restore, temporary_engine
@@ -216,7 +216,11 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
     help="Directory with archived log entries to replay after the backup. Can be repeated.",
 )
 @click.option("--to-revision", type=click.IntRange(1), help="Replay up to this revision.")
-@click.option("--to-time", metavar="ISO8601", help="Replay up to this time, such as 2026-11-23T05:00:00Z.")
+@click.option(
+    "--to-time",
+    metavar="ISO8601",
+    help="Replay up to this time, such as 2026-11-23T05:00:00Z. The archive must reach it.",
+)
 @bump_revision_option
 @click.option(
     "--token",
@@ -314,14 +318,16 @@ def _restored_facts(config: NodeConfig, rebuilt: RebuiltState, made: RestoredDir
         "revision": made.snapshot.revision,
         "keys": rebuilt.store.key_count,
         "replayed_entries": rebuilt.replayed,
-        "last_replayed": None if last_ms is None else _iso(last_ms),
+        "last_replayed": None if last_ms is None else iso_time(last_ms),
     }
 
 
 def _restored_text(facts: dict[str, Any]) -> str:
     replayed = ""
-    if facts["replayed_entries"]:
-        replayed = f", {facts['replayed_entries']} entries replayed, the last of {facts['last_replayed']}"
+    if count := facts["replayed_entries"]:
+        replayed = f", {count} {'entry' if count == 1 else 'entries'} replayed"
+    if facts["last_replayed"]:
+        replayed += f", the last of {facts['last_replayed']}"
     next_step = "Run the command for the other members, check that the cluster id is the same, and start all nodes."
     if len(facts["members"]) == 1:
         next_step = "Start the node."
@@ -411,11 +417,7 @@ def _milliseconds(text: str) -> int:
         raise click.BadParameter(message, param_hint="--to-time") from None
     if moment.tzinfo is None:
         raise click.BadParameter(f"{text!r} has no offset; add Z, or one such as +01:00", param_hint="--to-time")
-    return int(moment.timestamp() * 1000)
-
-
-def _iso(milliseconds: int) -> str:
-    return datetime.fromtimestamp(milliseconds / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return (moment - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)  # a float could lose a millisecond
 
 
 def _print_json(facts: dict[str, Any], *, err: bool = False) -> None:

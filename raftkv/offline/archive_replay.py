@@ -15,8 +15,10 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from functools import partial
 from heapq import heappop, heappush
+from operator import itemgetter
 from typing import Final
 
 from raftkv.engine.commit_files import load_into_table
@@ -173,7 +175,9 @@ class ArchivedLog:
             cluster_id = ids.pop() if ids else ""
         self.cluster_id = cluster_id
         self._files = [found for found in self._files if found[0].head.cluster_id == cluster_id]
-        if not self._files and not self._damage and not bases:
+        if not self._files and not bases:
+            if self._damage:
+                raise _without_copy(min(self._damage, key=itemgetter(0))[1], "its entries")
             others = f"; it contains {', '.join(sorted(ids))}" if ids else ""
             raise ConfigurationError(f"the archive contains no entries of cluster {cluster_id or '(any)'}{others}")
         self.last_index = max((info.last_index for info, _place in self._files), default=0)
@@ -201,6 +205,16 @@ class ArchivedLog:
                 return _time_of(entry, place.path, 0) if entry.kind is EntryKind.COMMANDS else None
         if errors:
             raise _without_copy(errors[0], f"entry {index}")
+        return None
+
+    def last_time(self) -> int | None:
+        """Return when the leader created the last entry with commands in a valid file; ``None`` if there is none."""
+        for info, place in sorted(self._files, key=lambda found: found[0].last_index, reverse=True):
+            if self._is_sound(info, place):
+                with closing(place.open_entries()) as reader:
+                    last = deque((each for each in reader.entries() if each[1].kind is EntryKind.COMMANDS), maxlen=1)
+                for offset, entry in last:
+                    return _time_of(entry, place.path, offset)
         return None
 
     def entries_after(self, index: int, term: int) -> Iterator[tuple[StoredFile, int, Entry]]:
@@ -237,8 +251,9 @@ class ArchivedLog:
             if wanted <= info.last_index and self._is_sound(info, place):
                 yield info, place
                 wanted = info.last_index + 1
-        for (first, last), error in self._damage:
-            if first <= wanted <= last:
+        for (first, last), error in sorted(self._damage, key=itemgetter(0)):
+            # After a gap, the name of a damaged file may be the only sign of later entries.
+            if wanted <= last and (first <= wanted or not later):
                 raise _without_copy(error, f"entry {wanted}")
         if later:
             info, place = self._files[later[0][1]]
@@ -502,10 +517,29 @@ def _replay(
             progress("replaying the archive", entry.index, log.last_index)
         if target.revision is not None and store.revision >= target.revision:
             break
+    else:
+        if target.time_ms is not None:
+            _refuse_unreached(log, target.time_ms, rebuilt)
     if not is_time_confirmed and log.time_at(store.applied_index) is None:
         raise ConfigurationError(
             f"{rebuilt.base} may be from a later time, which the archive does not show; use an older one"
         )
+
+
+def _refuse_unreached(log: ArchivedLog, time_ms: int, rebuilt: RebuiltState) -> None:
+    """Refuse a time after the last entry: an idle cluster cannot be distinguished from missing files."""
+    last_ms = rebuilt.last_time_ms or log.last_time()
+    if last_ms is None or last_ms < time_ms:
+        end = "has no later entry" if last_ms is None else f"ends at {iso_time(last_ms)}"
+        raise ConfigurationError(
+            f"the archive does not reach the requested time: it {end}, so later writes may be missing; archive them, "
+            f"or omit --to-time to restore revision {rebuilt.store.revision}, the last that is available"
+        )
+
+
+def iso_time(milliseconds: int) -> str:
+    """Return a Unix time as ``--to-time`` accepts it."""
+    return datetime.fromtimestamp(milliseconds / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _apply_part(store: Store, entry: Entry, revision: int) -> None:

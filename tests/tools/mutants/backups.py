@@ -194,11 +194,18 @@ MUTANTS = (
         edits=(
             Edit(
                 REPLAY,
-                "            if first <= wanted <= last:\n                raise ",
-                "            if first <= wanted <= last:\n                return ",
+                "(first <= wanted or not later):\n                raise ",
+                "(first <= wanted or not later):\n                return ",
             ),
         ),
         hints=RESTORING_TESTS,
+    ),
+    Mutant(
+        name="damage-hides-a-gap",
+        rule="A damaged last file shows that entries are missing before it.",
+        reference="our design",
+        edits=(Edit(REPLAY, "(first <= wanted or not later)", "first <= wanted"),),
+        hints=AGED_TESTS,
     ),
     Mutant(
         name="terms-not-chained",
@@ -253,6 +260,13 @@ MUTANTS = (
             ),
         ),
         hints=RESTORING_TESTS,
+    ),
+    Mutant(
+        name="time-after-the-archive",
+        rule="A replay refuses a time that the archive does not reach.",
+        reference="our design",
+        edits=(Edit(REPLAY, "if last_ms is None or last_ms < time_ms:", "if False:"),),
+        hints=("tests.unit.offline.test_restore_targets",),
     ),
     Mutant(
         name="snapshot-of-unknown-time",

@@ -24,7 +24,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import backup_download, first_node, main
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import pack_batch, put
+from raftkv.kvstore.account_commands import set_open, set_user
+from raftkv.kvstore.commands import pack_batch, put, set_feature_level
 from raftkv.offline.backup_folder import BackupFolder
 from raftkv.persistence.data_directory import load_meta
 from raftkv.persistence.disk import LocalDisk
@@ -48,20 +49,37 @@ class SnapshotCommandTestCase(SynchronousTestCase):
         self.file = self.folder / "backup"
         self.info = self.make_backup()
 
-    def make_backup(self, cluster_id: str = OLD) -> SnapshotInfo:
-        """Write a snapshot as a node does, and copy it."""
+    def make_backup(
+        self, cluster_id: str = OLD, *, last: int = 3, incarnation: str = "", closed: bool = False, **more: Any
+    ) -> SnapshotInfo:
+        """Write a snapshot as a node does, and copy it.
+
+        :param more: for its directory.
+        """
         disk = LocalDisk(self.folder / "node")
         disk.make_folder("snapshots")
         store = Store()
-        for index in range(1, 4):
+        for index in range(1, last + 1):
             store.apply(index, payload(index))
-        configuration = Configuration(members={"old": Member(id="old")}, voters=frozenset({"old"}))
-        meta = SnapshotMeta(index=3, term=2, configuration=configuration, configuration_index=1)
+        if closed:
+            last += 1
+            store.apply(
+                last,
+                pack_batch(
+                    9000,
+                    9000,
+                    [set_feature_level(7), set_user("boss", roles=["admin"], certificates=["cn:b"]), set_open(False)],
+                ),
+            )
+        configuration = Configuration(
+            members={"old": Member(id="old", incarnation=incarnation)}, voters=frozenset({"old"})
+        )
+        meta = SnapshotMeta(index=last, term=2, configuration=configuration, configuration_index=1)
 
         def refuse(error: BaseException) -> None:
             raise error
 
-        writer = SnapshotDirectory(disk, cluster_id=cluster_id, unreadable=refuse).create(meta, store.revision)
+        writer = SnapshotDirectory(disk, cluster_id=cluster_id, unreadable=refuse, **more).create(meta, store.revision)
         for chunk in store.capture():
             writer.write(chunk)
         info = writer.commit()
@@ -222,6 +240,30 @@ class RestoreTests(SnapshotCommandTestCase):
             (self.folder / "data").rename(self.folder / f"data of {options}")
         done = self.run_command("restore", str(self.file), "--config", self.config("n1"), "--archive", archive)
         self.assertIn("2 entries replayed, the last of 2026-11-23T00:00:05.000Z", done.output)
+
+    def test_time_after_the_archive(self) -> None:
+        """A time that the archive does not reach is refused with its last time and revision, and the remedy."""
+        options = ("--config", self.config("n1"), "--archive", self.archive(), "--to-time")
+        for last in (3, 5, 7):  # the backup is older than the archive's end, at it, and newer
+            self.make_backup(last=last)
+            done = self.run_command("restore", str(self.file), *options, "2026-11-23T00:00:05.001Z")
+            self.assert_refused(
+                done, "ends at 2026-11-23T00:00:05.000Z", f"omit --to-time to restore revision {max(last, 5)}"
+            )
+        self.make_backup()
+        self.assertIn(
+            "as of revision 5", self.run_command("restore", str(self.file), *options, "2026-11-23T00:00:05Z").output
+        )
+
+    def test_no_command_replayed(self) -> None:
+        """If only a new leader's entry is replayed, the output names no time."""
+        archive = self.folder / "archive"
+        archive.mkdir()
+        writer = ArchiveFolder(LocalDisk(archive), cluster_id=OLD, node_id="old").begin(first_index=4, previous_term=2)
+        writer.write([Entry(index=4, term=3, kind=EntryKind.NOOP, payload=b"")])
+        writer.commit()
+        done = self.run_command("restore", str(self.file), "--config", self.config("n1"), "--archive", str(archive))
+        self.assertIn("as of revision 3, 1 entry replayed\n", done.output)
 
     def test_wrong_clock(self) -> None:
         """A time is refused if the leader's clock has jumped around it; small differences and other times are not."""

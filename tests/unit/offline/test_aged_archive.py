@@ -76,7 +76,7 @@ class SkippedFilesTests(AgedTestCase):
         place = self.snapshot(6)
         self.assertEqual((self.index_after(place), self.index_after(place, revision=12)), (6, 6))
         self.assert_refused(ConfigurationError, "revision 13 is not in the archive", base=place, revision=13)
-        self.assert_refused(ConfigurationError, "may be from a later time", base=place, time_ms=99_000)
+        self.assert_refused(ConfigurationError, "may be from a later time", base=place, time_ms=3500)
 
     def test_another_cluster(self) -> None:
         """The archive of another cluster is refused, also if all of its files end before the backup."""
@@ -108,7 +108,9 @@ class SkippedFilesTests(AgedTestCase):
         for index in range(101 - before, 101 + since):
             self.archived(index, index)
         place = self.snapshot(100)
-        return executed_lines(lambda: self.assertEqual(self.index_after(place, time_ms=10**9), 100 + since))
+        return executed_lines(
+            lambda: self.assertEqual(self.index_after(place, time_ms=(100 + since) * 1000), 100 + since)
+        )
 
     def test_work_for_earlier_files(self) -> None:
         """A file from before the backup costs only the few lines that list it."""
@@ -154,6 +156,26 @@ class DamagedFileTests(AgedTestCase):
         self.assertEqual(self.index_after(place, time_ms=5000), 5)
         self.damage(last)
         self.assert_refused(CorruptData, last, "no valid copy of entry 4; move this", "may lose writes", base=place)
+
+    def test_damage_after_a_gap(self) -> None:
+        """A damaged last file shows that entries are missing before it, to a restore and to the audit trail."""
+        self.archived(1, 2)
+        last = self.archived(5, 6)
+        image = self.archive.read(last)
+        for damaged in (b"", image[:-9], image[:-9] + bytes(9)):
+            self.archive.replace(last, damaged)
+            self.assert_refused(CorruptData, last, "no valid copy of entry 3")
+            self.assertRaises(CorruptData, self.audit)
+        self.assertEqual(self.index_after(revision=4), 2)
+        self.archived(3, 6, node="n2")
+        self.assertEqual(self.index_after(), 6)
+
+    def test_no_readable_file_of_the_cluster(self) -> None:
+        """A damaged file does not make the folder of another cluster acceptable."""
+        self.archived(1, 1, cluster="ff" * 16)
+        last = self.archived(2, 2, cluster="ff" * 16)
+        self.archive.replace(last, self.archive.read(last)[:-9])
+        self.assert_refused(CorruptData, last, base=self.snapshot(3))
 
     def test_snapshot(self) -> None:
         """A restore and the audit trail use another node's copy of a damaged snapshot."""

@@ -88,7 +88,7 @@ class ReplayTests(BackupTestCase):
         """The last entry that a leader made at that time or before is the last one applied."""
         self.archived(1, 9)
         place = self.snapshot(3)
-        for time_ms, index in ((3000, 3), (6999, 6), (7000, 7), (99_000, 9)):
+        for time_ms, index in ((3000, 3), (6999, 6), (7000, 7), (9000, 9)):
             self.assert_at(self.rebuild_state(place, time_ms=time_ms), index)
         self.assert_refused(ConfigurationError, place.path, "later time", base=place, time_ms=2999)
 
