@@ -17,7 +17,7 @@ from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
-from raftkv.cli.precautions import BEFORE_START, after_start
+from raftkv.cli.precautions import BEFORE_START, after_start, authentication
 from raftkv.cli.printing import counted, progress_stages
 from raftkv.errors import ConfigurationError, StorageError
 from raftkv.offline.backup_restore import REVISION_MARGIN
@@ -247,7 +247,7 @@ def _recovered_text(new: RecoveredCluster) -> str:
         f"  {counted(new.keys, 'key')} as of revision {new.old_revision}\n"
         f"  it continues at revision {new.revision}; earlier revisions are compacted\n"
         f"  all fencing tokens are invalid; {counted(new.blocked_locks, 'lock')} blocked for one time to live\n"
-        f"  it is {'open: clients need no' if new.is_open else 'closed: clients need'} credentials\n"
+        f"  {authentication(is_open=new.is_open)}\n"
         f"{BEFORE_START}\n"
         "Start it as before, and keep it running. Then start the other nodes with empty data directories.\n"
         "If its raft.peers does not name them, give them raft.join with its RPC address in place of raft.peers.\n"

@@ -17,10 +17,16 @@ BEFORE_START: Final = (
 )
 
 
+def authentication(*, is_open: bool) -> str:
+    """Return whether the new cluster is open: older data may be from before ``raftkv auth close``."""
+    return "it is open: clients need no credentials" if is_open else "it is closed: clients need credentials"
+
+
 def after_start(margin: int) -> str:
     """Return the later steps for a cluster whose revision was raised by ``margin``."""
     return (
-        "Then repeat recent revocations of tokens, passwords and users, and save a backup.\n"
+        "Tokens, passwords and users that are newer than this data are gone, and revoked ones work again.\n"
+        "Before clients connect, repeat those changes, and close the cluster if it was closed. Then save a backup.\n"
         "If you later restore any backup that was saved before now, use a larger --bump-revision,\n"
         f"such as {margin + REVISION_MARGIN}; otherwise revisions, tokens and lease ids repeat."
     )

@@ -20,7 +20,7 @@ from raftkv.cli.data_dir_commands import bump_revision_option
 from raftkv.cli.etcd_backups import etcd_facts, export_to_etcd, import_warnings, imported
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
-from raftkv.cli.precautions import BEFORE_START, after_start
+from raftkv.cli.precautions import BEFORE_START, after_start, authentication
 from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress_stages
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
@@ -296,7 +296,7 @@ def restore_(
         )
     facts = _restored_facts(config, rebuilt, made)
     if isinstance(rebuilt, ImportedState):
-        facts |= {"closed": not rebuilt.store.accounts.is_open, "users_without_login": rebuilt.without_login}
+        facts |= {"users_without_login": rebuilt.without_login}
         for warning in import_warnings(rebuilt, config):
             click.echo(f"Warning: {warning}", err=True)
     if as_json:
@@ -317,6 +317,7 @@ def _restored_facts(config: NodeConfig, rebuilt: RebuiltState, made: RestoredDir
         "restored_revision": made.old_revision,
         "revision": made.snapshot.revision,
         "keys": rebuilt.store.key_count,
+        "closed": not rebuilt.store.accounts.is_open,
         "replayed_entries": rebuilt.replayed,
         "last_replayed": None if last_ms is None else iso_time(last_ms),
     }
@@ -336,6 +337,7 @@ def _restored_text(facts: dict[str, Any]) -> str:
         f"({', '.join(facts['members'])}).\n"
         f"  {counted(facts['keys'], 'key')} as of revision {facts['restored_revision']}{replayed}\n"
         f"  it continues at revision {facts['revision']}; earlier revisions are compacted\n"
+        f"  {authentication(is_open=not facts['closed'])}\n"
         f"{BEFORE_START}\n{next_step}\n{after_start(facts['revision'] - facts['restored_revision'])}"
     )
 
@@ -379,7 +381,7 @@ def to_etcd(file: str, output: str, keys_path: str | None, as_json: bool, **choi
     else:
         content = ", ".join(counted(facts[f"{kind}s"], kind) for kind in ("key", "lease", "user"))
         click.echo(f"{output}: revision {facts['revision']}, {content}, {facts['bytes']} bytes")
-        click.echo(BEFORE_START)
+        click.echo(f"  {authentication(is_open=not facts['closed'])}\n{BEFORE_START}")
 
 
 # -- shared --------------------------------------------------------------------------------------------------------

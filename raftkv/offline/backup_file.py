@@ -144,6 +144,7 @@ def backup_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:
         "keys": store.key_count,
         "leases": store.lease_count,
         "sessions": store.session_count,
+        "closed": not store.accounts.is_open,
         "members": sorted(configuration.members),
         "voters": sorted(configuration.voters),
         "bytes": info.size_bytes,

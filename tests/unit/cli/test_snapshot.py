@@ -205,6 +205,22 @@ class RestoreTests(SnapshotCommandTestCase):
         self.assertIn("any backup that was saved before now", done.output)
         self.assertRegex(done.output, "(?s)wait for their longest time to live.*start all nodes")
 
+    def test_open_or_closed(self) -> None:
+        """The restore says whether the new cluster is open, also in JSON, and so does the status of the backup."""
+        for closed, text in ((False, "it is open: clients need no"), (True, "it is closed: clients need")):
+            self.make_backup(closed=closed)
+            self.assertIn(text, self.run_command("restore", str(self.file), "--config", self.config("n1")).output)
+            for command in (("restore", "--config", self.config("n2")), ("status",)):
+                self.assertIs(json.loads(self.run_command(*command, str(self.file), "--json").output)["closed"], closed)
+            shutil.rmtree(self.folder / "data")
+
+    def test_lost_changes_of_accounts(self) -> None:
+        """The output says that newer credentials are gone, that revoked ones return, and when to repair that."""
+        done = self.run_command("restore", str(self.file), "--config", self.config("n1"))
+        self.assertRegex(
+            done.output, "newer than this data are gone, and revoked ones work again.\nBefore clients connect"
+        )
+
     def test_in_words_alone(self) -> None:
         """The output for a cluster of one does not ask to restore other members."""
         config = self.folder / "spare.yaml"

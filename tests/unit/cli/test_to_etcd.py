@@ -56,7 +56,7 @@ class ToEtcdTests(SynchronousTestCase):
     def test_precautions(self):
         """The output names the steps before etcd's start."""
         write_backup(random_store(1, 1), self.backup)
-        self.assertIn("wait for their longest time to live", self.convert().stdout)
+        self.assertRegex(self.convert().stdout, "(?s)it is open: .*wait for their longest time to live")
 
     def test_random_stores(self):
         """The private file has the records, the revision and the leases of the backup, and a checksum."""
