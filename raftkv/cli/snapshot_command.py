@@ -27,7 +27,7 @@ from raftkv.errors import ConfigurationError, CorruptData, StorageError
 from raftkv.file_kinds import BEGINNING_BYTES, other_kind
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, iso_time, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts, backup_file
-from raftkv.offline.backup_folder import MIN_KEPT, BackupFolder, cluster_id_of
+from raftkv.offline.backup_folder import MIN_KEPT, BackupFolder, other_backups
 from raftkv.offline.backup_restore import RestoredDirectory, refuse_used, restore, temporary_engine
 from raftkv.offline.backup_stream import BackupStream, spooled
 from raftkv.offline.etcd_import import ImportedState
@@ -104,15 +104,12 @@ def rotate(folder: str, keep: int, free_percent: int, **options: Any) -> None:
     try:
         with _plain_errors(), backups.locked():
             file = backups.next_path(datetime.now(UTC))
-            clusters = backups.cluster_ids()  # before any backup makes room
+            earlier = backups.heads()  # before any backup makes room
             with backup_file(file, backups.make_room) as backup:
                 fetched = _fetch(calls, backup, "linearizable")
-            if others := sorted(clusters - {own := cluster_id_of(file)}):
-                click.echo(  # also with --json
-                    f"Warning: {folder} has backups of another cluster ({', '.join(others)}) than this one ({own}). "
-                    "New backups replace them, so move them to another folder.",
-                    err=True,
-                )
+            for others in other_backups(file, earlier):
+                advice = "New backups replace them, so move them to another folder."
+                click.echo(f"Warning: {folder} has backups of {others}. {advice}", err=True)  # also with --json
             backups.keep(keep)
     except (Exception, SystemExit):
         report(calls.urls, calls.settings, is_saved=False)  # if no node is reached, other alerts fire

@@ -209,7 +209,7 @@ def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) ->
         store, blocks, leased = load_into_table(name, engine, reader)
     view = CommitView(store)
     value_of = view.overlay.base.value
-    return _write_commit_file(engine, name, _head_of(snapshot), view, value_of, blocks, leased.items())[0]
+    return _write_commit_file(engine, name, snapshot.head, view, value_of, blocks, leased.items())[0]
 
 
 def load_into_table(
@@ -260,7 +260,7 @@ def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> S
         with _as_damage(engine, file):
             export = CommitExport(reader, skipped=(BLOCKS, TABLE))
         table = engine.open(commit.table, for_long=True)
-        writer = _writer(engine, temporary_file(SNAPSHOT_FOLDER, name), _head_of(commit.info))
+        writer = _writer(engine, temporary_file(SNAPSHOT_FOLDER, name), commit.info.head)
         with _as_damage(engine, f"{ENGINE_FOLDER}/{commit.table}"):
             for chunk in export.chunks(table):
                 writer.write(chunk)
@@ -274,10 +274,6 @@ def check_table(commit: EngineCommit, engine: StorageEngine) -> int:
         for _chunk in store.capture():
             pass
     return store.key_count
-
-
-def _head_of(info: SnapshotInfo) -> SnapshotHead:
-    return SnapshotHead(cluster_id=info.cluster_id, meta=info.meta, revision=info.revision)
 
 
 def _chunks(disk: IDisk, commit: SnapshotInfo, keyring: Keyring) -> Iterator[bytes]:

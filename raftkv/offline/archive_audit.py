@@ -28,7 +28,7 @@ def archived_entries(
     :raises raftkv.errors.StorageError: entries are missing, damaged or unreadable.
     """
     bases = sorted(find_bases(archives, keyring), key=lambda base: base[0].meta.index)
-    log = ArchivedLog(find(archives, is_archive_name, keyring), [info for info, _ in bases], None)
+    log = ArchivedLog(find(archives, is_archive_name, keyring), bases)
     earlier = [info for info, _place in bases if info.revision < query.from_revision]
     store, term = Store(), 0
     if earlier or not log.reaches_back:

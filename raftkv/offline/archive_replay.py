@@ -5,7 +5,7 @@ damaged in all of them, the error contains the file: the node could not detect a
 
 A file is checked completely before its first entry is replayed. Entries must follow each other without gaps, and the
 term of the previous entry must match at each transition between files: then the logs are equal up to that entry
-(section 5.3).
+(section 5.3). That holds only within one history, so the files of other histories are never used.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from raftkv.kvstore.commands import wall_time_ms
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
+from raftkv.snapshot.history_marks import linked_marks
 from raftkv.snapshot.log_archive import ArchiveInfo, ArchiveReader, is_archive_name, names_from, parse_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, open_reader
 
@@ -40,6 +41,7 @@ _CLOCK_TOLERANCE_MS: Final = 2000  # the clocks of two leaders always differ a l
 _LOST_AND_FOUND: Final = "lost+found"  # exists at the root of a file system, and may not be readable
 
 Progress = Callable[[str, int, int], None]  #: called with the current step, its progress and its total
+Bases = Sequence[tuple[SnapshotInfo, "StoredFile"]]  #: snapshots in the archives
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +59,11 @@ class StoredFile:
     @property
     def path(self) -> str:
         return f"{self.disk.root}/{self.file}"
+
+    @property
+    def folder(self) -> str:
+        """The path without the name."""
+        return self.path.rpartition("/")[0]
 
     @property
     def name(self) -> str:
@@ -144,16 +151,17 @@ def find(
 
 
 class ArchivedLog:
-    """The entries of one cluster in a set of archive files.
+    """The entries of one history in a set of archive files.
 
     :param places: the files.
     :param bases: the snapshots in the archives.
-    :param cluster_id: of the cluster; ``None`` if all files belong to the same one.
+    :param backup: chooses the history; without it, all files must belong to the same one.
     :ivar last_index: the highest index in any file.
-    :raises raftkv.errors.ConfigurationError: the files belong to several clusters, or to another one.
+    :raises raftkv.errors.ConfigurationError: the files belong to several clusters or histories, or to another one.
+    :raises raftkv.errors.CorruptData: only damaged files can belong to this one.
     """
 
-    def __init__(self, places: Sequence[StoredFile], bases: Sequence[SnapshotInfo], cluster_id: str | None) -> None:
+    def __init__(self, places: Sequence[StoredFile], bases: Bases, backup: SnapshotInfo | None = None) -> None:
         self._files: list[tuple[ArchiveInfo, StoredFile]] = []
         self._damage: list[tuple[tuple[int, int], CorruptData]] = []
         self._soundness: dict[str, bool] = {}  # by path, of the files that were read completely
@@ -166,21 +174,42 @@ class ArchivedLog:
                 continue
             reader.close()
             self._files.append((reader.info, place))
-        ids = {info.head.cluster_id for info, _place in self._files} | {info.cluster_id for info in bases}
-        if cluster_id is None:
-            if len(ids) > 1:
-                raise ConfigurationError(
-                    f"the archive contains several clusters ({', '.join(sorted(ids))}); choose the folder of one"
-                )
-            cluster_id = ids.pop() if ids else ""
-        self.cluster_id = cluster_id
+        ids = {info.head.cluster_id for info, _place in self._files} | {info.cluster_id for info, _place in bases}
+        if backup is None and len(ids) > 1:
+            raise ConfigurationError(
+                f"the archive contains several clusters ({', '.join(sorted(ids))}); choose the folder of one"
+            )
+        cluster_id = self.cluster_id = min(ids, default="") if backup is None else backup.cluster_id
         self._files = [found for found in self._files if found[0].head.cluster_id == cluster_id]
+        self._keep_one_history(bases, backup)
         if not self._files and not bases:
             if self._damage:
                 raise _without_copy(min(self._damage, key=itemgetter(0))[1], "its entries")
             others = f"; it contains {', '.join(sorted(ids))}" if ids else ""
             raise ConfigurationError(f"the archive contains no entries of cluster {cluster_id or '(any)'}{others}")
         self.last_index = max((info.last_index for info, _place in self._files), default=0)
+
+    def _keep_one_history(self, bases: Bases, backup: SnapshotInfo | None) -> None:
+        """Leave out the files of other histories than the backup's; refuse them if the choice would be a guess."""
+        files = [(info.head.marks, place) for info, place in self._files]
+        files += [(info.head.marks, place) for info, place in bases]
+        marked = [(marks, place) for marks, place in files if marks]
+        chosen = backup.head.marks if backup is not None else frozenset()
+        if not marked:
+            return
+        own = linked_marks(chosen or marked[0][0], (marks for marks, _place in marked))
+        others = [place for marks, place in marked if not marks <= own]
+        if not others:
+            return
+        # A file without marks may belong to either history.
+        if not chosen or len(marked) < len(files) or len(others) == len(files):
+            folders = ", ".join(sorted({place.folder for place in others}))
+            raise ConfigurationError(
+                f"the files in {folders} are from another history than "
+                f"{'the backup' if chosen else f'those in {marked[0][1].folder}'}, since the cluster was founded or "
+                "restored again; move the folders of the unwanted history out of the archive"
+            )
+        self._files = [found for found in self._files if found[0].head.marks <= own]
 
     @property
     def reaches_back(self) -> bool:
@@ -306,16 +335,16 @@ def rebuild_state(
         if base is None:
             raise ConfigurationError("neither a snapshot nor an archive was given")
         return _load(base, progress, engine)
-    cluster_id: str | None = None
+    backup: SnapshotInfo | None = None
     base_index = 0
     if base is not None:
         reader = base.open_snapshot()
         reader.close()
-        cluster_id, base_index = reader.info.cluster_id, reader.info.meta.index
+        backup, base_index = reader.info, reader.info.meta.index
     bases = find_bases(archives, keyring) if base is None else []
     # The backup's own entry shows its time. If the backup is newer than a folder, its last file shows its cluster.
     entries = find(archives, is_archive_name, keyring, partial(names_from, base_index))
-    log = ArchivedLog(entries, [info for info, _place in bases], cluster_id)
+    log = ArchivedLog(entries, bases, backup)
     if base is None:
         base = _choose_base(bases, log, target)
     rebuilt = (
@@ -396,7 +425,7 @@ def find_bases(archives: Sequence[IDisk], keyring: Keyring) -> list[tuple[Snapsh
     return found
 
 
-def sound_copy(chosen: SnapshotInfo, bases: Sequence[tuple[SnapshotInfo, StoredFile]]) -> StoredFile:
+def sound_copy(chosen: SnapshotInfo, bases: Bases) -> StoredFile:
     """Return an undamaged snapshot of the same entry as one of the bases.
 
     An older one is no substitute: the entries after it may end earlier, and nothing would show the loss.
@@ -421,9 +450,7 @@ def _without_copy(error: CorruptData, what: str) -> CorruptData:
     return CorruptData(error.path, error.offset, f"{problem}; {advice}")
 
 
-def _choose_base(
-    bases: Sequence[tuple[SnapshotInfo, StoredFile]], log: ArchivedLog, target: ReplayTarget
-) -> StoredFile | None:
+def _choose_base(bases: Bases, log: ArchivedLog, target: ReplayTarget) -> StoredFile | None:
     """Return the latest snapshot before the target; ``None`` to start with entry 1."""
     fitting = [
         info

@@ -137,6 +137,7 @@ def backup_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:
     configuration = info.meta.configuration
     return {
         "cluster_id": info.cluster_id,
+        **({"history_id": info.history_id} if info.history_id else {}),
         "index": info.meta.index,
         "term": info.meta.term,
         "revision": info.revision,

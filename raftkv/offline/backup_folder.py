@@ -8,7 +8,7 @@ from __future__ import annotations
 import fcntl
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -19,7 +19,8 @@ from typing import Final
 from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.offline.backup_file import stored_checksum
 from raftkv.private_files import PARTIAL_SUFFIX
-from raftkv.snapshot.snapshot_format import FIXED_BYTES, HEAD
+from raftkv.snapshot.history_marks import linked_marks
+from raftkv.snapshot.snapshot_format import FIXED_BYTES, HEAD, SnapshotHead, decode_head
 
 MIN_KEPT: Final = 2  #: the number of valid backups that is never deleted
 _NAME_FORMAT: Final = "%Y%m%dT%H%M%SZ.snapshot"
@@ -61,9 +62,9 @@ class BackupFolder:
         time = max([now, *(earlier + timedelta(seconds=1) for earlier in self._backups().values())])
         return str(self._path / time.strftime(_NAME_FORMAT))
 
-    def cluster_ids(self) -> set[str]:
-        """Return the ids of the clusters that have a backup here. This needs no key."""
-        return {found for path in self._backups() if (found := cluster_id_of(path))}
+    def heads(self) -> dict[str, SnapshotHead]:
+        """Return the readable heads of the backups by their names, the oldest first. This needs no key."""
+        return {path.name: head for path in self._backups() if (head := _head_of(path))}
 
     def make_room(self, size_bytes: int) -> None:
         """Delete the oldest backups so that a new one fits, but only if it then does.
@@ -131,14 +132,32 @@ class BackupFolder:
         self.deleted.append(path.name)
 
 
-def cluster_id_of(path: str | Path) -> str:
-    """Return the id of a backup's cluster; empty if its head cannot be read."""
+def other_backups(path: str, earlier: Mapping[str, SnapshotHead]) -> Iterator[str]:
+    """Yield a description of the earlier backups of other clusters, and one of those of other histories.
+
+    :param path: of a new backup. It has all acknowledged writes, so a higher index shows another history without marks.
+    """
+    if (new := _head_of(path)) is None:
+        return
+    if ids := sorted({head.cluster_id for head in earlier.values()} - {new.cluster_id}):
+        yield f"another cluster ({', '.join(ids)}) than this one ({new.cluster_id})"
+    heads = {name: head for name, head in earlier.items() if head.cluster_id == new.cluster_id}
+    own = linked_marks(new.marks, (head.marks for head in heads.values()))
+    names = [
+        name for name, head in heads.items() if head.meta.index > new.meta.index or (own and not head.marks <= own)
+    ]
+    if names:
+        yield f"another cluster with the same id, the last in {names[-1]}: this one was founded or restored again"
+
+
+def _head_of(path: str | Path) -> SnapshotHead | None:
+    """Return the head of a backup; ``None`` if it cannot be read."""
     try:
         with open(path, "rb") as file:
             fixed = file.read(FIXED_BYTES)
-            return str(HEAD.decode(fixed, file.read(HEAD.body_bytes(fixed, "")), "").get("cluster_id", ""))
+            return decode_head(HEAD.decode(fixed, file.read(HEAD.body_bytes(fixed, "")), ""))
     except (CorruptData, OSError):
-        return ""
+        return None
 
 
 def _is_valid(path: Path) -> bool:

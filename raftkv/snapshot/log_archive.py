@@ -7,7 +7,7 @@ renamed.
 **Format.** Numbers are little endian, checksums CRC-32C.
 
 * **Head**: see :class:`~raftkv.snapshot.snapshot_format.HeadFormat`; the body contains cluster id, node id, index of
-  the first entry, and term of the entry before it.
+  the first entry, term of the entry before it, history id, and incarnations.
 * **Frames**: as in a snapshot; the data of each is a msgpack list of ``(index, term, kind, payload)``, compressed.
 * **Tail**: mark, number of frames, index and term of the last entry, BLAKE2b digest of all bytes before the tail,
   checksum of the tail.
@@ -33,12 +33,12 @@ from raftkv.persistence.file_access import TEMPORARY_SUFFIX, remove_temporary_fi
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.persistence.own_files import TEMPORARY_ARCHIVES, own_names
 from raftkv.raft.messages import Entry, EntryKind
+from raftkv.snapshot.history_marks import Marks, marks_of
 from raftkv.snapshot.snapshot_directory import SUFFIX as SNAPSHOT_SUFFIX
 from raftkv.snapshot.snapshot_file import FramedFile, SnapshotInfo, SnapshotReader, SnapshotWriter, discard, open_reader
 from raftkv.snapshot.snapshot_format import (
     DIGEST_BYTES,
     HeadFormat,
-    decode_head,
     encode_frame,
     frame_context,
     new_digest,
@@ -64,12 +64,21 @@ class ArchiveHead:
     :ivar node_id: the node that wrote the file; committed entries are equal on all nodes.
     :ivar first_index: of the first entry.
     :ivar previous_term: term of the entry before it; 0 if there is none.
+    :ivar history_id: empty if the node did not know it. Releases before 0.8.0 write none, and ignore it.
+    :ivar incarnations: of the members that the node knew, separated by spaces, since a head cannot contain a list.
     """
 
     cluster_id: str
     node_id: str
     first_index: int
     previous_term: int
+    history_id: str = ""
+    incarnations: str = ""
+
+    @property
+    def marks(self) -> Marks:
+        """What identifies the history."""
+        return marks_of(self.history_id, self.incarnations.split())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,14 +159,21 @@ class ArchiveFolder:
         """
         return open_reader(ArchiveReader, self.disk, f"{self.path}/{name}", self.keyring)
 
-    def begin(self, *, first_index: int, previous_term: int) -> ArchiveWriter:
+    def begin(
+        self, *, first_index: int, previous_term: int, history_id: str = "", incarnations: Sequence[str] = ()
+    ) -> ArchiveWriter:
         """Create a file.
 
         :raises raftkv.errors.StorageError: it cannot be created.
         """
         self._prepare()
         head = ArchiveHead(
-            cluster_id=self._cluster_id, node_id=self._node_id, first_index=first_index, previous_term=previous_term
+            cluster_id=self._cluster_id,
+            node_id=self._node_id,
+            first_index=first_index,
+            previous_term=previous_term,
+            history_id=history_id,
+            incarnations=" ".join(incarnations),
         )
         return ArchiveWriter(self, head)
 
@@ -199,7 +215,7 @@ class ArchiveFolder:
             self.install(temporary, info.name)
             return info
 
-        name, head = reader.info.name, decode_head(reader.head)
+        name, head = reader.info.name, reader.info.head
         writer = SnapshotWriter(
             self.disk, temporary=temporary, name=name, head=head, install=install, keyring=self.keyring
         )
@@ -330,7 +346,9 @@ class ArchiveReader(FramedFile):
 
     def __init__(self, file: IFile, *, path: str, name: str, keyring: Keyring = NO_KEYS) -> None:
         super().__init__(file, path=path, head=HEAD, tail_bytes=TAIL.size, keyring=keyring)
-        head = ArchiveHead(**{each.name: self.head[each.name] for each in fields(ArchiveHead)})
+        head = ArchiveHead(
+            **{each.name: self.head[each.name] for each in fields(ArchiveHead) if each.name in self.head}
+        )
         tail = decode_tail(self.tail, path, self.tail_offset)
         if archive_name(head.first_index, tail.last_index, tail.digest) != name:
             raise CorruptData(path, 0, "the content does not match the file name")

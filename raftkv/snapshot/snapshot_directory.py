@@ -51,14 +51,24 @@ class SnapshotDirectory:
     :param disk: the data directory.
     :param cluster_id: of this node; snapshots of other clusters count as unreadable.
     :param unreadable: called each time that a damaged file is found.
+    :param history_id: returns the id for new files; empty while it is unknown.
     """
 
-    def __init__(self, disk: IDisk, *, cluster_id: str, unreadable: Unreadable, keyring: Keyring = NO_KEYS) -> None:
+    def __init__(
+        self,
+        disk: IDisk,
+        *,
+        cluster_id: str,
+        unreadable: Unreadable,
+        keyring: Keyring = NO_KEYS,
+        history_id: Callable[[], str] = lambda: "",
+    ) -> None:
         self.keyring = keyring
         self._receiver: SnapshotReceiver | None = None  # the latest one
         self._disk = disk
         self._folder = SNAPSHOT_FOLDER
         self._cluster_id = cluster_id
+        self._history_id = history_id
         self._unreadable = unreadable
         self._pinned: Counter[str] = Counter()
         self._read_back = ""  # name of the file that was verified last
@@ -220,6 +230,10 @@ class SnapshotDirectory:
         if not self._pinned[name]:
             del self._pinned[name]
 
+    def head(self, meta: SnapshotMeta, revision: int) -> SnapshotHead:
+        """Return the head for a state of this node; any thread may call this."""
+        return SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision, history_id=self._history_id())
+
     def create(self, meta: SnapshotMeta, revision: int) -> SnapshotWriter:
         """Create a snapshot file for the state of this node."""
         name = snapshot_name(meta.index, meta.term)
@@ -227,7 +241,7 @@ class SnapshotDirectory:
             self._disk,
             temporary=f"{self._folder}/{name}{TEMPORARY_SUFFIX}",
             name=name,
-            head=SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision),
+            head=self.head(meta, revision),
             install=self.install,
             keyring=self.keyring,
             key_id=self.keyring.hold(self._folder),

@@ -62,6 +62,7 @@ class SnapshotInfo:
     :ivar raw_bytes: size of all chunks before compression.
     :ivar digest: hex; identifies the content, and is equal for all copies.
     :ivar key_id: of the key that it is encrypted with.
+    :ivar history_id: empty if the file has none.
     """
 
     name: str
@@ -73,6 +74,14 @@ class SnapshotInfo:
     raw_bytes: int
     digest: str
     key_id: str
+    history_id: str
+
+    @property
+    def head(self) -> SnapshotHead:
+        """The head of this file, and of any other with the same state."""
+        return SnapshotHead(
+            cluster_id=self.cluster_id, meta=self.meta, revision=self.revision, history_id=self.history_id
+        )
 
 
 class FramePlace(NamedTuple):
@@ -555,4 +564,5 @@ def describe(name: str, head: SnapshotHead, tail: SnapshotTail, size_bytes: int,
         raw_bytes=tail.raw_bytes,
         digest=tail.digest.hex(),
         key_id=key_id,
+        history_id=head.history_id,
     )

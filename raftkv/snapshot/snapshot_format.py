@@ -3,7 +3,7 @@
 A file consists of a head, frames and a tail. Numbers are little endian, checksums CRC-32C.
 
 * **Head**: see :class:`HeadFormat`; the body contains cluster id, index, term, committed configuration with the index
-  of its entry, and revision.
+  of its entry, revision, and history id.
 * **Frames**: mark, length of the data, length before compression, checksum of these fields and the data. The data is
   one chunk of the state machine, compressed with zstandard independently of the others.
 * **Tail**: mark, :class:`FileChecksum`, number of chunks, size before compression, BLAKE2b digest of all bytes before
@@ -30,6 +30,7 @@ from raftkv.errors import CorruptData
 from raftkv.persistence.file_cipher import LABEL_BYTES
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
+from raftkv.snapshot.history_marks import Marks, marks_of
 
 MAX_CHUNK_BYTES: Final = 64 * 1024 * 1024  # maximum size of a chunk, before and after compression
 DIGEST_BYTES: Final = 16
@@ -109,11 +110,18 @@ class SnapshotHead:
     :ivar cluster_id: hex; snapshots of other clusters are never restored.
     :ivar meta: index, term and configuration.
     :ivar revision: of the store.
+    :ivar history_id: empty if the node did not know it. Releases before 0.8.0 write none, and ignore it.
     """
 
     cluster_id: str
     meta: SnapshotMeta
     revision: int
+    history_id: str = ""
+
+    @property
+    def marks(self) -> Marks:
+        """What identifies the history."""
+        return marks_of(self.history_id, (member.incarnation for member in self.meta.configuration.members.values()))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +177,7 @@ def encode_head(head: SnapshotHead, label: bytes = b"") -> bytes:
             "configuration": head.meta.configuration.encode(),
             "configuration_index": head.meta.configuration_index,
             "revision": head.revision,
+            **({"history_id": head.history_id} if head.history_id else {}),
         },
         label,
     )
@@ -185,6 +194,7 @@ def decode_head(value: Mapping[str, Any]) -> SnapshotHead:
             configuration_index=value["configuration_index"],
         ),
         revision=value["revision"],
+        history_id=value.get("history_id", ""),
     )
 
 

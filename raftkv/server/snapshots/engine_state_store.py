@@ -60,7 +60,6 @@ class EngineStateStore:
         *,
         saved: SavedStates,
         node_id: str,
-        cluster_id: str,
         calls: BlockingCalls,
         clock: IReactorTime,
         background_work: BackgroundWork,
@@ -77,7 +76,6 @@ class EngineStateStore:
         )
         self._saved = saved
         self._node_id = node_id
-        self._cluster_id = cluster_id
         self._calls = calls
         self._clock = clock
         self._background_work = background_work
@@ -153,8 +151,7 @@ class EngineStateStore:
     def write(
         self, view: CommitView, meta: SnapshotMeta, revision: int, share: Callable[[], float]
     ) -> Deferred[SnapshotInfo]:
-        head = SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision)
-        return ensureDeferred(self._commit(view, head, share))
+        return ensureDeferred(self._commit(view, self.states.head(meta, revision), share))
 
     async def _commit(self, view: CommitView, head: SnapshotHead, share: Callable[[], float]) -> SnapshotInfo:
         self._is_committing = True

@@ -10,6 +10,9 @@ compacted anyway, so that entries are missing in the archive.
 **Gaps.** Entries are also missing if the node received a snapshot from the leader instead of them, or if archiving was
 enabled after the first compaction. The entries after a gap are useful only with a snapshot, so the newest one is copied
 to the archive first.
+
+**Other histories.** A cluster that is founded again has the same folder. The node writes nothing there while the last
+file is from another history.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.errors import Conflict, KeyUnavailable, RaftKVError, ShuttingDown, StorageError
-from raftkv.interfaces import IBatchWorker, IDisk, IStorage
+from raftkv.interfaces import IBatchWorker, Identity, IDisk, IStorage
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
@@ -86,11 +89,15 @@ class ArchiveGap(Exception):
     """The log does not continue where the archive ends."""
 
 
+class _NotYet(Exception):
+    """The node is still catching up, so the attempt is repeated without an alarm."""
+
+
 class Archiver(Service):
     """Archives the log of one node.
 
     :param archive: the archive; its worker has no other user, and is started and stopped here.
-    :param cluster_id: of the node.
+    :param identity: returns that of the node, with what it knows about its history.
     :param snapshot_calls: runs blocking operations on snapshots.
     :param may_copy: returns whether the node's snapshots can be trusted.
     :param export: provides a snapshot with at least this index, on a node with a storage engine.
@@ -107,7 +114,7 @@ class Archiver(Service):
         node: RaftNode,
         storage: IStorage,
         archive: ArchiveEnvironment,
-        cluster_id: str,
+        identity: Callable[[], Identity],
         directory: SnapshotDirectory,
         snapshot_calls: BlockingCalls,
         clock: IReactorTime,
@@ -123,9 +130,10 @@ class Archiver(Service):
         self.failures = 0
         self.gaps = 0
         self._node = node
+        self._identity = identity
         self._storage = storage
         self._folder = ArchiveFolder(
-            archive.disk, cluster_id=cluster_id, node_id=node.node_id, keyring=directory.keyring
+            archive.disk, cluster_id=identity().cluster_id, node_id=node.node_id, keyring=directory.keyring
         )
         self._file_bytes = archive.file_bytes
         self._directory = directory
@@ -307,6 +315,10 @@ class Archiver(Service):
         self._run = None
         if failure.check(CancelledError, ShuttingDown):
             return
+        self._not_before = self._clock.seconds() + min(self._settings.interval_seconds, _RETRY_SECONDS)
+        if failure.check(_NotYet):
+            self._answer(Failure(Conflict(f"the archive cannot be written: {failure.value}")))
+            return
         if not failure.check(StorageError, ArchiveGap, KeyUnavailable):
             self._log.failure("{node_id}: internal error while archiving", failure, node_id=self._node.node_id)
         reason = str(failure.value)
@@ -320,7 +332,6 @@ class Archiver(Service):
         self._failure = reason
         if self._last_attempt is not None:
             self._last_attempt.has_failed = True
-        self._not_before = self._clock.seconds() + min(self._settings.interval_seconds, _RETRY_SECONDS)
         self._answer(Failure(Conflict(f"the archive cannot be written: {reason}")))
 
     def _answer(self, failure: Failure) -> None:
@@ -349,13 +360,25 @@ class Archiver(Service):
             self._start_after(self._node.first_index - 1)
             self._needs_base = self.position != 0
             return
-        term = self._node.term_at(last.last_index)
-        if term is not None and term != last.tail.last_term:
-            raise ArchiveGap(
-                f"{last.name} ends with entry {last.last_index} of term {last.tail.last_term}, but this log has term "
-                f"{term} there: it is the archive of a different log"
-            )
+        own = self._identity()
+        if last.head.marks and last.head.marks.isdisjoint({own.history_id, *own.founders}):
+            if not own.history_id:
+                raise _NotYet("this node does not know its history yet; wait until the cluster has a leader")
+            raise self._foreign("is from another history of this cluster, which was founded or restored again")
         self.position, self._last_term = last.last_index, last.tail.last_term
+        if self.position <= self._target:  # a later entry may still be replaced, as on an old copy of a disk
+            self._check_term(self.position)
+
+    def _check_term(self, position: int) -> None:
+        if (term := self._node.term_at(position)) not in (None, self._last_term):
+            self.position = None  # the next attempt reads the folder again
+            raise self._foreign(
+                f"is the archive of a different log: its entry {position} has term {self._last_term}, not {term}"
+            )
+
+    def _foreign(self, problem: str) -> ArchiveGap:
+        folder = f"{self._folder.disk.root}/{self._folder.path}"
+        return ArchiveGap(f"{folder} {problem}; move the old folders out of raft.archiveDir")
 
     def _start_after(self, index: int) -> None:
         self.position, self._last_term = index, self._node.term_at(index) or 0
@@ -378,6 +401,8 @@ class Archiver(Service):
         if self._export is not None and self._may_copy():
             try:
                 await self._export(self.position or 0)
+            except Conflict as error:  # the engine is loading the snapshot that has caused the gap
+                raise _NotYet(f"there is no snapshot to archive yet: {error}") from error
             except RaftKVError as error:
                 raise ArchiveGap(f"there is no snapshot to archive: {error}") from error
         if not self._may_copy():
@@ -385,12 +410,16 @@ class Archiver(Service):
         reader = await self._snapshot_calls.run(self._directory.open_pinned)
         if reader is None:
             raise ArchiveGap("there is no readable snapshot to archive")
-        try:
-            if reader.info.meta.index < (self.position or 0):
-                raise ArchiveGap(f"the newest readable snapshot ends at entry {reader.info.meta.index}")
-            await self._calls.run(partial(self._folder.copy_base, reader))
-        finally:
+
+        def unpin(result: T) -> T:
             self._snapshot_calls.run(partial(self._directory.unpin, reader)).addErrback(_ignore_stop)
+            return result
+
+        if reader.info.meta.index < (self.position or 0):
+            unpin(None)
+            raise ArchiveGap(f"the newest readable snapshot ends at entry {reader.info.meta.index}")
+        # A "finally" would also run when the coroutine of a crashed node is collected, and use its stopped worker.
+        await self._calls.run(partial(self._folder.copy_base, reader)).addBoth(unpin)
         self._needs_base = False
         self._log.info(
             "{node_id}: archived the snapshot at index {index}",
@@ -399,10 +428,15 @@ class Archiver(Service):
         )
 
     async def _write_file(self, position: int, target: int) -> None:
-        known = self._last_term
-        if self._node.term_at(position) != known:
-            raise ArchiveGap(f"the archive ends with entry {position} of term {known}, which is not in the log")
-        begin = partial(self._folder.begin, first_index=position + 1, previous_term=known)
+        self._check_term(position)
+        own = self._identity()
+        begin = partial(
+            self._folder.begin,
+            first_index=position + 1,
+            previous_term=self._last_term,
+            history_id=own.history_id or "",
+            incarnations=own.founders,
+        )
         writer = await self._calls.run(begin)
         try:
             while writer.last_index < target and writer.raw_bytes < self._file_bytes:

@@ -8,10 +8,12 @@ ARCHIVE = "raftkv/snapshot/log_archive.py"
 ARCHIVING = "raftkv/server/snapshots/log_archiver.py"
 BACKUPS = "raftkv/server/snapshots/snapshot_backups.py"
 BACKUP_FILE = "raftkv/offline/backup_file.py"
+BACKUP_FOLDER = "raftkv/offline/backup_folder.py"
 ETCD_IMPORT = "raftkv/offline/etcd_import.py"
 ETCD_SNAPSHOT = "raftkv/offline/etcd_snapshot.py"
 EXPORT = "raftkv/cli/export_output.py"
 FILES = "raftkv/snapshot/snapshot_directory.py"
+MARKS = "raftkv/snapshot/history_marks.py"
 REPLAY = "raftkv/offline/archive_replay.py"
 RESTORATION = "raftkv/offline/backup_restore.py"
 ROTA = "raftkv/server/snapshots/snapshot_schedule.py"
@@ -24,6 +26,7 @@ ARCHIVING_TESTS = ("tests.unit.server.test_archiver",)
 ANEW_TESTS = ("tests.unit.kvstore.test_new_cluster",)
 BACKUP_TESTS = ("tests.unit.server.test_backups",)
 COMMAND_TESTS = ("tests.unit.cli.test_snapshot",)
+HISTORY_TESTS = ("tests.unit.offline.test_archive_histories",)
 IMPORT_TESTS = ("tests.unit.cli.test_import",)
 PACE_TESTS = ("tests.unit.server.test_snapshot_pace",)
 RESTORING_TESTS = ("tests.unit.offline.test_backup_restore",)
@@ -300,6 +303,82 @@ MUTANTS = (
             ),
         ),
         hints=ARCHIVING_TESTS,
+    ),
+    Mutant(
+        name="other-history-continued",
+        rule="A node does not continue the archive of another history.",
+        reference="our design",
+        edits=(
+            Edit(
+                ARCHIVING,
+                "if last.head.marks and last.head.marks.isdisjoint(",
+                "if False and last.head.marks.isdisjoint(",
+            ),
+        ),
+        hints=ARCHIVING_TESTS,
+    ),
+    Mutant(
+        name="archive-of-a-replaced-id-refused",
+        rule="A node continues its archive after the id of its history was replaced.",
+        reference="our design",
+        edits=(Edit(ARCHIVING, "{own.history_id, *own.founders}", "{own.history_id}"),),
+        hints=ARCHIVING_TESTS,
+    ),
+    Mutant(
+        name="alarm-before-the-history-is-known",
+        rule="A node without a history id does not take an archive for another history's.",
+        reference="our design",
+        edits=(Edit(ARCHIVING, "if not own.history_id:", "if False:"),),
+        hints=ARCHIVING_TESTS,
+    ),
+    Mutant(
+        name="uncommitted-term-compared",
+        rule="An entry that may be replaced is not compared with the archive.",
+        reference="our design",
+        edits=(Edit(ARCHIVING, "if self.position <= self._target:", "if True:"),),
+        hints=ARCHIVING_TESTS,
+    ),
+    Mutant(
+        name="snapshot-without-its-history",
+        rule="A snapshot has the id of its history.",
+        reference="our design",
+        edits=(Edit(FILES, "history_id=self._history_id()", 'history_id=""'),),
+        hints=ARCHIVING_TESTS,
+    ),
+    Mutant(
+        name="other-history-replayed",
+        rule="A restore uses no file of another history than the backup's.",
+        reference="our design",
+        edits=(Edit(REPLAY, "if found[0].head.marks <= own]", "]"),),
+        hints=HISTORY_TESTS,
+    ),
+    Mutant(
+        name="history-guessed",
+        rule="Without a backup that has an id, an archive with two histories is refused.",
+        reference="our design",
+        edits=(Edit(REPLAY, "if not chosen or len(marked)", "if len(marked)"),),
+        hints=HISTORY_TESTS,
+    ),
+    Mutant(
+        name="file-without-an-id-beside-another-history",
+        rule="A file without an id is not used if it may belong to another history.",
+        reference="our design",
+        edits=(Edit(REPLAY, " or len(marked) < len(files)", ""),),
+        hints=HISTORY_TESTS,
+    ),
+    Mutant(
+        name="histories-linked-only-directly",
+        rule="Files are from one history also if only other files connect them.",
+        reference="our design",
+        edits=(Edit(MARKS, "while linked :=", "if linked :="),),
+        hints=HISTORY_TESTS,
+    ),
+    Mutant(
+        name="backups-of-another-history-replaced-silently",
+        rule="The rotation warns of backups of another history.",
+        reference="our design",
+        edits=(Edit(BACKUP_FOLDER, " or (own and not head.marks <= own)", ""),),
+        hints=COMMAND_TESTS,
     ),
     Mutant(
         name="log-does-not-wait",

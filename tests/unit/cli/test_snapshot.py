@@ -15,6 +15,7 @@ import time
 from collections.abc import Mapping
 from contextlib import ExitStack
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, ClassVar
@@ -421,6 +422,24 @@ class RotateTests(DownloadTestCase):
         self.assertEqual(json.loads(done.stdout)["deleted"], [self.old[0].name])
         self.old[1].write_bytes(b"damaged")
         self.assertNotIn("Warning", self.rotate().stderr)
+
+    def test_higher_index(self) -> None:
+        """A backup with the same cluster id and more entries than the new one causes the warning, also without ids."""
+        self.make_backup(last=4)
+        shutil.copy(self.file, self.old[2])
+        self.assertIn(f"another cluster with the same id, the last in {self.old[2].name}", self.rotate().stderr)
+
+    def test_other_history(self) -> None:
+        """A backup of another history causes the warning. One with a replaced id, other machines or no id does not."""
+        self.capacity = 100
+        self.info = self.make_backup(incarnation="a", history_id=lambda: "own")
+        self.image = self.file.read_bytes()
+        for history_id, incarnation, warns in (("own", "b", False), ("replaced", "a", False), ("other", "c", True)):
+            self.make_backup(last=2, incarnation=incarnation, history_id=partial(str, history_id))
+            shutil.copy(self.file, self.old[0])
+            done = self.rotate()
+            self.assertEqual(done.exit_code, 0, done.output)
+            self.assertEqual("Warning" in done.stderr, warns, history_id)
 
     def test_share_stays_free(self) -> None:
         """Backups leave a share of the file system to the data."""

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import Command, pack_batch, put
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
-from raftkv.raft.configuration import Configuration
+from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
@@ -41,13 +41,21 @@ class BackupTestCase(SynchronousTestCase):
         self.old.make_folder("snapshots")
         self.archive = MemoryDisk("/archive")
 
-    def snapshot(self, index: int, *, term: int = 1, disk: MemoryDisk | None = None) -> StoredFile:
-        """Write the snapshot of the state after entry ``index``."""
+    def snapshot(self, index: int, *, term: int = 1, history: str = "") -> StoredFile:
+        """Write the snapshot of the state after entry ``index``.
+
+        :param history: its id and the incarnations of its members, separated by spaces.
+        """
         store = Store()
         for number in range(1, index + 1):
             store.apply(number, entry_at(number).payload)
-        meta = SnapshotMeta(index=index, term=term, configuration=Configuration(), configuration_index=0)
-        writer = self.directory(self.old).create(meta, store.revision)
+        history_id, *incarnations = history.split(" ")
+        configuration = Configuration(members={name: Member(id=name, incarnation=name) for name in incarnations})
+        meta = SnapshotMeta(index=index, term=term, configuration=configuration, configuration_index=0)
+        marks = {"history_id": lambda: history_id} if history else {}
+        writer = SnapshotDirectory(self.old, cluster_id=OLD, unreadable=self.refuse, **marks).create(
+            meta, store.revision
+        )
         for chunk in store.capture():
             writer.write(chunk)
         return StoredFile(disk=self.old, file=f"snapshots/{writer.commit().name}")
@@ -70,10 +78,13 @@ class BackupTestCase(SynchronousTestCase):
         term: int = 1,
         cluster: str = OLD,
         entries: Sequence[Entry] | None = None,
+        history: str = "",
     ) -> str:
         """Put entries into the archive; return the path of their file."""
         folder = ArchiveFolder(self.archive, cluster_id=cluster, node_id=node)
-        writer = folder.begin(first_index=first, previous_term=previous_term if first > 1 else 0)
+        history_id, *incarnations = history.split(" ")
+        marks = {"history_id": history_id, "incarnations": incarnations} if history else {}
+        writer = folder.begin(first_index=first, previous_term=previous_term if first > 1 else 0, **marks)
         for entry in entries or [entry_at(number, term) for number in range(first, last + 1)]:
             writer.write([entry])
         return f"{cluster}/{node}/{writer.commit().name}"

@@ -95,7 +95,7 @@ class ReplicaTestCase(SynchronousTestCase):
                 snapshot_worker=self.snapshot_worker,
                 transport=lambda *_: Nobody(),
                 forwarder=lambda identity: FakeForwarder(),
-                make_id=lambda: "ab" * 16,
+                make_id=self.make_id,
                 fatal=self.fatal.append,
                 progress=lambda done, total: None,
                 log_settings=LogSettings(segment_bytes=4096),
@@ -104,6 +104,10 @@ class ReplicaTestCase(SynchronousTestCase):
             ),
         )
         self.replica.startService()
+
+    def make_id(self) -> str:
+        """Return the next id that the node draws."""
+        return "ab" * 16
 
     def more_surroundings(self) -> dict[str, Any]:
         """Return what else the node meets, in a life that begins."""

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import dataclasses
 import errno
+import gc
 import random
+import sys
+from contextlib import closing
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import Clock
 
 from raftkv.config import NodeConfig
-from raftkv.errors import Conflict, NotFound, ShuttingDown
+from raftkv.errors import ConfigurationError, Conflict, NotFound, ShuttingDown, SnapshotFailed
 from raftkv.kvstore.commands import put
-from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, rebuild_state
+from raftkv.membership.history_identity import HistoryKeeper
+from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, rebuild_state
+from raftkv.persistence.data_directory import HISTORY_FILE
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
@@ -297,6 +303,17 @@ class TroubleTests(ArchivingTestCase):
         self.assert_no_alarm()
         self.assert_complete()
 
+    def test_gap_while_an_engine_loads(self) -> None:
+        """An engine that is still loading a snapshot is no failure of the archive; one without space is."""
+        self.archive_worker.stall()
+        self.write_some(250)
+        self.run_for(11)
+        self.archive_worker.resume()
+        for error, is_failure in ((Conflict("restoring"), False), (SnapshotFailed("no space"), True)):
+            self.patch(self.archiver, "_export", lambda index, error=error: fail(error))
+            self.run_for(INTERVAL_SECONDS + 1)
+            self.assertEqual("archive_failed" in self.replica.status()["alarms"], is_failure)
+
     def test_moved_away(self) -> None:
         """Files that the operator has taken elsewhere are not missed; another life begins with a snapshot."""
         self.write_some(120)
@@ -332,12 +349,139 @@ class TroubleTests(ArchivingTestCase):
             "term_at",
             lambda node, index: 99 if index == last else node_term(node, index),
         )
-        self.archiver.check()
-        self.clock.advance(0.1)
-        self.clock.advance(0.1)
+        self.run_for(INTERVAL_SECONDS + 1)
         self.assertEqual(self.replica.status()["alarms"], ["archive_failed"])
         self.assertIn("a different log", self.archiver.facts()["failure"])
         self.assertEqual(self.names(), before)
+        self.assertIsNone(self.archiver.position)
+
+    def test_entry_that_will_be_replaced(self) -> None:
+        """An uncommitted entry with another term than the archive's, as on an old copy of a disk, raises no alarm."""
+        self.write_some(5)
+        self.run_for(INTERVAL_SECONDS + 1)
+        self.successResultOf(self.stop())
+        node_class, last = type(self.replica.driver.node), self.ranges()[-1][1]
+        self.start()
+        self.patch(type(self.archiver), "_target", last - 1)
+        term_at = node_class.term_at
+        self.patch(node_class, "term_at", lambda node, index: 99 if index == last else term_at(node, index))
+        self.run_for(INTERVAL_SECONDS + 1)
+        self.assert_no_alarm()
+
+    def test_crash_while_a_snapshot_is_copied(self) -> None:
+        """Collecting a node that has crashed during the copy of a snapshot raises no exception."""
+        self.write_some(120)
+        self.run_for(INTERVAL_SECONDS + 1)
+        self.archive = MemoryDisk("/archive")
+        self.successResultOf(self.stop())
+        self.start()
+        while not self.replica.archiver._directory._pinned or not self.archive_worker.is_busy:
+            self.clock.advance(0.001)
+        ignored: list[Any] = []
+        gc.collect()
+        self.patch(sys, "unraisablehook", ignored.append)
+        self.crash()
+        self.clock, self.disk = Clock(), MemoryDisk()  # both refer to the node
+        self.start()
+        gc.collect()
+        self.assertEqual([each.exc_value for each in ignored], [])
+
+
+class HistoryTests(ArchivingTestCase):
+    """A node that is founded again with the same cluster id, as with ``raft.peers``."""
+
+    def setUp(self) -> None:
+        self.ids = ["ab" * 16, "01" * 16]  # of the cluster, and of the data directory
+        super().setUp()
+        self.write_some(12)
+        self.run_for(INTERVAL_SECONDS + 1)
+
+    def make_id(self) -> str:
+        return self.ids.pop(0)
+
+    def found_again(self) -> None:
+        """Start the node with an empty disk."""
+        self.successResultOf(self.stop())
+        self.ids, self.disk = ["ab" * 16, "02" * 16], MemoryDisk()
+        self.start()
+        self.run_for(3)
+
+    def move_folder(self, to: str) -> None:
+        """Move the node's files to another folder of the archive."""
+        self.archive.make_folder(to)
+        for name in self.names():
+            self.archive.rename(f"{self.folder}/{name}", f"{to}/{name}")
+
+    def backup(self) -> StoredFile:
+        """Save a backup."""
+        opening = self.replica.backups.open("linearizable")
+        self.run_for(0.5)
+        reading = self.successResultOf(opening).read(0, 10**6)
+        self.run_for(0.1)
+        disk = MemoryDisk("/backup")
+        disk.replace("file", self.successResultOf(reading))
+        return StoredFile(disk=disk, file="file")
+
+    def test_founded_again(self) -> None:
+        """The node writes nothing and raises the alarm, however long its log gets, until the old files are gone."""
+        before = self.names()
+        self.found_again()
+        for count in (2, 60):
+            self.write_some(count)
+            asked = self.replica.backups.archive()
+            self.run_for(INTERVAL_SECONDS + 1)
+            self.assertEqual(self.replica.status()["alarms"], ["archive_failed"])
+            self.assertIn("out of raft.archiveDir", str(self.failureResultOf(asked, Conflict).value))
+            self.assertEqual(self.names(), before)
+        for name in before:
+            self.archive.remove(f"{self.folder}/{name}")
+        self.run_for(INTERVAL_SECONDS + 1)
+        self.assert_no_alarm()
+        self.assert_complete()
+
+    def test_renamed_folder(self) -> None:
+        """A backup is continued only with the files of its own history; without one, the archive is refused."""
+        old_backup, old_digest = self.backup(), self.replica.state().digest()
+        self.move_folder(f"{self.folder}.old")
+        self.found_again()
+        self.write(put(b"new", b"1"))
+        backup = self.backup()
+        self.write(put(b"newer", b"2"))
+        self.run_for(INTERVAL_SECONDS + 1)
+        for base, digest in ((backup, self.replica.state().digest()), (old_backup, old_digest)):
+            rebuilt = rebuild_state(base=base, archives=[self.archive], target=ReplayTarget(), progress=lambda *_: None)
+            self.assertEqual(rebuilt.store.digest(), digest)
+        self.assertIn("another history", str(self.assertRaises(ConfigurationError, self.rebuilt)))
+
+    def test_replaced_id(self) -> None:
+        """A history that gets another id continues its archive, which is restored as one."""
+        first_id = self.replica.status()["history_id"]
+        self.disk.remove(HISTORY_FILE)
+        self.restart()
+        self.assertNotEqual(self.replica.status()["history_id"], first_id)
+        self.write_some(3)
+        self.assert_complete()
+        self.assert_no_alarm()
+
+    def test_history_not_known_yet(self) -> None:
+        """A node without an id neither continues the archive nor raises the alarm, and answers a request at once."""
+        before = self.names()
+        self.patch(HistoryKeeper, "_create", lambda keeper: None)
+        self.found_again()
+        asked = self.replica.backups.archive()
+        self.run_for(0.1)
+        self.assertIn("does not know its history yet", str(self.failureResultOf(asked, Conflict).value))
+        self.assertEqual(self.names(), before)
+        self.assert_no_alarm()
+        self.replica.identity.history.adopt(self.first_id())  # as the successor of a lost machine does
+        self.run_for(INTERVAL_SECONDS + 1)
+        self.assertEqual(self.archiver.position, self.ranges()[-1][1])
+        self.assert_no_alarm()
+
+    def first_id(self) -> str:
+        """Return the history id in the archive."""
+        with closing(StoredFile(disk=self.archive, file=f"{self.folder}/{self.names()[0]}").open_entries()) as reader:
+            return reader.info.head.history_id
 
 
 class LastAttemptTests(ArchivingTestCase):
