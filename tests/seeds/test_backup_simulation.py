@@ -17,7 +17,7 @@ from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.simulation.program_changes import Downgrade
 from raftkv.simulation.simulation import Simulation, run_seed
-from raftkv.snapshot.log_archive import ArchiveWriter
+from raftkv.snapshot.log_archive import ArchiveHead, ArchiveWriter
 from tests.seeds.seed_search import assert_caught
 
 
@@ -32,7 +32,12 @@ class BackupSimulationTests(SynchronousTestCase):
             outcome = run_seed(seed, features=["backups"])
             self.assertEqual(outcome.failure, "", outcome.details)
             counts.update(outcome.faults)
-        for what in ("backups completed", "states rebuilt from archives", "clusters restored"):
+        for what in (
+            "backups completed",
+            "states rebuilt from archives",
+            "clusters restored",
+            "replays with history ids",
+        ):
             self.assertGreater(counts[what], 2, counts)
 
     def test_same_story(self) -> None:
@@ -80,6 +85,16 @@ class BrokenRuleTests(SynchronousTestCase):
             gaps += sum(replica.archiver.gaps for replica in replicas if replica is not None and replica.archiver)
             seed += 1
         self.assertGreater(gaps, 0)
+
+    def test_other_history_continued(self) -> None:
+        """A node that continues the archive of an earlier cluster with its id is detected."""
+        self.patch(ArchiveHead, "marks", frozenset())
+        self.assert_caught("continues the archive of another history", start=0)
+
+    def test_own_history_refused(self) -> None:
+        """A node that takes its own archive for that of another history is detected."""
+        self.patch(ArchiveHead, "marks", frozenset({"other"}))
+        self.assert_caught("refuses its own archive", start=0)
 
     def test_stale_backup(self) -> None:
         """A backup without entries that were committed before the request is detected."""

@@ -13,6 +13,7 @@ import errno
 import random
 import re
 from collections.abc import Callable, Container, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, Final
@@ -33,8 +34,10 @@ from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule
+from raftkv.simulation.features.archive_histories import ArchiveHistories
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.lost_majority import check_recovery
+from raftkv.snapshot.log_archive import is_archive_name, names_from
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster import ClusterObserver, ClusterSettings
 from raftkv.testing.disk import MemoryDisk
@@ -68,6 +71,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
     :ivar fetched: the complete backups.
     :ivar entries: all entries that were applied, by index.
     :ivar keyring: for the backups and archives.
+    :ivar disks: of the archives, by node.
     """
 
     NUMBERED_FROM: ClassVar[int] = 5000
@@ -86,7 +90,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         self.entries: dict[int, Entry] = {}
         self.keyring = NO_KEYS
         self._rng = random
-        self._disks = {name: MemoryDisk(f"/archive of {name}") for name in cluster.names}
+        self.disks = {name: MemoryDisk(f"/archive of {name}") for name in cluster.names}
         self._workers: dict[str, ClockWorker] = {}
         cluster.observers.append(self)
         cluster.archive_of = self._archive_of
@@ -98,7 +102,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
     def end(self) -> None:
         """End all faults, and fetch no more backups."""
         super().end()
-        for disk in self._disks.values():
+        for disk in self.disks.values():
             disk.mend()
         for worker in self._workers.values():
             worker.resume()
@@ -108,7 +112,7 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         self.entries.setdefault(entry.index, entry)
 
     def _archive_of(self, name: str, clock: NodeClock) -> ArchiveEnvironment:
-        disk = self._disks[name]
+        disk = self.disks[name]
         if self._rng.random() < 0.5:  # the machine of the archive has failed together with the node
             disk.crash(self._rng)
         worker = self._workers[name] = ClockWorker(clock, lambda items: self._rng.uniform(0.001, 0.05))
@@ -156,12 +160,12 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
 
     def disk_error(self) -> None:
         """Let an operation fail on the disk of an archive."""
-        disk = self._disks[self._some_archive()]
+        disk = self.disks[self._some_archive()]
         disk.fail_next(self._random.choice(_OPERATIONS), code=self._random.choice((errno.EIO, errno.ENOSPC)))
 
     def full_disk(self) -> None:
         """Let the disk of an archive be full for a while."""
-        disk = self._disks[self._some_archive()]
+        disk = self.disks[self._some_archive()]
         disk.capacity_bytes = disk.used_bytes() + self._random.randrange(1000)
         self._cluster.clock.callLater(self._random.uniform(0.5, 5.0), disk.mend)
 
@@ -245,17 +249,42 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
             raise Violation("archive", f"expected revision {revision}, got {past.store.revision}")
         self._count("states rebuilt from archives")
 
+    def check_replay(self, trial: MemoryDisk) -> None:
+        """Replay the archives after the last backup, beside the files of another history if all have their marks.
+
+        :raises Violation: the state is wrong.
+        """
+        archives = [*self.disks.values()]
+        if not self.fetched:
+            return
+        if not (files := find(archives, is_archive_name, select=partial(names_from, self.fetched[-1].facts["index"]))):
+            return
+        base = _stored(self.fetched[-1].data, self.keyring)
+        if all(map(_has_marks, files)) and _has_marks(base):
+            archives.append(trial)
+            self._count("replays with history ids")
+        try:
+            rebuilt = rebuild_state(
+                base=base, archives=archives, target=ReplayTarget(), progress=_no_progress, keyring=self.keyring
+            )
+        except CorruptData as error:
+            if "are missing" not in str(error):
+                raise
+            self._count("backups before gaps of all archives")
+            return
+        self._compare(rebuilt.store, self._state_at(rebuilt.store.applied_index), "the backup with the archives")
+
     def _is_in_replaced_gap(self, revision: int, error: CorruptData) -> bool:
         """Return whether a revision is among missing entries, in place of which a node has archived a snapshot."""
         if not (gap := re.search(r"entries (\d+) to (\d+) are missing", str(error))):
             return False
         first, last = map(int, gap.groups())
-        bases = find([*self._disks.values()], lambda name: name.endswith(".snapshot") and int(name[:20]) == last)
+        bases = find([*self.disks.values()], lambda name: name.endswith(".snapshot") and int(name[:20]) == last)
         return bool(bases) and self._state_at(first - 1).revision < revision < self._state_at(last).revision
 
     def _rebuild(self, target: ReplayTarget) -> RebuiltState:
         return rebuild_state(
-            base=None, archives=[*self._disks.values()], target=target, progress=_no_progress, keyring=self.keyring
+            base=None, archives=[*self.disks.values()], target=target, progress=_no_progress, keyring=self.keyring
         )
 
     def _check_restored(self, backup: FetchedBackup, rng: random.Random) -> None:
@@ -380,6 +409,11 @@ def _stored(data: bytes, keyring: Keyring) -> StoredFile:
     return StoredFile(disk=disk, file="file", keyring=keyring)
 
 
+def _has_marks(place: StoredFile) -> bool:
+    with closing(place.open_entries() if is_archive_name(place.name) else place.open_snapshot()) as reader:
+        return bool(reader.head.get("history_id"))
+
+
 def _is_beyond(replica: Replica, revision: int) -> bool:
     return replica.revision() > revision
 
@@ -408,6 +442,8 @@ class Backups(Feature):
         self.faults = BackupFaultSchedule(self.cluster, random=rng, without=simulation.without)
         self.schedules.append(self.faults)
         self._survivors: list[MemoryDisk] = []
+        rng = random.Random(f"raftkv archive histories {simulation.seed}")
+        self._histories = ArchiveHistories(self.cluster, self.faults.disks, rng, self.counts)
 
     def prepare(self) -> None:
         simulation = self.simulation
@@ -415,6 +451,7 @@ class Backups(Feature):
         simulation.corruption.end()  # a backup would contain the corruption until it is detected
         self.faults.keyring = simulation.keyring
         self.faults.start()
+        self._histories.start(simulation.fault_seconds)
         self.cluster.clock.callLater(simulation.fault_seconds, self.faults.end)
 
     def end(self) -> None:
@@ -423,5 +460,6 @@ class Backups(Feature):
     def check(self) -> None:
         self.simulation.liveness.require(self.faults.is_archived, "every node has archived its log")
         self.faults.check(self._rng)
+        self.faults.check_replay(self._histories.trial)
         for disk in self._survivors:
             self.counts[check_recovery(disk, self.faults.keyring, self.faults.committed_state, self._rng)] += 1
