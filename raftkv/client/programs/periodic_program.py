@@ -97,7 +97,12 @@ class PeriodicProgram:
         :param leadership: the job's argument, which stands for ``lock``.
         """
         while True:
-            record = await self._engine.call(operations.get_record(self._key, LATEST))
+            try:
+                record = await self._engine.call(operations.get_record(self._key, LATEST), stop=lock.stopping)
+            except RaftKVError:
+                if lock.stopping.is_set:  # the blocking client cancels nothing
+                    return
+                raise
             now = time.time()
             period = self._schedule.period_at(now)
             if record is None:

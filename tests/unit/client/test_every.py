@@ -225,6 +225,15 @@ class RunTests(EveryTestCase):
         self.store("report", "0")
         self.wait_for_runs(1)
 
+    def test_stop_during_an_outage(self) -> None:
+        """A stop does not wait until the read of the key has timed out, and logs no failure."""
+        self.election = self.make(timeout=5).election("report")
+        self.refuse(READ, errors.NoLeader())
+        candidate = self.start()
+        self.cluster.wait_for(lambda: self.count(READ) >= 1)
+        self.run_call(candidate.stop)
+        self.assertEqual((self.runs, self.warnings, self.errors), ([], [], []))
+
     def test_last_run(self) -> None:
         """The second key shows a running job. Its end is stored in both keys at once."""
         self.start(self.job(self.hold))
