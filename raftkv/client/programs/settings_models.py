@@ -136,6 +136,7 @@ def _pydantic_keys(model: Any, name: str, field: Any) -> Iterator[str]:
 def _build_pydantic(model: Any, values: Mapping[str, bytes]) -> Any:
     """Validate the first meaning of each value, and then the next one of those that pydantic has refused."""
     meanings = {key: _meanings(key, value) for key, value in values.items()}
+    first: list[Any] = []  # the problems of the first meanings
     while True:
         members = b",".join(orjson.dumps(key) + b":" + left[0] for key, left in meanings.items())
         try:
@@ -144,6 +145,7 @@ def _build_pydantic(model: Any, values: Mapping[str, bytes]) -> Any:
             if not hasattr(error, "errors"):
                 raise
             problems = error.errors()
+        first = first or problems
         refused = {
             key
             for problem in problems
@@ -153,6 +155,13 @@ def _build_pydantic(model: Any, values: Mapping[str, bytes]) -> Any:
             and (left[1] not in _BOOLEANS.values() or problem["type"].startswith("bool_"))
         }
         if not refused:
-            raise InvalidValue("; ".join(": ".join(map(str, [*each["loc"], each["msg"]])) for each in problems))
+            raise InvalidValue("; ".join(_reason(problem, first) for problem in problems))
         for key in refused:
             del meanings[key][0]
+
+
+def _reason(problem: Any, first: list[Any]) -> str:
+    """Describe a problem of a value's last meaning. If that has the wrong type, the first meaning's says more."""
+    if problem["type"].endswith("_type"):
+        problem = next((each for each in first if each["loc"][:1] == problem["loc"]), problem)
+    return ": ".join(map(str, [*problem["loc"], problem["msg"]]))

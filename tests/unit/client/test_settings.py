@@ -293,6 +293,16 @@ class PydanticMeaningTests(MeaningTests):
         """The quotes of a text do not help it past a constraint."""
         self.check(pydantic.constr(min_length=3), {"abc": "abc", '"ab"': INVALID})
 
+    def test_reason(self) -> None:
+        """The reason is about the meaning that has the field's type."""
+        for hint, value, reason in [
+            (list[int], b"[1, null]", "x: 1: Input should be a valid integer"),
+            (pydantic.conint(le=5, strict=True), b"6", "x: Input should be less than or equal to 5"),
+            (pydantic.constr(min_length=3), b"12", "x: String should have at least 3 characters"),
+        ]:
+            build = SettingsModel(self.model(hint)).build
+            self.assertEqual(str(self.assertRaises(InvalidValue, build, {"x": value})), reason)
+
     def test_aliases(self) -> None:
         """An alias is the key, and the name only if the model allows it."""
         choices = pydantic.AliasChoices("c", pydantic.AliasPath("d", 0))
