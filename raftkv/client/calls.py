@@ -175,8 +175,8 @@ class Calls(KeyCalls):
     def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> SettingsProgram[T]:
         """Make typed settings that follow the keys with a prefix, during a ``with`` block or after ``start()``.
 
-        ``settings("shop/", Settings).current.page_size`` is the value of ``shop/page_size``, or else the field's
-        default. An invalid value is logged and ignored.
+        With the prefix ``shop/settings/``, ``current.page_size`` is the value of ``shop/settings/page_size``, or else
+        the field's default. An invalid value, or another key with the prefix, is logged and ignored.
 
         :param model: a dataclass, or a model of pydantic 2. Each field needs a default that is safe at any time. Its
             validators run in the client's thread or event loop, so they must not wait or use the client.
