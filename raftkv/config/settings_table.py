@@ -408,7 +408,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="election_timeout_seconds",
         kind=Seconds(0.05, 600),
         unit="seconds",
-        doc="Time without a leader after which a node campaigns; randomised between once and twice this "
+        doc="Time without a leader after which the first node campaigns; the others follow within twice this "
         "value. At least five times `raft.heartbeatInterval`.",
     ),
     Setting(

@@ -73,7 +73,19 @@ class ElectionState:
         state = self._state
         if state.configuration.is_only_voter(state.node_id) and state.role is Role.FOLLOWER:
             return True  # no other server could lead
-        return self._elapsed_ticks >= self._timeout_ticks + self._hesitation_ticks
+        return self._elapsed_ticks >= self._patience_ticks + self._hesitation_ticks
+
+    @property
+    def _patience_ticks(self) -> int:
+        """The timeout: by this server's turn while it follows a leader, and random for each later attempt.
+
+        The first turn has one tick more than the minimum, or a voter whose ticks come later would ignore the request.
+        Turns are far enough apart for a request to reach the next voter; a longer minimum suggests a slower network.
+        """
+        if self.turn is None or self._state.leader is None:
+            return self._timeout_ticks
+        minimum = self._state.settings.election_ticks
+        return min(minimum + 1 + self.turn * max(3, minimum * 3 // 10), 2 * minimum)
 
     @property
     def _hesitation_ticks(self) -> int:

@@ -12,7 +12,7 @@ DEFAULT_PRIORITY: Final = 50  #: of a server as leader
 class RaftSettings:
     """Timeouts and limits.
 
-    :ivar election_ticks: minimum election timeout; each one is random in [election_ticks, 2 * election_ticks).
+    :ivar election_ticks: minimum election timeout; a turn or chance makes each one up to twice as long.
     :ivar heartbeat_ticks: ticks between two heartbeats of a leader.
     :ivar max_append_bytes: size of the entries in one AppendEntries; a larger entry is sent alone.
     :ivar max_inflight_messages: unacknowledged AppendEntries with entries for each peer.

@@ -60,7 +60,7 @@ def best_successor(
 
 
 def assign_turns(peers: Mapping[str, PeerProgress], voters: AbstractSet[str], *, election_ticks: int) -> None:
-    """Set the order in which the voters campaign if their leader's process ends. Heartbeats carry it."""
+    """Set the order in which the voters campaign if their leader fails. Heartbeats carry it."""
     ranked = sorted((rank(peers[peer], election_ticks), peer) for peer in peers.keys() & voters)
     for turn, (_, peer) in enumerate(ranked):
         peers[peer].turn = turn

@@ -13,6 +13,7 @@ STATE = "raftkv/raft/state.py"
 
 PAPER = ("tests.unit.raft.test_paper",)
 CLOSED = ("tests.unit.raft.test_closed_leader",)
+TURNS = ("tests.unit.raft.test_campaign_turns",)
 BUGS = ("tests.unit.raft.test_bugs",)
 CHANGES = ("tests.unit.raft.test_changing_quorum",)
 
@@ -370,6 +371,20 @@ MUTANTS = (
         reference="section 5.2",
         edits=(Edit(ELECTION, "self._random.randrange(minimum, 2 * minimum)", "minimum"),),
         hints=PAPER,
+    ),
+    Mutant(
+        name="turn-for-every-attempt",
+        rule="Only the first campaign follows the turn, so that followers with equal turns elect a leader.",
+        reference="section 5.2",
+        edits=(Edit(ELECTION, "if self.turn is None or self._state.leader is None:", "if self.turn is None:"),),
+        hints=TURNS,
+    ),
+    Mutant(
+        name="first-turn-too-early",
+        rule="The first follower campaigns when the others have stopped waiting for the leader.",
+        reference="our own design",
+        edits=(Edit(ELECTION, "minimum + 1 + self.turn", "minimum + self.turn"),),
+        hints=TURNS,
     ),
     Mutant(
         name="candidate-ignores-the-leader",
