@@ -78,7 +78,7 @@ class WaitTests(ProposalsTestCase):
         self.turn(keepalive(1))
         self.node.follow("other")
         self.turn()
-        self.assertEqual((self.proposals.forwarded_commands, self.clock.getDelayedCalls()), (1, []))
+        self.assertEqual((len(self.forwarder.sent), self.clock.getDelayedCalls()), (1, []))
 
     def test_stop(self):
         """A node that stops fails them as not applied."""
