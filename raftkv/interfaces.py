@@ -457,6 +457,7 @@ class IKeyValue(Interface):
         forwarded: bool = False,
         caller: Caller = ...,
         callers: CallerRuns = (),
+        term: int = 0,
     ) -> None:
         """Replicate commands in one log entry, and return one result for each.
 
@@ -465,6 +466,7 @@ class IKeyValue(Interface):
         :param caller: the leader checks its rights, and executes the commands in its namespace. A refusal is the result
             of one command. The default is the node itself, which has all rights.
         :param callers: replaces ``caller`` in a forwarded write; empty for ``anonymous``.
+        :param term: the only one in which a forwarded write may enter the log; 0 for any.
         """
 
     def acquire(
@@ -708,12 +710,18 @@ class IForwarder(Interface):
         commands: Sequence[Command],
         done: Callable[[Sequence[Result] | RaftKVError], None],
         callers: CallerRuns = (),
+        term: int = 0,
     ) -> None:
         """Send a write with its callers to the leader, marked as forwarded.
 
         If the connection is lost after sending, the error is :exc:`raftkv.errors.OutcomeUnknown`; if it cannot be
         established, :exc:`raftkv.errors.NoLeader`.
+
+        :param term: as for :meth:`IKeyValue.write`; must be 0 unless ``checks_terms`` has just returned true.
         """
+
+    def checks_terms(rpc_addr: str) -> bool:
+        """Return whether a write would be sent at once, to a node that knows the ``term`` of a write."""
 
     def on_position(listener: Callable[[Position | None], None]) -> None:
         """Call ``listener`` before the results of each write, with a position of the leader that includes the write.

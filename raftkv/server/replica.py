@@ -336,13 +336,14 @@ class Replica(Service):
         forwarded: bool = False,
         caller: Caller = NODE,
         callers: CallerRuns = (),
+        term: int = 0,
     ) -> None:
         self._parts.listeners.note_request()
         refusal = self._refusal()
         if refusal is not None:
             done(refusal)
         else:
-            self._parts.proposals.submit(commands, done, forwarded=forwarded, caller=caller, callers=callers)
+            self._parts.proposals.submit(commands, done, forwarded=forwarded, caller=caller, callers=callers, term=term)
 
     def acquire(
         self, command: Command, done: Callable[[Result | RaftKVError], None], *, caller: Caller = NODE

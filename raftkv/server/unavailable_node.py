@@ -133,6 +133,7 @@ class UnavailableNode:
         forwarded: bool = False,
         caller: Caller = NODE,
         callers: CallerRuns = (),
+        term: int = 0,
     ) -> None:
         done(self._refusal())
 

@@ -198,6 +198,7 @@ class SimulatedForwarder:
         commands: Sequence[Command],
         done: Callable[[Sequence[Result] | RaftKVError], None],
         callers: CallerRuns = (),
+        term: int = 0,
     ) -> None:
         position: Position | None = None
 
@@ -211,7 +212,7 @@ class SimulatedForwarder:
                     position = leader.position()
                 answer(outcome)
 
-            leader.write(commands, written, forwarded=True, callers=callers)
+            leader.write(commands, written, forwarded=True, callers=callers, term=term)
 
         def answered(outcome: Sequence[Result] | RaftKVError) -> None:
             if not isinstance(outcome, RaftKVError):
@@ -219,6 +220,9 @@ class SimulatedForwarder:
             done(outcome)
 
         self._call(rpc_addr, ask, answered)
+
+    def checks_terms(self, rpc_addr: str) -> bool:
+        return True
 
     def call(self, rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:
         fired: Deferred[Any] = Deferred()

@@ -108,7 +108,13 @@ class RpcClientProtocol(HandshakeProtocol):
         return len(self._pending)
 
     def write(
-        self, commands: Sequence[Command], done: Done, *, forwarded: bool = False, callers: CallerRuns = ()
+        self,
+        commands: Sequence[Command],
+        done: Done,
+        *,
+        forwarded: bool = False,
+        callers: CallerRuns = (),
+        term: int = 0,
     ) -> None:
         """Send commands that are replicated together.
 
@@ -116,6 +122,7 @@ class RpcClientProtocol(HandshakeProtocol):
         :param done: gets a tuple of results, or one error for all.
         :param forwarded: this node forwards the write, and the other one must not forward it again.
         :param callers: of a forwarded write.
+        :param term: of a forwarded write; 0 for none. A node below protocol version 5 would close the connection.
         """
         if len(commands) > MAX_ITEMS:
             done(TooLarge(f"{len(commands)} commands in one request, at most {MAX_ITEMS} are allowed"))
@@ -126,11 +133,11 @@ class RpcClientProtocol(HandshakeProtocol):
                 done(LevelNotSupported(ACCOUNTS_LEVEL, (self.peer_hello.identity.node_id,)))
                 return
             callers = ()
-        rest = (commands, FORWARDED if forwarded else 0)
         runs: Sequence[object] = callers
         if callers and self.peer_hello is not None and self.peer_hello.identity.feature_level < ETCD_NAMESPACE_LEVEL:
             runs = [(caller[:5], count) for caller, count in callers]  # without is_etcd: its cluster has no tenants
-        self._ask(WRITE, (*rest, runs) if runs else rest, done, changes=True, items=len(commands))
+        optional = (runs, term) if term else (runs,) if runs else ()
+        self._ask(WRITE, (commands, FORWARDED if forwarded else 0, *optional), done, changes=True, items=len(commands))
 
     def get(
         self, keys: Sequence[bytes], consistency: Consistency, done: Done, *, max_stale_seconds: float | None = None

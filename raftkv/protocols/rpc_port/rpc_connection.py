@@ -81,7 +81,7 @@ from raftkv.transport.memory_account import SHORTAGE
 from raftkv.transport.scheduler import Lane, place_of
 from raftkv.transport.sending import limit_silence
 
-_WRITE_TYPES: Final = ((int, int, tuple, int), (int, int, tuple, int, tuple))
+_WRITE_TYPES: Final = ((int, int, tuple, int), (int, int, tuple, int, tuple), (int, int, tuple, int, tuple, int))
 _GET_TYPES: Final = (int, int, tuple, int)
 _STALE_GET_TYPES: Final = ((int, int, tuple, int, int), (int, int, tuple, int, type(None)))
 _CALL_TYPES: Final = (int, int, str, dict)
@@ -256,10 +256,14 @@ class RpcServerProtocol(HandshakeProtocol):
 
     # -- writes ------------------------------------------------------------------------------------------------------
 
-    def _take_write(self, request_id: int, commands: tuple[Any, ...], flags: int, runs: tuple[Any, ...] = ()) -> None:
+    def _take_write(
+        self, request_id: int, commands: tuple[Any, ...], flags: int, runs: tuple[Any, ...] = (), term: int = 0
+    ) -> None:
         forwarded = flags == FORWARDED
         if runs and not (forwarded and self._from_node):
             raise Forbidden("callers: only a node that forwards a write may name its callers")  # B88
+        if term and not forwarded:
+            raise BadRequest("term: only for forwarded writes")
         if flags and not forwarded:
             raise BadRequest(f"flags: unknown value {flags}")
         if forwarded and not self._from_node:
@@ -272,7 +276,7 @@ class RpcServerProtocol(HandshakeProtocol):
             callers = checked_callers(runs, len(commands)) if runs else ()
             self._outstanding += len(commands)
             written = partial(self._written, [(request_id, len(commands))])
-            self._login.write_as_member(commands, written, forwarded=forwarded, callers=callers)
+            self._login.write_as_member(commands, written, forwarded=forwarded, callers=callers, term=term)
         else:
             flags = _RENEWING if only_renews(commands) else _PASSING if passes_overload(commands) else 0
             if flags == _RENEWING:

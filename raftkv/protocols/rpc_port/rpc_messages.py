@@ -47,6 +47,7 @@ from raftkv.protocols.rpc_port.rpc_errors import encode_error
 # Requests. 0 and 1 are reserved for the handshake.
 WRITE: Final = 2  # (WRITE, request_id, commands, flags)       -> one result for each command
 #                   (WRITE, request_id, commands, FORWARDED, ((caller, number of commands), ...)), at feature level 2
+#                   (WRITE, request_id, commands, FORWARDED, callers as above or (), term), in protocol version 5
 GET: Final = 3  # (GET, request_id, keys, consistency)         -> one record for each key, or nil
 #                 (GET, request_id, keys, stale, max_stale_ms or nil) -> the same, with the maximum age of the state
 CALL: Final = 4  # (CALL, request_id, name, arguments)         -> the value that the call returns

@@ -1,11 +1,17 @@
 """Sends the writes of a follower to the leader, and decides which of them are sent again.
 
-``proposals`` keeps the writes that wait for a leader, and answers all writes.
+``proposals`` keeps the writes that wait for a leader, and answers all writes. A write without a session must be applied
+at most once; ``docs/decisions/forwarded-writes.md`` proves it from these invariants:
+
+- A *bound* request can only become an entry of one term, after an index that is known when it is sent.
+- Its writes are sent again if a committed entry shows that this term has no committed entry after that index.
+- A response that arrives afterwards is ignored.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from raftkv.errors import NoLeader, OutcomeUnknown, RaftKVError, may_concern_one
 from raftkv.interfaces import IForwarder, Result
@@ -13,8 +19,23 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
 from raftkv.kvstore.command_table import only_renews
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
+from raftkv.raft.messages import Entry
+from raftkv.raft.node import RaftNode
 from raftkv.server.requests.shared_limits import SharedLimits
 from raftkv.server.requests.write_batches import PendingWrite, callers_of, commands_of, may_repeat, must_be_alone
+
+
+@dataclass(slots=True, eq=False)
+class _Request:
+    """Writes that were sent together.
+
+    :ivar term: the only one in which they can be proposed; 0 if the request is not bound.
+    :ivar last_index: of our log when they were sent.
+    """
+
+    writes: list[PendingWrite]
+    term: int
+    last_index: int
 
 
 class Forwarding:
@@ -30,6 +51,7 @@ class Forwarding:
     def __init__(
         self,
         *,
+        node: RaftNode,
         store: Callable[[], Store],
         forwarder: IForwarder,
         shared_limits: SharedLimits,
@@ -39,6 +61,7 @@ class Forwarding:
         wait: Callable[[list[PendingWrite]], None],
         try_again: Callable[[], None],
     ) -> None:
+        self._node = node
         self._store = store
         self._forwarder = forwarder
         self._shared_limits = shared_limits
@@ -48,6 +71,8 @@ class Forwarding:
         self._wait = wait
         self._try_again = try_again
         self._leader_address = ""  # of the latest leader
+        self._open: dict[_Request, None] = {}  # in the order of sending
+        self._applied_term = 0
         self.forwarded_commands = 0
 
     def follow(self, address: str) -> None:
@@ -80,8 +105,16 @@ class Forwarding:
     def _forward(self, address: str, writes: list[PendingWrite]) -> None:
         commands = commands_of(writes)
         self.forwarded_commands += len(commands)
+        term, last_index = self._node.current_term, self._node.last_index
+        # Only an entry of this term shows how long the log of its leader is.
+        is_bound = self._node.term_at(last_index) == term and self._forwarder.checks_terms(address)
+        request = _Request(writes, term if is_bound else 0, last_index)
+        self._open[request] = None
 
         def answered(outcome: Sequence[Result] | RaftKVError) -> None:
+            if request not in self._open:
+                return  # its writes were sent again
+            del self._open[request]
             if isinstance(outcome, NoLeader) and outcome.outcome == "not_applied":
                 self._wait(writes)
             elif type(outcome) is OutcomeUnknown:
@@ -100,7 +133,18 @@ class Forwarding:
             for caller, _ in callers
         ):
             callers = ()  # the leader assumes these
-        self._forwarder.write(address, commands, answered, callers)
+        self._forwarder.write(address, commands, answered, callers, request.term)
+
+    def applied(self, entry: Entry) -> None:
+        """Send the writes again whose requests can never take effect, now that this entry is committed."""
+        if entry.term == self._applied_term:
+            return  # the first entry of a term proves all that the later ones could
+        self._applied_term = entry.term
+        if lost := [each for each in self._open if 0 < each.term < entry.term and entry.index <= each.last_index + 1]:
+            for request in lost:
+                del self._open[request]
+            self._wait([write for request in lost for write in request.writes])
+            self._try_again()
 
     def _repeat(self, writes: list[PendingWrite], error: OutcomeUnknown) -> None:
         """Retry or fail forwarded writes after the leader or the connection to it was lost."""

@@ -57,6 +57,7 @@ class PendingWrite:
     :ivar arrived: time of arrival on the monotonic clock.
     :ivar proposed: the commands for the log: on the leader, the allowed ones with stored keys.
     :ivar reports_leases: whether a result may report a lock or a lease that has ended by the time of the response.
+    :ivar term: the only one in which it may be proposed; 0 for any.
     :ivar authors: of the proposed commands; empty below feature level 2.
     :ivar client_results: returns the results of ``commands`` for those of ``proposed``; ``None`` if they are equal.
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
@@ -75,6 +76,7 @@ class PendingWrite:
     callers: CallerRuns
     proposed: Sequence[Command]
     reports_leases: bool = False
+    term: int = 0
     authors: AuthorRuns = ()
     client_results: Callable[[Sequence[Result]], Sequence[Result]] | None = None
     has_passed_barrier: bool = False

@@ -18,6 +18,7 @@ from tests.tools.mutants import (
     etcd_logins,
     etcd_tenants,
     feature_levels,
+    forwarded_writes,
     kept_answers,
     key_value,
     leadership,
@@ -105,6 +106,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Shares of namespaces": namespace_shares.MUTANTS,
     "Watches": watch.MUTANTS,
     "State digests": state_digests.MUTANTS,
+    "Forwarded writes": forwarded_writes.MUTANTS,
     "Services": services.MUTANTS,
     "The Python clients": clients.MUTANTS,
 }

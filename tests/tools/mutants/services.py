@@ -151,8 +151,8 @@ MUTANTS = (
         edits=(
             Edit(
                 FORWARDING,
-                "done), forwarded=True, callers=callers)",
-                "done), forwarded=False)",
+                "connection.write(commands, written, forwarded=True, callers=callers, term=term)",
+                "connection.write(commands, written, forwarded=False)",
             ),
         ),
         hints=("tests.unit.protocols.test_rpc",),

@@ -43,6 +43,9 @@ class FakeNode:
         self.log.append(entry)
         return entry
 
+    def term_at(self, index: int) -> int | None:
+        return self.log[index - 1].term if 0 < index <= len(self.log) else None
+
     def read_index(self, context: int, *, lease: bool = False) -> None:
         self.contexts.append(context)
         self.by_lease.append(lease)
@@ -61,6 +64,8 @@ class FakeForwarder:
 
     def __init__(self) -> None:
         self.sent: list[tuple[str, Sequence[Command], Callable[[Sequence[Result] | RaftKVError], None]]] = []
+        self.terms: list[int] = []
+        self.leader_checks_terms = True
 
     def write(
         self,
@@ -68,8 +73,13 @@ class FakeForwarder:
         commands: Sequence[Command],
         done: Callable[[Sequence[Result] | RaftKVError], None],
         callers: Any = (),
+        term: int = 0,
     ) -> None:
         self.sent.append((rpc_addr, commands, done))
+        self.terms.append(term)
+
+    def checks_terms(self, rpc_addr: str) -> bool:
+        return self.leader_checks_terms
 
     def call(self, rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:
         return succeed(None)

@@ -59,12 +59,12 @@ class ProposalsTestCase(SynchronousTestCase):
     def _wake(self) -> None:
         self.wakes += 1
 
-    def submit(self, name: str, *commands: Any, forwarded: bool = False) -> None:
+    def submit(self, name: str, *commands: Any, forwarded: bool = False, term: int = 0) -> None:
         def done(outcome: Any) -> None:
             self.assertNotIn(name, self.answers, "answered twice")
             self.answers[name] = outcome
 
-        self.proposals.submit(commands or (put(name.encode(), b"v"),), done, forwarded=forwarded)
+        self.proposals.submit(commands or (put(name.encode(), b"v"),), done, forwarded=forwarded, term=term)
 
     def commit(self, entry: Entry) -> None:
         self.proposals.applied(entry, self.store.apply(entry.index, entry.payload))

@@ -192,19 +192,26 @@ class PatienceTests(NetworkTestCase):
 
 class ForwardingTests(NetworkTestCase):
     def test_stalled_leader(self) -> None:
-        """Writes that a stalled leader has got are answered soon after its replacement, also on the new leader."""
-        for seed in range(6):
-            self.begin(seed=seed, nodes=3 + seed % 2 * 2)
-            self.run_for(seed / 6)
-            self.assert_replaced_in_time()
+        """Writes that a stalled leader has got succeed right after its replacement, also on the new leader."""
+        for seed in range(2):
+            self.assert_answered(seed, OK, within_seconds=0.1)
 
-    def assert_replaced_in_time(self) -> None:
+    def test_stalled_old_leader(self) -> None:
+        """If it does not check terms, they are answered soon, and those without a session have an unknown outcome."""
+        self.patch(RpcForwarder, "checks_terms", lambda forwarder, address: False)
+        for seed in range(6):
+            self.assert_answered(seed, OutcomeUnknown, within_seconds=1.5)
+
+    def assert_answered(self, seed: int, without_session: Any, *, within_seconds: float) -> None:
+        self.begin(seed=seed, nodes=3 + seed % 2 * 2)
+        self.run_for(seed / 6)
         self.cluster.pause(self.leader)
         plain = [self.write(name, put(b"k", b"")) for name in self.followers]
         once = [self.write(name, in_session(name.encode(), 1, put(b"k", b""))) for name in self.followers]
         self.wait(lambda: self.cluster.leader() != self.leader)
-        self.assertLess(self.wait(lambda: all(plain + once)), 1.5)
-        self.assertEqual(({type(each[0]) for each in plain}, {each[0] for each in once}), ({OutcomeUnknown}, {OK}))
+        self.assertLess(self.wait(lambda: all(plain + once)), within_seconds)
+        self.assertEqual({OK if each[0] == OK else type(each[0]) for each in plain}, {without_session})
+        self.assertEqual({each[0] for each in once}, {OK})
 
     def test_orderly_transfer(self) -> None:
         """A transfer of leadership fails no forwarded write."""

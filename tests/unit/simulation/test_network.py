@@ -48,7 +48,7 @@ class Store:
     def __init__(self) -> None:
         self.waiting: list[Any] = []
 
-    def write(self, commands: Any, done: Any, *, forwarded: bool = False, callers: Any = ()) -> None:
+    def write(self, commands: Any, done: Any, *, forwarded: bool = False, **options: Any) -> None:
         self.waiting.append(done)
 
 

@@ -1,0 +1,82 @@
+"""Violations of the rule by which a follower sends a forwarded write again."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+FORWARDER = "raftkv/protocols/rpc_port/rpc_forwarder.py"
+FORWARDING = "raftkv/server/requests/forwarding.py"
+PROPOSALS = "raftkv/server/requests/proposals.py"
+
+FOLLOWERS = ("tests.unit.server.test_forwarding",)
+CONNECTIONS = ("tests.unit.protocols.test_forwarded_terms",)
+
+
+def _mutant(name: str, rule: str, edit: Edit, hints: tuple[str, ...] = FOLLOWERS) -> Mutant:
+    return Mutant(name=name, rule=rule, reference="our own design", edits=(edit,), hints=hints)
+
+
+MUTANTS = (
+    _mutant(
+        "sent-again-after-another-entry",
+        "A write is not sent again if its term has committed an entry after the follower's last one.",
+        Edit(FORWARDING, "entry.index <= each.last_index + 1", "entry.index <= each.last_index + 2"),
+    ),
+    _mutant(
+        "sent-again-within-its-term",
+        "Only an entry of a later term shows that a write will not be committed.",
+        Edit(FORWARDING, "0 < each.term < entry.term", "0 < each.term <= entry.term"),
+    ),
+    _mutant(
+        "unbound-write-sent-again",
+        "A write that is not bound to a term is not sent again.",
+        Edit(FORWARDING, "0 < each.term < entry.term", "each.term < entry.term"),
+    ),
+    _mutant(
+        "bound-without-an-entry-of-the-term",
+        "A write is bound only if the follower's last entry is from the present leader.",
+        Edit(FORWARDING, "self._node.term_at(last_index) == term and ", ""),
+    ),
+    _mutant(
+        "bound-at-an-old-leader",
+        "A write is bound only if the leader checks its term.",
+        Edit(FORWARDING, " and self._forwarder.checks_terms(address)", ""),
+    ),
+    _mutant(
+        "late-response-counts",
+        "The response to a request is ignored after its writes were sent again.",
+        Edit(FORWARDING, "            for request in lost:\n                del self._open[request]\n", ""),
+    ),
+    _mutant(
+        "answered-write-sent-again",
+        "A write is not sent again because of a request that was answered.",
+        Edit(FORWARDING, "sent again\n            del self._open[request]\n", "sent again\n"),
+    ),
+    _mutant(
+        "proposed-in-any-term",
+        "A bound write is proposed only in its term.",
+        Edit(PROPOSALS, "if not terms.issuperset(map(_term, writes)):", "if False:"),
+    ),
+    _mutant(
+        "term-forgotten-while-waiting",
+        "A bound write keeps its term while it waits at the leader.",
+        Edit(PROPOSALS, "# the next leader authorizes them again\n", "\n            write.term = 0\n"),
+    ),
+    _mutant(
+        "term-not-passed-to-proposals",
+        "A node passes on the term of a forwarded write.",
+        Edit("raftkv/server/replica.py", "callers=callers, term=term)", "callers=callers)"),
+    ),
+    _mutant(
+        "term-lost-in-a-large-write",
+        "Each request of a large write has its term.",
+        Edit(FORWARDER, "each_caller[part], term)", "each_caller[part], 0)"),
+        CONNECTIONS,
+    ),
+    _mutant(
+        "term-for-protocol-version-4",
+        "No term is sent to a node that would close the connection.",
+        Edit(FORWARDER, " and connection.version >= TERM_VERSION", ""),
+        CONNECTIONS,
+    ),
+)
