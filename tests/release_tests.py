@@ -30,6 +30,7 @@ PLANTED_BUGS = (
     "tests.seeds.test_full_disks",
     "tests.seeds.test_full_memory.BrokenRuleTests",
     "tests.seeds.test_kubernetes_simulation.PlantedBugTests",
+    "tests.seeds.test_late_writes.PlantedBugTests",
     "tests.seeds.test_lease_reads.BrokenRuleTests",
     "tests.seeds.test_lease_reads.ClockTests.test_ages_beyond_the_bound",
     "tests.seeds.test_lease_reads.ClockTests.test_leases_beyond_the_bound",

@@ -19,6 +19,7 @@ from raftkv.simulation.features.engine_faults import Engines
 from raftkv.simulation.features.feature import Feature
 from raftkv.simulation.features.kept_answers import KeptAnswers
 from raftkv.simulation.features.key_changes import Encryption
+from raftkv.simulation.features.late_writes import LateWrites
 from raftkv.simulation.features.leader_priorities import Priorities
 from raftkv.simulation.features.link_faults import Links
 from raftkv.simulation.features.lock_holders import Locks
@@ -51,6 +52,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "deletes": BulkDeletes,
     "replacements": Replacements,
     "old-copies": OldCopies,
+    "late-writes": LateWrites,
 }
 
 
