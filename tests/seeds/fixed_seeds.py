@@ -1,4 +1,4 @@
-"""Turns ranges of seeds into test methods, which trial can run in parallel."""
+"""Turns ranges of seeds into test methods, which trial can run in parallel, and keeps the course of single seeds."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
+from raftkv.raft.election import ElectionState
 from raftkv.simulation.simulation import run_seed
+from raftkv.testing.transport import SimulatedForwarder
 
 SEEDS_EACH = 10
 
@@ -28,3 +31,13 @@ def add_tests(case: type[SynchronousTestCase], seeds: range) -> None:
     """Give a class a test for every ten of these seeds."""
     for first in seeds[::SEEDS_EACH]:
         setattr(case, f"test_from_{first:04}", _make_test(range(first, first + SEEDS_EACH)))
+
+
+def use_random_failovers(case: SynchronousTestCase) -> None:
+    """Let followers wait for random timeouts and bind no writes, as they do under the oldest leaders.
+
+    This is for a seed whose rare event occurs only with that timing.
+    """
+    case.patch(ElectionState, "_patience_ticks", property(lambda election: election._timeout_ticks))
+    for forwarder in (RpcForwarder, SimulatedForwarder):
+        case.patch(forwarder, "checks_terms", lambda forwarder, address: False)

@@ -7,6 +7,7 @@ from collections import Counter
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.simulation.simulation import run_seed
+from tests.seeds.fixed_seeds import use_random_failovers
 
 
 class AddressChangeTests(SynchronousTestCase):
@@ -26,6 +27,7 @@ class AddressChangeTests(SynchronousTestCase):
 
     def test_no_founder_left(self) -> None:
         """A new learner that knows no member's address restarts with one in ``raft.join``, and catches up."""
+        use_random_failovers(self)
         outcome = run_seed(2193400021)
         self.assertEqual(outcome.failure, "", outcome.details)
 

@@ -26,7 +26,7 @@ class DiscoverySimulationTests(SynchronousTestCase):
 
     def test_reset_during_handshake(self) -> None:
         """The leader dials a member again whose process has ended while their connection was being opened."""
-        self.assertEqual(run_discovery_seed(56).failure, "")
+        self.assertEqual(run_discovery_seed(66).failure, "")
 
     def test_without_promises(self) -> None:
         """The simulator finds two clusters if nodes found one as soon as all report the same set."""

@@ -14,6 +14,7 @@ from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.lock_waiters import LockWaiters, _Request
 from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
 from raftkv.simulation.simulation import run_seed
+from tests.seeds.fixed_seeds import use_random_failovers
 from tests.seeds.seed_search import assert_caught
 
 MIXED = range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 200)
@@ -85,6 +86,7 @@ class RunTests(SynchronousTestCase):
 
     def test_overtaken_keepalive(self) -> None:
         """A lease stays although a former leader's repeat overtakes the client's retry at the next leader."""
+        use_random_failovers(self)
         self.assertFalse(run_seed(2701020104).failure)
 
     def test_batched_keepalives(self) -> None:
