@@ -121,6 +121,18 @@ class Core:
         mean = seconds if self._answer_seconds is None else self._answer_seconds
         self._answer_seconds = mean + _SMOOTHING * (seconds - mean)
 
+    def heard(self, address: str, headers: Mapping[str, str]) -> None:
+        """Note the leader that the headers of a response contain."""
+        if "x-raft-leader" not in headers or headers.get("x-raft-term") == "":
+            return  # the response of a proxy, or to a client that is not logged in
+        term = headers.get("x-raft-term", "")
+        self.route.heard(
+            address,
+            leader=_leader_address(headers["x-raft-leader"], asked=address),
+            term=int(term) if term.isascii() and term.isdigit() else 0,
+            history=headers.get("x-raft-history", ""),
+        )
+
     def url_of(self, address: str, headers: dict[str, str]) -> str:
         """Return the URL of an address, and add the headers that each request to it needs."""
         if history := self.route.history_to_verify(address):
@@ -162,6 +174,7 @@ class HTTPCall(Generic[T]):
 
     :ivar deadline: the end of the call, also while it waits for :meth:`admit` or a back-off.
     :ivar address: of the last attempt.
+    :ivar is_repeatable: whether it can be sent again after a server may have received it.
     :ivar waits_long: whether an attempt may wait for a lock for longer than a node needs to respond.
     """
 
@@ -172,6 +185,7 @@ class HTTPCall(Generic[T]):
         self._operation = operation
         self._session = core.waiting_session if operation.wait_seconds else core.session
         self.waits_long = operation.wait_seconds > 0 and attempt_timeout_seconds > core.policy.attempt_timeout_seconds
+        self.is_repeatable = operation.is_repeatable
         self._sequence: int | None = None
         self.address = ""
         self._token = ""  # of the last attempt
@@ -184,7 +198,7 @@ class HTTPCall(Generic[T]):
             core.policy,
             core.random,
             operation.is_write,
-            operation.is_repeatable,
+            self.is_repeatable,
             operation.prefer_leader,
             now,
             timeout_seconds,
@@ -247,7 +261,7 @@ class HTTPCall(Generic[T]):
     def answered(self, now: float, answer: Answer) -> Finished[T | None] | RetryAfter | GiveUp:
         """Handle a complete response."""
         self._is_answered = True
-        self.heard(answer.headers)
+        self._core.heard(self.address, answer.headers)
         try:
             result = self._operation.interpret(answer)
         except RaftKVError as error:
@@ -326,15 +340,3 @@ class HTTPCall(Generic[T]):
         """Reset the deadline and the failure counts after a success."""
         self._retries.renew(now)
         self.deadline = self._retries.deadline
-
-    def heard(self, headers: Mapping[str, str]) -> None:
-        """Note the leader that the headers of a response contain."""
-        if "x-raft-leader" not in headers or headers.get("x-raft-term") == "":
-            return  # the response of a proxy, or to a client that is not logged in
-        term = headers.get("x-raft-term", "")
-        self._core.route.heard(
-            self.address,
-            leader=_leader_address(headers["x-raft-leader"], asked=self.address),
-            term=int(term) if term.isascii() and term.isdigit() else 0,
-            history=headers.get("x-raft-history", ""),
-        )

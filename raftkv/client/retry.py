@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from numbers import Real
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
 from raftkv.dialing.host_names import LOOKUP_PENDING, NO_HANDSHAKE
@@ -74,6 +74,14 @@ class LateHandshakes(dict[str, int]):
         self.update(dict.fromkeys(self, 0))
 
 
+class NamedLeader(NamedTuple):
+    """A leader as a response names it. The client may be unable to use its address."""
+
+    history: str
+    term: int
+    address: str
+
+
 class Route:
     """The addresses of a cluster, in the order in which to try them.
 
@@ -87,6 +95,7 @@ class Route:
     :ivar source_problem: why it has found none, or no newer ones.
     :ivar history: the identity of the cluster's history; empty until a given address has reported one.
     :ivar replacements: how often another history has replaced it.
+    :ivar named: the leader of the highest term that was heard, even if it has failed since; ``None`` at first.
     :ivar warn: called with a message if the given addresses report several histories.
     :ivar late_handshakes: with which a new call over HTTP begins, up to the time ``late_until``.
     """
@@ -105,6 +114,7 @@ class Route:
         self._avoided_until: dict[str, float] = {}
         self.history = ""
         self.replacements = 0
+        self.named: NamedLeader | None = None
         self.late_handshakes = LateHandshakes()
         self.late_until = 0.0
         self.warn: Callable[[str], None] = lambda _: None
@@ -197,6 +207,8 @@ class Route:
         self._proven.add(address)
         if self.late_handshakes:
             self.late_handshakes.reset(address)
+        if leader is not None and (self.named is None or term > self.named.term or self.history != self.named.history):
+            self.named = NamedLeader(self.history, term, leader)
         if term < self._leader_term and address != self._leader:
             return
         if leader is not None and not (self._follow_leader and history) and leader not in self.addresses:

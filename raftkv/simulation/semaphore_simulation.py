@@ -57,8 +57,10 @@ class SemaphoreSimulation(ClientScenario):
         """Inject faults, and then require that all waiters are served and the queue becomes empty."""
         cluster = self.cluster
         cluster.start_all()
-        for _ in range(min(_CLIENTS, self._reduction.clients or _CLIENTS)):
-            self._start(self._compete(self.machine(timeout=2, attempt_timeout=1), Random(self._rng.getrandbits(64))))
+        for number in range(min(_CLIENTS, self._reduction.clients or _CLIENTS)):
+            # A short attempt times out before it is overdue. A long one moves when the client hears of a new leader.
+            machine = self.machine(timeout=2, attempt_timeout=4 if number % 2 else 1)
+            self._start(self._compete(machine, Random(self._rng.getrandbits(64))))
         self._start(self._undo(Random(self._rng.getrandbits(64))))
         self.faults.start()
         cluster.clock.run_until(min(_FAULT_SECONDS, self._reduction.seconds or _FAULT_SECONDS))

@@ -7,6 +7,7 @@ from collections import Counter
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.semaphore_program import SemaphoreProgram
 from raftkv.simulation.semaphore_simulation import SemaphoreSimulation, run_semaphore_seed
@@ -17,12 +18,15 @@ class SeedTests(SynchronousTestCase):
     """Whole runs."""
 
     def test_seeds(self) -> None:
-        """The limit and the order hold, every end of a wait occurs, and a seed repeats exactly."""
+        """The limit and the order hold, every end of a wait occurs, calls move, and a seed repeats exactly."""
+        moves, move = [], LeaderChecks._move
+        self.patch(LeaderChecks, "_move", lambda *arguments: moves.append(move(*arguments)))
         outcomes = [run_semaphore_seed(seed) for seed in (0, 1, 2, 0)]
         self.assertEqual([each.details for each in outcomes], [""] * 4)
         self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
         self.assertLessEqual({"keys_imported", "last_slots_held", "waits_cancelled", "waits_given_up"}, set(+counts))
+        self.assertTrue(moves)
 
     def test_one_too_many(self) -> None:
         """A client that does not count its own key is caught."""
@@ -50,7 +54,7 @@ class SeedTests(SynchronousTestCase):
 
 
 class OutageTests(SynchronousTestCase):
-    """All nodes pause."""
+    """Nodes pause."""
 
     def setUp(self) -> None:
         self.simulation = SemaphoreSimulation(0)
@@ -83,6 +87,18 @@ class OutageTests(SynchronousTestCase):
             self.clock.advance(1)
             self.pause(outage)
             self.assertEqual(self.result(leading), "complete")
+
+    def test_silent_leader(self) -> None:
+        """Default clients continue soon after the election, wherever they call, and their writes are applied once."""
+        clients = [self.simulation.machine().client for _ in range(6)]
+        for client in clients:
+            self.result(client.get("n"))
+        self.cluster.pause(self.cluster.leader())
+        began = self.clock.seconds()
+        for call in [client.increment("n") for client in clients] + [clients[0].lock("x").acquire()]:
+            self.result(call)
+        self.assertLess(self.clock.seconds() - began, 3)
+        self.assertEqual(self.result(clients[0].get("n")), "6")
 
     def test_dead_holder(self) -> None:
         """A holder that is cut off learns of its loss before the next waiter gets the slot."""

@@ -81,6 +81,9 @@ class AsyncioRuntime:
             forget()
         return signal.is_set
 
+    def call_later(self, seconds: float, function: Callable[[], object]) -> Callable[[], object]:
+        return _need_loop().call_later(seconds, function).cancel
+
     async def exchange(self, send: HTTPRequest, stop: Flag) -> Answer:
         _need_loop()
         progress = Progress()

@@ -286,7 +286,8 @@ class KVClient(CallsHandle):
     :param reactor: ``None``: the global reactor.
     :param timeout: seconds for a whole call, including retries; at most 600. ``None`` means 600.
     :param attempt_timeout: seconds for one attempt. It should be longer than the nodes' ``limits.leaderWait``,
-        otherwise a call ends without a response while there is no leader.
+        otherwise a call ends without a response while there is no leader. An attempt ends earlier if it has lasted a
+        second and another node names a new leader.
     :param connect_timeout: seconds to open a connection, and again for its TLS handshake. A handshake that is repeated
         after a time-out gets up to eight times as long, which extends its attempt, but not ``timeout``.
     :param max_connections: the maximum number of concurrent calls; others wait, within ``timeout``. Watches and

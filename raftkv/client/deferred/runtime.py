@@ -116,6 +116,10 @@ class TwistedRuntime:
                 timer.cancel()
         return signal.is_set
 
+    def call_later(self, seconds: float, function: Callable[[], object]) -> Callable[[], object]:
+        timer: IDelayedCall = self._reactor.callLater(seconds, function)
+        return timer.cancel
+
     async def exchange(self, send: HTTPRequest, stop: Flag) -> Answer:
         if stop.is_set:
             raise Stopped

@@ -21,6 +21,7 @@ from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
+from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.long_waits import LongWait, NodeChecks
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
@@ -82,7 +83,7 @@ class Engine:
         self._write = write
         self.reporter = Reporter(write, on_call)
         # _here() checks these at the start of each operation. The rest uses them directly, to save a system call.
-        self._parts = _Parts(make_core(entropy=entropy), make_runtime(), max_running, self.reporter)
+        self._parts = _Parts(make_core(entropy=entropy), make_runtime(), max_running, self.reporter, self.closing)
 
     def __reduce__(self) -> tuple[Callable[..., Engine], tuple[object, ...]]:
         make = partial(Engine, max_running=self._max_running, write=self._write, on_call=self.reporter.on_call)
@@ -271,7 +272,7 @@ class Engine:
                     # But not if a sequence number is in use: it would stay so forever.
                     is_idle = parts.process is this_process() and parts.core.is_idle
                     core = parts.core if is_idle else self._make_core(entropy=os.urandom)
-                    self._parts = _Parts(core, self._make_runtime(), self._max_running, self.reporter)
+                    self._parts = _Parts(core, self._make_runtime(), self._max_running, self.reporter, self.closing)
         return parts
 
     async def _carry_out(self, call: HTTPCall[Any], *, ends: bool = True, stop: Flag | None = None) -> Any:
@@ -327,7 +328,10 @@ class Engine:
                 attempts.add(call.address)
             verdict: Finished[Any] | RetryAfter | GiveUp | None
             try:
-                answer = await (wait.exchange(call.address, send, stop) if wait else runtime.exchange(send, stop))
+                if wait or call.is_repeatable:
+                    answer = await (wait or parts.leader_checks).exchange(call.address, send, stop)
+                else:  # leaving its node could only make it fail
+                    answer = await runtime.exchange(send, stop)
             except Stopped:
                 verdict = None
             except ExchangeFailed as broken:
@@ -438,7 +442,7 @@ class Engine:
             if broken.is_refusal and isinstance(retry, RetryAfter):  # a watch may try for minutes
                 self.reporter.failed(self._parts.runtime.now(), "a watch", CertificateRefused(retry.reason))
             return retry
-        call.heard(stream.headers)
+        self._parts.core.heard(call.address, stream.headers)
         self._compare_addresses()
         kind = stream.headers.get("content-type", "").partition(";")[0].strip().lower()
         if stream.status == 200 and kind == "text/event-stream":
@@ -470,13 +474,14 @@ class _Parts:
     :ivar over: set when :meth:`Engine.close` stops waiting.
     """
 
-    def __init__(self, core: Core, runtime: Runtime, max_running: int, reporter: Reporter) -> None:
+    def __init__(self, core: Core, runtime: Runtime, max_running: int, reporter: Reporter, closing: Flag) -> None:
         core.route.warn = reporter.other_cluster
         self.process = this_process()
         self.core = core
         self.runtime = runtime
         self.admission = _Admission(max_running)
-        self.node_checks = NodeChecks(core, runtime)
+        self.leader_checks = LeaderChecks(core, runtime, closing)
+        self.node_checks = NodeChecks(core, runtime, self.leader_checks)
         self.update_queues = UpdateQueues()
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}

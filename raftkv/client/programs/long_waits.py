@@ -1,8 +1,9 @@
 """Moves a request that waits for a lock to another node if its own has failed without closing the connection.
 
 Such a request gets no response for minutes, so the client asks the node's health check meanwhile. If the node does not
-respond, or is not ready while another one is, the attempt counts as failed. Its repeat has the same sequence number,
-and finds the same place in the lock's queue.
+respond, or is not ready while another one is, the attempt counts as failed. A new leader ends a late check early; see
+:mod:`raftkv.client.programs.leader_checks`. The repeat has the same sequence number, and finds the same place in the
+lock's queue.
 
 The earlier connection stays open until the call ends. A node that recovers would take a closed one for the end of the
 client, and remove the request from the queue. So a false alarm costs nothing but the repeat.
@@ -18,9 +19,11 @@ from typing import Final
 
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import WAIT_CHECK, WAIT_HEADER, WAIT_REQUEST, Core, HTTPRequest
+from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 
 _PAUSE_SHARE: Final = 0.25  # of the time-out of an attempt, between two checks; the rest is the time-out of a check
+_LATE_SECONDS: Final = 0.1  # after which a check is overdue; the node has been silent for the pause before it, too
 _NOT_READY: Final = 503
 _CLOSING_SECONDS: Final = 0.2  # in vain only if the end of the event loop has cancelled the request
 
@@ -32,9 +35,10 @@ def _marked(send: HTTPRequest, purpose: str) -> HTTPRequest:
 class NodeChecks:
     """Checks each node at which requests of one client wait, once for all of them."""
 
-    def __init__(self, core: Core, runtime: Runtime) -> None:
+    def __init__(self, core: Core, runtime: Runtime, leader_checks: LeaderChecks) -> None:
         self._core = core
         self._runtime = runtime
+        self._leader_checks = leader_checks
         self._checks: dict[str, tuple[Flag, Flag]] = {}  # by address: the failure, and the end of the checks
 
     def on_failure(self, address: str, callback: Callable[[], object]) -> Callable[[], None]:
@@ -59,11 +63,25 @@ class NodeChecks:
 
     async def _check(self, address: str, failure: Flag, stop: Flag) -> None:
         with suppress(Stopped):
-            while not await self._runtime.wait(stop, self._core.policy.attempt_timeout_seconds * _PAUSE_SHARE):
-                status = await self._readiness(address, stop)
+            while True:
+                status = await self._next_readiness(address, stop)
                 if status is None or (status == _NOT_READY and await self._is_another_ready(address, stop)):
                     failure.set()
                     return
+
+    async def _next_readiness(self, address: str, stop: Flag) -> int | None:
+        """Like :meth:`_readiness`, after a pause; also ``None`` if the requests should move to a new leader."""
+        pause = self._core.policy.attempt_timeout_seconds * _PAUSE_SHARE
+        attempt = self._leader_checks.begin(address, stop, pause + _LATE_SECONDS)
+        try:
+            await self._runtime.wait(attempt, pause)
+            return await self._readiness(address, attempt)
+        except Stopped:
+            if stop.is_set:
+                raise
+            return None
+        finally:
+            self._leader_checks.end(attempt)
 
     async def _is_another_ready(self, address: str, stop: Flag) -> bool:
         for other in self._core.route.candidates(self._runtime.now(), prefer_leader=True):

@@ -25,7 +25,7 @@ from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
 from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
-from raftkv.client.sync.worker import SECONDS_TO_END, Cancelled, Job, Worker, pause
+from raftkv.client.sync.worker import SECONDS_TO_END, Cancelled, Job, Timer, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
 from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import SocketRace
@@ -85,6 +85,9 @@ class BlockingRuntime:
             forget()
         job.check()
         return signal.is_set
+
+    def call_later(self, seconds: float, function: Callable[[], object]) -> Callable[[], object]:
+        return Timer(self._worker, self.now() + seconds, function).cancel
 
     def exchange(self, send: HTTPRequest, stop: Flag) -> Coroutine[Any, Any, Answer]:
         progress = Progress()

@@ -61,7 +61,7 @@ class Worker:
     def __init__(self) -> None:
         self.now = monotonic_clock()
         self.current: Job[Any] | None = None
-        self.paused: dict[Job[Any], float] = {}  #: until when
+        self.paused: dict[Job[Any] | Timer, float] = {}  #: until when
         self.ready_descriptor = -1  #: whose event has resumed the current job, if any
         self.unfinished = 0  #: jobs
         self.defers_writes = False  #: while several posted functions are called, each of which may begin a call
@@ -258,7 +258,7 @@ class Worker:
             self.finished_callers.clear()  # afterwards, since a turn in a caller's thread can be interrupted
         return True
 
-    def _resume_due(self, due: list[Job[Any]]) -> None:
+    def _resume_due(self, due: list[Job[Any] | Timer]) -> None:
         """Resume the jobs whose time has come; under load, most have deferred a write.
 
         If they are fewer than half of all jobs, they wait a few turns for the next calls of finished callers: each
@@ -458,6 +458,30 @@ class Job(Generic[T]):
         else:
             ended.put(None)
         self._error = None  # the objects that it refers to must not be destroyed in the caller's thread
+
+
+class Timer:
+    """Calls a function in the worker at a time. It waits among the paused jobs, but does not keep the thread alive."""
+
+    __slots__ = ("_function", "_paused")
+
+    def __init__(self, worker: Worker, until: float, function: Callable[[], object]) -> None:
+        self._function = function
+        self._paused = worker.paused
+        self._paused[self] = until
+
+    def resume(self) -> None:
+        """Call the function, unless it was cancelled."""
+        if self._paused.pop(self, None) is not None:
+            self._function()
+
+    def cancel(self) -> None:
+        """Do not call the function."""
+        self._paused.pop(self, None)
+
+    def fail(self, error: Exception) -> None:
+        """Cancel it, since the worker has failed."""
+        self.cancel()
 
 
 @coroutine

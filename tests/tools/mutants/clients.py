@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.tools.mutants.mutant import Edit, Mutant
 
 LEAD_PROGRAM = "raftkv/client/programs/lead_program.py"
+LEADER_CHECKS = "raftkv/client/programs/leader_checks.py"
 LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
 PERIODIC_PROGRAM = "raftkv/client/programs/periodic_program.py"
 PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
@@ -40,6 +41,90 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(SETTINGS_PROGRAM, "for key in keys if pending[key].is_early]", "for key in keys]"),),
         hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="client-repeats-at-slow-leader",
+        rule="An overdue call moves only for another leader.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "named.address in (known.address, attempt.address)", "False"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="client-moves-to-earlier-leader",
+        rule="A leader of an earlier term moves no call.",
+        reference="our design",
+        edits=(Edit(RETRY, "term > self.named.term or", "term != self.named.term or"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="question-adopts-other-history",
+        rule="An answer from another history moves no call.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, 'self._route.history not in ("", answer.headers.get("x-raft-history"))', "False"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="call-follows-other-history",
+        rule="A call does not move because another call has reached another history.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "named.history != known.history", "False"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="client-asks-for-prompt-calls",
+        rule="A call that is answered within a second causes no question.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "max(attempt.due, self._pauses.due)", "self._pauses.due"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="questions-keep-their-pace",
+        rule="The pauses between a client's questions grow, also across its calls.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "self._cancel = idle.set\n", "self._cancel, self._named = idle.set, None\n"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="busy-node-is-asked-again",
+        rule="A node that has not answered a question gets no further one.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "        self._skipped[address] = True\n", ""),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="crowd-asks-all-followers",
+        rule="A client has unanswered questions at no more than half of the nodes.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "limit = len(candidates) // 2", "limit = len(candidates)"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="new-client-asks-with-tls",
+        rule="A new client adds no handshakes to a crowd.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, 'not address.startswith("https:")', "True"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="new-client-leaves-live-follower",
+        rule="A new client stays at a follower that waits for a slow leader.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "and not await self._ask(address, _PROMPT_SECONDS)", ""),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="new-client-leaves-paused-leader",
+        rule="A new client stays at a paused leader that it knows under another name.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "and await self._ask(leader, _PROMPT_SECONDS)", ""),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
+        name="unrepeatable-call-moves",
+        rule="A call that cannot be repeated waits for its node.",
+        reference="our design",
+        edits=(Edit("raftkv/client/programs/engine.py", "if wait or call.is_repeatable:", "if True:"),),
+        hints=("tests.unit.client.test_leader_checks",),
     ),
     Mutant(
         name="client-gives-back-held-lock",

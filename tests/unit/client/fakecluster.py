@@ -86,6 +86,7 @@ class FakeCluster:
     :ivar probes: the health checks.
     :ivar history: that the responses name; empty for none, as with release 0.2.0.
     :ivar leader: the URL that they name as the leader's; empty for none.
+    :ivar term: that they name; empty for the store's.
     :ivar unready: the nodes whose health check fails.
     :ivar streamed: the bodies of all streams, as far as they were sent.
     """
@@ -97,7 +98,7 @@ class FakeCluster:
         self.replace_store()
         self.seen: list[Seen] = []
         self.probes: list[Seen] = []
-        self.history = self.leader = ""
+        self.history = self.leader = self.term = ""
         self.unready: set[int] = set()
         self._silent: set[socket.socket | int] = set()
         self.streams = 0
@@ -272,7 +273,9 @@ class FakeCluster:
     def _passed_on(self, head: Any, framing: tuple[str, str]) -> h11.Response:
         """Return the head of a response for the client."""
         own = (b"x-raft-leader", b"x-raft-history", b"content-length", b"transfer-encoding", b"connection")
+        own += (b"x-raft-term",) if self.term else ()
         named = (("X-Raft-Leader", self.leader.removeprefix("http://")), ("X-Raft-History", self.history))
+        named += (("X-Raft-Term", self.term),)
         headers = [framing, *(each for each in named if each[1]), *(h for h in head.headers if h[0] not in own)]
         return h11.Response(status_code=head.status_code, headers=headers)
 

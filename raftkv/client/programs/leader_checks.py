@@ -1,0 +1,178 @@
+"""Ends the attempts at a silent node as soon as another node names a new leader, where their calls are repeated.
+
+- Only an overdue attempt causes a question, which is a health check without credentials.
+- The pauses between the questions grow, and belong to the client: more calls cause no more questions.
+- An attempt moves only for another leader in a later term of the same history. So a slow leader gets no repeat.
+- An attempt from before the client's first response has no term to compare. It moves if its node does not respond to
+  a question while the leader does. With TLS it causes no question, since handshakes may be what delays it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from raftkv.client.answers import Answer
+from raftkv.client.http_call import Core, HTTPRequest
+from raftkv.client.retry import Backoff, NamedLeader, RetryPolicy
+from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
+
+OVERDUE_SECONDS: Final = 1.0  #: the default election timeout, before which there is no new leader
+_PAUSES: Final = RetryPolicy(first_backoff_seconds=0.1, max_backoff_seconds=2.0)
+_PROMPT_SECONDS: Final = 0.25  # the limit of a new client's questions
+
+
+class WatchedAttempt(Flag):
+    """Set when an attempt has to end: it moves, or its call was stopped.
+
+    :ivar named: the leader that the client knew at its start.
+    :ivar due: when it becomes overdue.
+    :ivar forget: detaches it from the flag of its call.
+    """
+
+    __slots__ = ("address", "due", "forget", "named")
+    address: str
+    due: float
+    forget: Callable[[], None]
+    named: NamedLeader | None
+
+
+class LeaderChecks:
+    """Watches the attempts of one client. It has a timer only while there are any.
+
+    :param closing: ends the questions. The end of an attempt does not, since that could waste a handshake.
+    """
+
+    def __init__(self, core: Core, runtime: Runtime, closing: Flag) -> None:
+        self._core = core
+        self._route = core.route
+        self._runtime = runtime
+        self._closing = closing
+        self._attempts: dict[WatchedAttempt, None] = {}
+        self._cancel: Callable[[], object] | None = None  # ends the timer, or the coroutine that it has started
+        self._named: NamedLeader | None = None  # the next two start again with each leader
+        self._pauses = Backoff(_PAUSES)
+        self._skipped: dict[str, bool] = {}  # True: a question there is pending or has failed; False: another history
+        self._rotation = 0
+
+    async def exchange(self, address: str, send: HTTPRequest, stop: Flag) -> Answer:
+        """Like :meth:`Runtime.exchange`, but it also fails when the attempt moves."""
+        attempt = self.begin(address, stop, OVERDUE_SECONDS)
+        try:
+            return await self._runtime.exchange(send, attempt)
+        except Stopped:
+            if stop.is_set:
+                raise
+            raise ExchangeFailed("no response, and another node is the leader", maybe_received=True) from None
+        finally:
+            self.end(attempt)
+
+    def begin(self, address: str, stop: Flag, overdue_seconds: float) -> WatchedAttempt:
+        """Watch an attempt until :meth:`end`."""
+        if self._cancel is None:
+            self._cancel = self._runtime.call_later(OVERDUE_SECONDS, self._start)
+        attempt = WatchedAttempt()
+        attempt.address = address
+        attempt.named = self._route.named
+        attempt.due = self._runtime.now() + overdue_seconds
+        attempt.forget = stop.on_set(attempt.set)
+        self._attempts[attempt] = None
+        return attempt
+
+    def end(self, attempt: WatchedAttempt) -> None:
+        """Stop watching an attempt."""
+        attempt.forget()
+        del self._attempts[attempt]
+        if not self._attempts and (cancel := self._cancel):
+            self._cancel = None
+            cancel()
+
+    def _start(self) -> None:
+        idle = Flag()
+        self._cancel = idle.set
+        with suppress(RuntimeError):  # without a thread, the attempts last until their time-out
+            spawn(self._runtime, self._run(idle))
+
+    async def _run(self, idle: Flag) -> None:
+        while not idle.is_set:
+            now = self._runtime.now()
+            if self._named != self._route.named or self._pauses.is_quiet(now):
+                self._named, self._pauses, self._skipped = self._route.named, Backoff(_PAUSES), {}
+            attempt = min(self._attempts, key=lambda each: each.due)
+            if (left := max(attempt.due, self._pauses.due) - now) > 0:
+                await self._runtime.wait(idle, min(left, OVERDUE_SECONDS))
+                continue
+            self._pauses.next_attempt(now, self._core.random)
+            if attempt.named is None:
+                await self._check_first(attempt)
+            else:
+                # In the background: the address may be silent too, such as another name of the same node.
+                with suppress(RuntimeError):
+                    spawn(self._runtime, self._check(attempt, attempt.named))
+
+    async def _check(self, attempt: WatchedAttempt, known: NamedLeader) -> None:
+        if self._route.named == known and (other := self._choose(attempt.address, known.address)):
+            await self._ask(other, self._core.policy.attempt_timeout_seconds)
+        named = self._route.named or known
+        if named.history != known.history:
+            return
+        if named.address in (known.address, attempt.address):
+            attempt.named = named
+        else:
+            self._move(attempt)
+
+    async def _check_first(self, attempt: WatchedAttempt) -> None:
+        address = attempt.address
+        # The node may be a follower that waits for a slow leader, or that leader under another name.
+        if (
+            not address.startswith("https:")
+            and (other := self._choose(address))
+            and not await self._ask(address, _PROMPT_SECONDS)
+            and await self._ask(other, _PROMPT_SECONDS)
+            and (leader := self._route.leader)
+            and leader != address
+            and await self._ask(leader, _PROMPT_SECONDS)
+        ):
+            self._move(attempt)
+        else:
+            for each in self._attempts:
+                each.named = each.named or self._route.named
+
+    def _choose(self, address: str, leader: str = "") -> str | None:
+        """Return the node to ask about an address: the same as long as it names a leader, to use one connection."""
+        candidates = self._route.candidates(self._runtime.now(), prefer_leader=False)
+        # Half of the nodes include one that responds, or no election is possible. So a crowd spares the other half.
+        # One more address may be another name of the node itself.
+        limit = len(candidates) // 2 + (address not in candidates)
+        others = [each for each in candidates if each not in (address, leader)]
+        if sum(self._skipped.get(each, False) for each in others) >= limit:
+            return None
+        others = [each for each in others if each not in self._skipped]
+        return others[self._rotation % len(others)] if others else None
+
+    async def _ask(self, address: str, seconds: float) -> bool:
+        """Ask a node for its leader, and note a new one in the route; return whether it responded, in this history."""
+        if address in self._skipped:
+            return False
+        self._skipped[address] = True
+        try:
+            answer = await self._runtime.exchange(self._core.probe(address, "/health/live", seconds), self._closing)
+        except (ExchangeFailed, Stopped):
+            return False
+        if self._route.history not in ("", answer.headers.get("x-raft-history")):
+            self._skipped[address] = False
+            return False
+        self._skipped.pop(address, None)
+        if not answer.headers.get("x-raft-leader"):
+            self._rotation += 1
+        elif self._route.named is None or answer.headers.get("x-raft-term") != str(self._route.named.term):
+            self._core.heard(address, answer.headers)
+        return True
+
+    def _move(self, overdue: WatchedAttempt) -> None:
+        """End an attempt, and the younger ones at its node."""
+        if overdue in self._attempts:  # otherwise the node may have responded
+            for attempt in list(self._attempts):
+                if attempt.address == overdue.address and attempt.named == overdue.named:
+                    attempt.set()

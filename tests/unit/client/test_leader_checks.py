@@ -1,0 +1,456 @@
+"""An overdue call asks another node for the leader, and moves if that is a new one."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.error import ConnectionRefusedError as Refused
+
+from raftkv.client.programs import leader_checks
+from raftkv.errors import OutcomeUnknown
+from tests.unit.client.fakes import A, B, C, FakeResponse, FakeTreq
+from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+from tests.unit.client.http_case import ClientTestCase
+
+STEP = 1 / 64
+WRITTEN = {"revision": 1}
+GRANTED = {"name": "x", "token": 7, "lease": 8}
+ALIAS = "http://alias:8080"
+
+
+def view(leader: str, term: int, history: str = "h") -> dict[str, str]:
+    """Return the headers of a node that knows a leader, or none for an empty one."""
+    return {"X-Raft-Leader": leader.partition("//")[2], "X-Raft-Term": str(term), "X-Raft-History": history}
+
+
+class Nodes(FakeTreq):
+    """Answers health checks with the headers in ``views``. An address without an entry is silent."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.views: dict[str, dict[str, str] | Exception] = {}
+        self.asked: list[str] = []
+        self.pending: list[Deferred[Any]] = []
+
+    def request(self, method: str, url: str, **options: Any) -> Deferred[Any]:
+        address, _, check = url.partition("/health/")
+        if not check:
+            return super().request(method, url, **options)
+        if check == "live":
+            self.asked.append(address)
+        if address not in self.views:
+            self.pending.append(Deferred())
+            return self.pending[-1]
+        if isinstance(headers := self.views[address], Exception):
+            raise headers
+        return succeed(FakeResponse(200, headers, b"{}"))
+
+
+class ChecksTestCase(ClientTestCase):
+    """A is the leader of term 1, on a virtual clock."""
+
+    treq: Nodes
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.treq = Nodes()
+        self.treq.views = dict.fromkeys((A, B, C), view(A, 1))
+        self.client = self.make()
+
+    def meet(self) -> None:
+        """Let the client learn the leader."""
+        call = self.client.set("k", "v")
+        self.treq.last.answer(200, WRITTEN, **view(A, 1))
+        self.successResultOf(call)
+        self.treq.sent.clear()
+        self.treq.asked.clear()
+
+    def start(self, call: Deferred[Any] | None = None) -> Deferred[Any]:
+        """Begin a write, which the end of the test may cancel."""
+        started = self.client.set("k", "v") if call is None else call
+        self.addCleanup(lambda: started.addErrback(lambda _: None))
+        return started
+
+    def wait(self, seconds: float) -> None:
+        self.clock.pump([STEP] * math.ceil(seconds / STEP))
+
+    def elect(self, leader: str = C, term: int = 2) -> None:
+        """Let A be silent, and the others name a leader."""
+        self.treq.views = dict.fromkeys((B, C), view(leader, term))
+
+    def nodes(self) -> list[str]:
+        """Return where the requests went."""
+        return [url.partition("/v1/")[0] for url in self.treq.urls]
+
+
+class MoveTests(ChecksTestCase):
+    """A client that knows the leader."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.meet()
+
+    def test_new_leader(self) -> None:
+        """After a second, a write goes to the new leader, with the same sequence number."""
+        self.elect()
+        call = self.start()
+        self.wait(1)
+        first, repeat = self.treq.sent
+        self.assertEqual(self.nodes(), [A, C])
+        self.assertEqual(repeat.sequence, first.sequence)
+        self.assertTrue(first.cancelled)
+        repeat.answer(200, WRITTEN, **view(C, 2))
+        self.assertEqual(self.successResultOf(call).revision, 1)
+
+    def test_within_a_second(self) -> None:
+        """Calls that are each answered within a second cause no question, even if they overlap for a long time."""
+        self.start()
+        for earlier in range(10):
+            self.wait(0.5 - STEP)
+            self.start()
+            self.treq.sent[earlier].answer(200, WRITTEN, **view(A, 1))
+        self.assertEqual(self.treq.asked, [])
+
+    def test_late_election(self) -> None:
+        """The client asks again, and tries another node after one that knows no leader."""
+        self.treq.views = {B: view("", 1), C: view(A, 1)}
+        self.start()
+        self.wait(1.2)
+        self.treq.views[C] = view(C, 2)
+        self.wait(0.15)
+        self.assertEqual(self.treq.asked, [B, C, C])
+        self.assertEqual(self.nodes(), [A, C])
+
+    def test_slow_leader(self) -> None:
+        """A leader that is only slow keeps the request until ``attempt_timeout``."""
+        self.start()
+        self.wait(4 - STEP)
+        self.assertEqual(self.nodes(), [A])
+        self.wait(STEP)
+        self.assertEqual(self.nodes(), [A, B])
+
+    def test_follower_of_slow_leader(self) -> None:
+        """The repeat at a follower stays there, and the slow leader gets no question."""
+        self.start()
+        self.wait(8 - STEP)
+        self.assertEqual(self.nodes(), [A, B])
+        self.assertNotIn(A, self.treq.asked)
+
+    def test_same_leader_again(self) -> None:
+        """A later term moves no call if the leader is the same, but the next leader does."""
+        self.elect(A, 2)
+        self.start()
+        self.wait(1.5)
+        self.assertEqual(self.nodes(), [A])
+        self.elect(C, 3)
+        self.wait(1)
+        self.assertEqual(self.nodes(), [A, C])
+
+    def test_earlier_term(self) -> None:
+        """A node that names the leader of an earlier term moves no call."""
+        self.elect(C, 0)
+        self.start()
+        self.wait(3)
+        self.assertEqual(self.nodes(), [A])
+
+    def test_other_history(self) -> None:
+        """A node of another cluster moves neither this call nor the next, and is not asked again."""
+        self.treq.views[B] = view(B, 9, "other")
+        self.start()
+        self.wait(3)
+        self.start()
+        self.assertEqual(self.nodes(), [A, A])
+        self.assertEqual(self.treq.asked.count(B), 1)
+
+    def test_own_history_after_another(self) -> None:
+        """A node of another cluster does not hide the new leader."""
+        self.treq.views = {B: view(B, 9, "other"), C: view(C, 2)}
+        self.start()
+        self.wait(1.15)
+        self.assertEqual(self.nodes(), [A, C])
+
+    def test_history_replaced_by_another_call(self) -> None:
+        """A call stays if the response to another one comes from another cluster."""
+        self.start()
+        self.start()
+        self.treq.last.answer(200, WRITTEN, **view(B, 9, "other"))
+        self.wait(3)
+        self.assertEqual(self.nodes(), [A, A])
+
+    def test_younger_calls(self) -> None:
+        """The other calls at the silent node move together with the overdue one."""
+        self.elect()
+        self.start()
+        self.wait(0.75)
+        self.start(self.client.get("k"))
+        self.wait(0.25)
+        self.assertEqual(self.nodes(), [A, A, C, C])
+        self.assertEqual(self.treq.asked, [B])
+
+    def test_answered_meanwhile(self) -> None:
+        """A node that has answered the overdue call keeps the younger ones."""
+        del self.treq.views[B]
+        self.start()
+        self.wait(0.75)
+        self.start()
+        self.wait(0.25)
+        self.treq.sent[0].answer(200, WRITTEN, **view(A, 1))
+        self.treq.pending[0].callback(FakeResponse(200, view(C, 2), b"{}"))
+        self.assertEqual(self.nodes(), [A, A])
+
+    def test_outcome(self) -> None:
+        """A write that has moved may have been applied, even if the new leader refuses it."""
+        self.elect()
+        call = self.start()
+        self.wait(1)
+        self.treq.last.refuse(403, "forbidden")
+        self.error_of(call, OutcomeUnknown)
+
+    def test_not_repeatable(self) -> None:
+        """A call that cannot be repeated waits for its node."""
+        self.elect()
+        self.start(self.client.transfer_leadership("n2"))
+        self.wait(3)
+        self.assertFalse(self.treq.last.cancelled)
+        self.assertEqual(self.treq.asked, [])
+
+    def test_lock(self) -> None:
+        """A request for a lock moves a tenth of a second after its health check, and keeps its connection."""
+        self.elect()
+        self.start(self.client.lock("x", ttl=90).acquire())
+        self.wait(1.1)
+        self.assertEqual(self.nodes(), [A, C])
+        self.assertFalse(self.treq.sent[0].cancelled)
+        self.treq.last.answer(200, GRANTED)
+
+    def test_long_wait(self) -> None:
+        """A wait for a lock causes no question while its node answers the health checks."""
+        self.start(self.client.lock("x", ttl=90).acquire())
+        self.wait(10)
+        self.assertEqual(self.treq.asked, [])
+        self.assertEqual(self.nodes(), [A])
+        self.treq.last.answer(200, GRANTED)
+
+
+class BoundTests(ChecksTestCase):
+    """How many questions a client asks, and for how long."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.meet()
+
+    def slow_calls(self, count: int, together: int = 1) -> None:
+        """Let calls follow each other, which the leader answers after two seconds."""
+        for _ in range(count):
+            for _ in range(together):
+                self.start()
+            self.wait(2)
+            for sent in self.treq.sent[-together:]:
+                sent.answer(200, WRITTEN, **view(A, 1))
+
+    def test_many_calls(self) -> None:
+        """Ten calls cause the same questions as one, all to one node."""
+        self.slow_calls(1, together=10)
+        self.assertEqual(self.treq.asked, [B] * 4)
+
+    def test_lasting_overload(self) -> None:
+        """The pauses do not start again with each call."""
+        self.slow_calls(3)
+        self.treq.asked.clear()
+        self.slow_calls(10)
+        self.assertLessEqual(len(self.treq.asked), 10)
+
+    def test_after_an_overload(self) -> None:
+        """The pauses are short again after a quiet time."""
+        self.slow_calls(3)
+        self.clock.advance(40)
+        self.treq.asked.clear()
+        self.slow_calls(1)
+        self.assertEqual(len(self.treq.asked), 4)
+
+    def test_next_leader(self) -> None:
+        """The pauses are short again with the next leader."""
+        self.slow_calls(3)
+        self.start()
+        self.treq.last.answer(200, WRITTEN, **view(C, 2))
+        self.treq.asked.clear()
+        self.slow_calls(1)
+        self.assertEqual(len(self.treq.asked), 4)
+
+    def test_busy_followers(self) -> None:
+        """A follower that does not answer gets one question, and the other one none."""
+        self.treq.views = {}
+        self.slow_calls(10)
+        self.assertEqual(self.treq.asked, [B])
+
+    def test_five_nodes(self) -> None:
+        """Two of five nodes get a question that fails."""
+        self.addresses = (A, B, C, "http://d:8080", "http://e:8080")
+        self.client = self.make()
+        self.meet()
+        self.treq.views = {B: Refused()}
+        self.slow_calls(10)
+        self.assertEqual(self.treq.asked, [B, C])
+
+    def test_question_outlasts_its_call(self) -> None:
+        """The end of a call does not cancel the question, but closing the client does."""
+        del self.treq.views[B]
+        self.slow_calls(1)
+        self.assertNoResult(question := self.treq.pending[0])
+        self.successResultOf(self.client.close())
+        self.assertTrue(question.called)
+
+    def test_no_timer_when_idle(self) -> None:
+        """A client has no timer after a prompt call, an overdue one, or a cancelled one."""
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+        self.slow_calls(1)
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+        call = self.start()
+        self.wait(1.5)
+        call.cancel()
+        self.failureResultOf(call, CancelledError)
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_close(self) -> None:
+        """Closing the client ends an overdue call without a repeat."""
+        call = self.start()
+        self.wait(1.5)
+        self.successResultOf(self.client.close())
+        self.error_of(call, OutcomeUnknown)
+        self.assertEqual(self.client.counters.retries, 0)
+
+
+class AddressTests(ChecksTestCase):
+    """Addresses that differ from the advertised ones."""
+
+    def test_silent_alias(self) -> None:
+        """Another name of the silent leader delays the move by one pause."""
+        self.addresses = (ALIAS, B, C)
+        self.client = self.make()
+        self.client._engine.core.route._follow_leader = True  # a client with the test's treq would not
+        self.meet()
+        self.elect()
+        self.start()
+        self.wait(1.15)
+        self.assertEqual(self.treq.asked, [ALIAS, B])
+        self.assertEqual(self.nodes(), [A, C])
+
+    def test_slow_leader_under_alias(self) -> None:
+        """A client that does not follow the leader stays with a slow one, also if that is elected again."""
+        self.addresses = (ALIAS, B)
+        self.client = self.make(follow_leader=False)
+        self.meet()
+        self.elect(A, 2)
+        self.start()
+        self.wait(3)
+        self.assertEqual(self.nodes(), [ALIAS])
+
+    def test_unreachable_leader(self) -> None:
+        """A client that does not follow the leader moves to one of its own addresses."""
+        self.addresses = (ALIAS, B)
+        self.client = self.make(follow_leader=False)
+        self.meet()
+        self.elect()
+        self.start()
+        self.wait(1)
+        self.assertEqual(self.nodes(), [ALIAS, B])
+
+    def test_one_address(self) -> None:
+        """A client of one proxy asks nothing, whether it is new or not."""
+        self.addresses = (ALIAS,)
+        self.client = self.make(follow_leader=False)
+        for _ in range(2):
+            self.start()
+            self.wait(3)
+            self.treq.last.answer(200, WRITTEN, **view(A, 1))
+        self.assertEqual(self.treq.asked, [])
+
+
+class NewClientTests(ChecksTestCase):
+    """A client that has had no response."""
+
+    def test_silent_first_address(self) -> None:
+        """A call leaves a first address that answers no question either."""
+        self.elect()
+        self.start()
+        self.wait(1.25)
+        self.assertEqual(self.nodes(), [A, C])
+
+    def test_silent_leader(self) -> None:
+        """A call stays while the others name its node, and moves after the election."""
+        self.elect(A, 1)
+        self.start()
+        self.wait(1.5)
+        self.assertEqual(self.nodes(), [A])
+        self.elect()
+        self.wait(0.5)
+        self.assertEqual(self.nodes(), [A, C])
+
+    def test_follower_of_slow_leader(self) -> None:
+        """A call stays at a follower that responds."""
+        self.treq.views = dict.fromkeys((A, B, C), view(C, 1))
+        self.start()
+        self.wait(4 - STEP)
+        self.assertEqual(self.nodes(), [A])
+
+    def test_paused_leader_under_alias(self) -> None:
+        """A call stays if the named leader does not respond either, since that may be the same node."""
+        self.treq.views = {B: view(C, 1)}
+        self.start()
+        self.wait(4 - STEP)
+        self.assertEqual(self.nodes(), [A])
+
+    def test_other_history(self) -> None:
+        """A slow first node that responds to the question defines the cluster."""
+        self.treq.views[B] = view(B, 9, "other")
+        self.start()
+        self.wait(4 - STEP)
+        self.assertEqual(self.nodes(), [A])
+
+    def test_tls(self) -> None:
+        """With TLS, it asks nothing."""
+        self.addresses = [each.replace("http:", "https:") for each in (A, B, C)]
+        self.client = self.make()
+        self.start()
+        self.wait(9)
+        self.assertEqual(self.treq.asked, [])
+
+
+class FlavourTests(FlavouredTestCase):
+    """With sockets. An attempt lasts longer than a test, so only a move can end it."""
+
+    def setUp(self) -> None:
+        self.patch(leader_checks, "OVERDUE_SECONDS", 0.05)
+        super().setUp()
+        self.cluster.history, self.cluster.leader = "h", self.cluster.addresses[0]
+        self.run_call(lambda: self.client.set("k", "v"))
+        self.cluster.silence(0)
+
+    def new_client(self, **options: Any) -> Any:
+        return super().new_client(timeout=600, attempt_timeout=600, **options)
+
+    def test_move(self) -> None:
+        """A write stays while its node is the leader, and is then applied by the next one."""
+        self.cluster.wait_for(lambda: len(self.cluster.probes) >= 2)  # those that compare the addresses
+        asked = len(self.cluster.probes)
+        call = self.driver.start(lambda: self.client.increment("n"))
+        self.cluster.wait_for(lambda: len(self.cluster.probes) >= asked + 2)
+        self.assertEqual({seen.node for seen in self.cluster.seen}, {0})
+        with self.cluster.changed:
+            self.cluster.leader, self.cluster.term = self.cluster.addresses[2], "99"
+        self.assertEqual(call.result(20).value, 1)
+        self.assertEqual([seen.node for seen in self.cluster.seen], [0, 0, 2])
+
+    def test_close(self) -> None:
+        """Closing the client ends an overdue call and its unanswered question."""
+        self.cluster.wait_for(lambda: len(self.cluster.probes) >= 2)
+        self.cluster.silence(1)
+        call = self.driver.start(lambda: self.client.increment("n"))
+        self.cluster.wait_for(lambda: len(self.cluster.probes) >= 3)
+        self.run_call(self.client.close)
+        self.assertIsInstance(call.exception(20), OutcomeUnknown)
+
+
+in_all_flavours(globals(), FlavourTests)
