@@ -6,17 +6,15 @@ A pause is the CPU time of one turn of a node's reactor, so it does not depend o
 from __future__ import annotations
 
 import json
-import os
 import select
-import signal
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
@@ -44,7 +42,7 @@ _LARGE_PUTS: Final = 5
 _MUTEX_HOLDERS: Final = 10  # as in go_clients.go
 _SETTLE_ROUNDS: Final = 20
 _TOKENS: Final = 20  # etcd needs a tenth of a second for a login
-_PASSWORD: Final = "password of the benchmark"
+PASSWORD: Final = "password of the benchmark"
 
 Figures = dict[str, float]
 
@@ -77,6 +75,18 @@ def _settle(servers: Sequence[Server]) -> None:
 
 def _term(cluster: Cluster, which: int) -> int:
     return int(_call(cluster, which, "KV/Range", key=b"k").header.raft_term)
+
+
+def enable_authentication(cluster: Cluster, which: int) -> None:
+    """Create the user root, and require a login. Nodes of raftkv need ``auth.etcdOpenAccounts``."""
+    _call(cluster, which, "Auth/UserAdd", name="root", password=PASSWORD)
+    _call(cluster, which, "Auth/UserGrantRole", user="root", role="root")
+    _call(cluster, which, "Auth/AuthEnable")
+
+
+def log_in(cluster: Cluster, which: int) -> Any:
+    """Return the response to a login of root."""
+    return _call(cluster, which, "Auth/Authenticate", name="root", password=PASSWORD)
 
 
 def comparison_round(cluster: Cluster, clients: int) -> Figures:
@@ -136,15 +146,6 @@ class _Trial:
             time.sleep(_OVERLOAD_SECONDS)
 
 
-@contextmanager
-def _frozen(server: Server) -> Iterator[None]:
-    server.freeze()
-    try:
-        yield
-    finally:
-        os.kill(server.pid, signal.SIGCONT)
-
-
 def _pauses(trial: _Trial, protocols: tuple[str, ...]) -> None:
     """Let each client connect, write, read, open a watch, and close."""
     cluster = trial.cluster
@@ -152,7 +153,7 @@ def _pauses(trial: _Trial, protocols: tuple[str, ...]) -> None:
         address = trial.address(protocol)
         with trial.crowd(protocol) as crowd:
             if len(cluster.servers) == 1:  # it finds all requests at once, which is the worst case
-                crowd.while_sending = partial(_frozen, cluster.servers[0])
+                crowd.while_sending = cluster.servers[0].frozen
             trial.measure(f"{protocol}: connect", crowd.errors, partial(crowd.connect, [address], "read"))
             for action in ("write", "read") if protocol == "rpc" else ("write", "read", "watch"):
                 trial.measure(f"{protocol}: {action}", crowd.errors, partial(crowd.send, action))
@@ -273,11 +274,8 @@ def _elections(trial: _Trial, bursts: int) -> None:
 def _return(trial: _Trial) -> None:
     """Kill the leader. Its clients return to the others with their tokens, renew their leases, and watch again."""
     cluster, leader = trial.cluster, trial.cluster.leader()
-    _call(cluster, leader, "Auth/UserAdd", name="root", password=_PASSWORD)
-    _call(cluster, leader, "Auth/UserGrantRole", user="root", role="root")
-    _call(cluster, leader, "Auth/AuthEnable")
-    log_in = partial(_call, cluster, method="Auth/Authenticate", name="root", password=_PASSWORD)
-    tokens = tuple(log_in(leader).token.encode() for _ in range(_TOKENS))
+    enable_authentication(cluster, leader)
+    tokens = tuple(log_in(cluster, leader).token.encode() for _ in range(_TOKENS))
     others = [which for which in range(len(cluster.servers)) if which != leader]
     with trial.crowd("grpc", tokens) as crowd:
 
@@ -288,11 +286,12 @@ def _return(trial: _Trial) -> None:
         trial.measure("connect", crowd.errors, partial(crowd.connect, [cluster.http_address(leader)], "watch"))
         trial.measure("grant", crowd.errors, partial(crowd.send, "grant"))
         trial.measure("renew", crowd.errors, partial(crowd.send, "renew"))
-        trial.measure("another login", crowd.errors, partial(log_in, leader))  # checks the rights of all streams
-        term = log_in(leader).header.raft_term
+        # This checks the rights of all streams.
+        trial.measure("another login", crowd.errors, partial(log_in, cluster, leader))
+        term = log_in(cluster, leader).header.raft_term
         trial.measure("kill and return", crowd.errors, fail_over)
         trial.measure("renew", crowd.errors, partial(crowd.send, "renew"))
-        trial.report("since the kill", {"elections": log_in(others[0]).header.raft_term - term})
+        trial.report("since the kill", {"elections": log_in(cluster, others[0]).header.raft_term - term})
 
 
 def _print_row(name: str, figures: Figures) -> None:

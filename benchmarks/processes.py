@@ -12,7 +12,8 @@ import time
 import urllib.error
 import urllib.request
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
@@ -102,6 +103,15 @@ class Server:
     def freeze(self) -> None:
         """Send SIGSTOP: it answers nothing, but its connections stay open."""
         os.kill(self.pid, signal.SIGSTOP)
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Freeze it until the end of the context."""
+        self.freeze()
+        try:
+            yield
+        finally:
+            os.kill(self.pid, signal.SIGCONT)
 
     def cpu_seconds(self) -> float:
         """Return the CPU time of all its threads and its ended children; 0 if it is not running."""

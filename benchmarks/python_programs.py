@@ -42,10 +42,10 @@ _IMPORTED_KEYS: Final = 10_000
 
 
 class Program:
-    """A task of ``load/python_tasks.py``, with the raftkv of an interpreter. It is ended by :meth:`close`."""
+    """A task of a script in ``load/``, with the raftkv of an interpreter. It is ended by :meth:`close`."""
 
-    def __init__(self, python: str, task: str, address: str = "") -> None:
-        command = [python, "-I", str(_TASKS), task, address]  # -I: without the raftkv of the working directory
+    def __init__(self, python: str, task: str, address: str = "", *, script: Path = _TASKS) -> None:
+        command = [python, "-I", str(script), task, address]  # -I: without the raftkv of the working directory
         self._task = task
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 

@@ -52,6 +52,7 @@ PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
     "Recovery and memory": {
         ("failover", "failover_seconds", ""): "failover if the leader's process is killed",
         ("failover-stopped", "failover_seconds", ""): "failover if the leader is silent, as after a power failure",
+        ("failover-stopped", "python_seconds", ""): "a write from Python meanwhile, compared with etcd's failover",
         ("footprint", "restart_seconds", ""): "restart with 300 MB of data",
         ("footprint", "memory_mib", ""): "resident memory with 300 MB of data",
         ("footprint", "anonymous_mib", ""): "the same without mapped files",

@@ -21,12 +21,13 @@ from benchmarks.load import past_reads, peaks, wrk
 from benchmarks.load.fanout import WATCHERS
 from benchmarks.load.generator import Generator
 from benchmarks.load.grpc import LIKE_GO
-from benchmarks.peers.cluster import Cluster, Peer, running
+from benchmarks.peers.cluster import Cluster, Peer, running, wait_until_all_ready
 from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.raftkv import RaftKV
 from benchmarks.processes import Server, wait_until
 from benchmarks.workloads import Workload
 from raftkv.bench.load import Load
+from raftkv.client.sync import KVClient
 
 MIB: Final = 1024 * 1024
 _FAILOVER_SECONDS: Final = 15.0
@@ -114,6 +115,7 @@ class Runs(ExitStack):
         # The commits of a large state would continue during the run of another contestant, and the writes of an
         # idle cluster would be counted for the other. A minute of writes leaves etcd with a much larger database.
         needs_new = work.kind in _NEED_NEW_CLUSTER or work.is_large or work.seconds >= 60
+        needs_new &= not work.freezes  # its leader continues after the round
         self._keeps_clusters = keeps_clusters and not needs_new
         self._kept: dict[Contestant, Callable[[], Figures]] = {}
         self.kept_servers: list[Server] = []
@@ -327,7 +329,10 @@ def _watch(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths:
 
 
 def _failover(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
-    """Kill or stop the leader while a generator writes to the followers."""
+    """Kill or stop the leader while a generator writes to the followers.
+
+    A stopped leader also gets a write of raftkv's Python client. etcd's figure beside it is that of its cluster.
+    """
     leader = cluster.leader()
     survivors = tuple(cluster.native_address(which) for which in range(len(cluster.servers)) if which != leader)
     load = replace(
@@ -336,13 +341,29 @@ def _failover(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengt
         addresses=survivors,
         seconds=_FAILOVER_SECONDS,
     )
-    generator = Generator(load)
-    generator.wait_until_begun()
-    killed = time.monotonic()
-    (cluster.servers[leader].freeze if work.freezes else cluster.servers[leader].kill)()
-    result = generator.result()
+    with ExitStack() as stack:
+        client, figures = None, Figures()
+        if work.freezes and isinstance(peer, RaftKV):
+            client = stack.enter_context(
+                KVClient([f"http://{each}" for each in _leader_first(cluster, cluster.http_address)])
+            )
+            client.set("python", "before")
+        generator = Generator(load)
+        generator.wait_until_begun()
+        killed = time.monotonic()
+        if work.freezes:
+            stack.enter_context(cluster.servers[leader].frozen())
+        else:
+            cluster.servers[leader].kill()
+        if client is not None:
+            client.set("python", "after")
+            figures["python_seconds"] = time.monotonic() - killed
+        result = generator.result()
     after = failover_seconds(killed, result["succeeded"])
-    return {"failover_seconds": after, "errors": result["errors"], "requests": len(result["succeeded"])}
+    if work.freezes:
+        figures.setdefault("python_seconds", after)
+        wait_until_all_ready(cluster)  # before the round of another contestant
+    return figures | {"failover_seconds": after, "errors": result["errors"], "requests": len(result["succeeded"])}
 
 
 def failover_seconds(killed: float, succeeded: Sequence[Sequence[float]]) -> float:

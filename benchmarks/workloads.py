@@ -235,7 +235,15 @@ def _node_works() -> Iterator[Workload]:
         measures=(Measure(figure="failover_seconds", better="lower"),),
     )
     yield failover
-    yield replace(failover, name="failover-stopped", title="failover, leader stopped", freezes=True)
+    python = Measure(figure="python_seconds", better="lower", label="Python, beside etcd's failover")
+    yield replace(
+        failover,
+        name="failover-stopped",
+        title="failover, leader stopped",
+        freezes=True,
+        least_rounds=30,  # election timeouts are random
+        measures=(*failover.measures, python),
+    )
     yield Workload(
         name="footprint",
         title="300 MB in 100,000 keys",

@@ -15,8 +15,9 @@ from benchmarks.load.closed import make_codec
 from raftkv.bench.load import Load
 from raftkv.bench.socket_load import LoadConnection
 
-PER_SECOND: Final = 100
+PER_SECOND: Final = 100  #: unless the load has a rate
 _SETTLED_SECONDS: Final = 1.0  # a write that is sent this long after the warm-up, and succeeds, ends the run
+_LINGER_SECONDS: Final = 1.0  # for which a load with a rate then waits for the remaining responses
 
 
 def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
@@ -31,14 +32,16 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
     warm = began + load.warmup_seconds
     end = warm + load.seconds
     number = 0
-    announced = False
+    announced = is_settled = False
     while (now := time.monotonic()) < end:
-        if succeeded and succeeded[-1][0] > warm + _SETTLED_SECONDS:
+        if not is_settled and succeeded and succeeded[-1][0] > warm + _SETTLED_SECONDS:
+            is_settled, end = True, now + _LINGER_SECONDS
+        if is_settled and not (load.rate and any(link.sent for link in links)):
             break
         if now >= warm and not announced:
             announced = True
             begun()
-        due = began + number / PER_SECOND
+        due = end if is_settled else began + number / (load.rate or PER_SECOND)
         if now >= due:
             links[number % len(links)].request([load.key(number)])
             number += 1

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, Protocol
 
-from benchmarks.processes import Server, http_get
+from benchmarks.processes import Server, http_get, wait_until
 from benchmarks.workloads import Workload
 from raftkv.transport.certificate_authority import CertificateFolder
 
@@ -116,6 +116,12 @@ class Peer(Protocol):
 def several(work: Workload) -> int:
     """Return the number of connections for a system that benefits from several."""
     return max(1, min(_MAX_CONNECTIONS, work.outstanding // _REQUESTS_OF_A_CONNECTION))
+
+
+def wait_until_all_ready(cluster: Cluster) -> None:
+    """Wait until a former leader, too, follows the new one and has caught up."""
+    cluster.wait_until_ready()
+    wait_until("all servers", lambda: all(map(cluster.is_ready, range(len(cluster.servers)))), cluster.servers)
 
 
 @contextmanager

@@ -28,6 +28,7 @@ LONG_RUNS = {
     ],
     "encrypted_put": ["--rounds 1", "--rounds 1 --engine lmdb --keys 1000"],
     "endurance": ["--minutes 0.05 --rate 100 --keys 1000"],
+    "failovers": ["--rounds 2"],
     "growth": [
         "keys --nodes 1 --first 1000 --last 1000",
         "clients --last 1",
@@ -41,6 +42,7 @@ LONG_RUNS = {
     "network": ["--only snapshot --only costs --scale 0.01"],
     "python_programs": ["--rounds 1 --scale 0.05"],
     "restores": ["--minutes 1 --rounds 1"],
+    "slow_leaders": ["overload --clients 20 --seconds 1", "proxy", "clusters"],
     "storage_engine": ["--keys 1000 --snapshots"],
 }
 

@@ -318,10 +318,10 @@ class WorksTests(SynchronousTestCase):
         self.assertEqual(len({work.name for work in WORKLOADS}), len(WORKLOADS))
 
     def test_short_table(self) -> None:
-        """The manual's tables have at most 21 rows, all of which ``make bench`` measures."""
+        """The manual's tables have at most 22 rows, all of which ``make bench`` measures."""
         measured = {(work.name, each.figure) for work in BRIEF for each in work.measures}
         self.assertEqual({row[:2] for row in PAGE_ROWS} - measured, set())
-        self.assertLessEqual(len(PAGE_ROWS), 21)
+        self.assertLessEqual(len(PAGE_ROWS), 22)
 
     def test_chosen(self) -> None:
         """A name selects one workload or, as a prefix, several; an unknown one is an error."""
