@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.client.answers import Answer
-from raftkv.client.http_call import Core, HTTPRequest
+from raftkv.client.http_call import HANDSHAKE_HEADER, Core, HTTPRequest
 from raftkv.client.retry import Backoff, NamedLeader, RetryPolicy
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 
@@ -156,8 +156,12 @@ class LeaderChecks:
         if address in self._skipped:
             return False
         self._skipped[address] = True
+        question = self._core.probe(address, "/health/live", seconds)
+        # In a crowd, the usual limit would waste most handshakes. A call may need this connection after its time-out.
+        factor = question.timeout_seconds / self._core.policy.connect_timeout_seconds
+        question.headers = {**question.headers, HANDSHAKE_HEADER: str(factor)}
         try:
-            answer = await self._runtime.exchange(self._core.probe(address, "/health/live", seconds), self._closing)
+            answer = await self._runtime.exchange(question, self._closing)
         except (ExchangeFailed, Stopped):
             return False
         if self._route.history not in ("", answer.headers.get("x-raft-history")):

@@ -32,6 +32,7 @@ class Nodes(FakeTreq):
         super().__init__()
         self.views: dict[str, dict[str, str] | Exception] = {}
         self.asked: list[str] = []
+        self.last_headers: dict[str, list[str]] = {}
         self.pending: list[Deferred[Any]] = []
 
     def request(self, method: str, url: str, **options: Any) -> Deferred[Any]:
@@ -40,6 +41,7 @@ class Nodes(FakeTreq):
             return super().request(method, url, **options)
         if check == "live":
             self.asked.append(address)
+            self.last_headers = options["headers"]
         if address not in self.views:
             self.pending.append(Deferred())
             return self.pending[-1]
@@ -301,6 +303,13 @@ class BoundTests(ChecksTestCase):
         self.assertNoResult(question := self.treq.pending[0])
         self.successResultOf(self.client.close())
         self.assertTrue(question.called)
+
+    def test_late_handshake(self) -> None:
+        """The handshake of a question may take as long as an attempt, and the question has no credentials."""
+        self.client = self.make(token="secret")
+        self.meet()
+        self.slow_calls(1)
+        self.assertEqual(self.treq.last_headers, {"X-Raft-Handshake": ["4.0"]})
 
     def test_no_timer_when_idle(self) -> None:
         """A client has no timer after a prompt call, an overdue one, or a cancelled one."""
