@@ -20,7 +20,7 @@ from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 
 OVERDUE_SECONDS: Final = 1.0  #: the default election timeout, before which there is no new leader
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=0.1, max_backoff_seconds=2.0)
-_PROMPT_SECONDS: Final = 0.25  # the limit of a new client's questions
+_PROMPT_SECONDS: Final = 0.25  # the limit of a new client's questions, and of the delay of the client's own timer
 
 
 class WatchedAttempt(Flag):
@@ -104,6 +104,8 @@ class LeaderChecks:
                 await self._runtime.wait(idle, min(left, OVERDUE_SECONDS))
                 continue
             self._pauses.next_attempt(now, self._core.random)
+            if left < -_PROMPT_SECONDS:
+                continue  # the client's own process is too busy, which a new connection would make worse
             if attempt.named is None:
                 await self._check_first(attempt)
             else:

@@ -99,6 +99,13 @@ MUTANTS = (
         hints=("tests.unit.client.test_leader_checks",),
     ),
     Mutant(
+        name="busy-client-asks",
+        rule="A client whose own timer is late omits its question.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "left < -_PROMPT_SECONDS", "False"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
         name="new-client-asks-with-tls",
         rule="A new client adds no handshakes to a crowd.",
         reference="our design",

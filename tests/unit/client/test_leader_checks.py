@@ -304,6 +304,14 @@ class BoundTests(ChecksTestCase):
         self.successResultOf(self.client.close())
         self.assertTrue(question.called)
 
+    def test_busy_client(self) -> None:
+        """A client whose own timer is late omits that question, but not the next one that is on time."""
+        self.start()
+        self.clock.advance(1.5)
+        self.assertEqual(self.treq.asked, [])
+        self.clock.advance(0.25)
+        self.assertEqual(self.treq.asked, [B])
+
     def test_late_handshake(self) -> None:
         """The handshake of a question may take as long as an attempt, and the question has no credentials."""
         self.client = self.make(token="secret")
