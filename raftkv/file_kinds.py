@@ -23,7 +23,10 @@ _MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
 _YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")  # NUL is half of a character in UTF-16
 _ACCOUNTS_SECTION: Final = re.compile(rb"""(users|roles|namespaces)["']?\s*:(?!\s*(\[|-\s))""")  # a map, not a list
 #: Keys that a file of each kind still has if it is full of mistakes.
-_USUAL_KEYS: Final = {"configuration": "raft|node_?id|data_?dir|(rpc|http)_?addr", "accounts": "users|roles|namespaces"}
+_USUAL_KEYS: Final = {
+    "configuration": r"raft(\.\w+)?|node_?id|data_?dir|(rpc|http)_?addr",
+    "accounts": "users|roles|namespaces",
+}
 _PACKINGS: Final = (
     (rb"PK\x03\x04", "zip", "unzip"),
     (rb"\x1f\x8b", "gzip", "gunzip"),

@@ -127,3 +127,9 @@ class SecretFileTests(SynchronousTestCase):
             for encoding in ("utf-8", "utf-16"):
                 Path("node.yaml").write_text(text, encoding)
                 self.assertIn(expected, str(self.assertRaises(ConfigurationError, load_config, "node.yaml")))
+
+    def test_dotted_settings(self):
+        """The error names the missing settings, also if the section ``raft`` appears only in dotted keys."""
+        Path("node.yaml").write_text("raft.node: n1\nraft.logLevel: info\n")
+        done = CliRunner().invoke(main, "config check node.yaml")
+        self.assertIn("raft.dataDir: found nothing", done.output)
