@@ -199,6 +199,11 @@ class ClusterTests(TrioTestCase):
     def write_through_followers(self) -> dict[str, list]:
         return {name: self.write(name, put(name.encode(), b"v")) for name in self.followers}
 
+    def drop_responses(self) -> None:
+        replica = self.replica(self.leader)
+        accept = replica.write
+        self.patch(replica, "write", lambda commands, done, **options: accept(commands, id, **options))
+
     def test_silent_leader(self) -> None:
         """Writes through the next leader and the other follower succeed, although the old leader reads them later."""
         self.cluster.pause(self.leader)
@@ -239,10 +244,7 @@ class ClusterTests(TrioTestCase):
         """A follower that gets its own write in a snapshot of the next leader does not send it again."""
         cluster, (lagging, successor), restored = self.cluster, self.followers, []
         self.replica(lagging).state_machine.on_restored(restored.append)
-        accept = self.replica(self.leader).write
-        self.patch(
-            self.replica(self.leader), "write", lambda commands, done, **options: accept(commands, id, **options)
-        )
+        self.drop_responses()
         cluster.network.block(self.leader, lagging)
         cluster.network.block(successor, lagging)
         answers = self.write(lagging, put(b"k", b"v"))
@@ -259,4 +261,40 @@ class ClusterTests(TrioTestCase):
         self.assertEqual(answers, [])
         cluster.crash(self.leader, power_loss=False)
         self.run_for(1.0)
+        self.assertIsInstance(answers[0], OutcomeUnknown)
+
+    def replace_and_repair_leader(self) -> None:
+        """The leader goes silent, restarts with damage in the value ``damaged``, is repaired, and leads again."""
+        cluster, disk = self.cluster, self.cluster.nodes[self.leader].disk
+        self.run_for(0.05)
+        cluster.pause(self.leader)
+        self.run_for(1.0)
+        cluster.crash(self.leader, power_loss=True)
+        cluster.network.heal()
+        cluster.allowed_failures.damaged.add(self.leader)
+        newest = f"log/{disk.names('log')[-1]}"
+        disk.flip_bit(newest, disk.read(newest).rindex(b"damaged"))
+        cluster.start(self.leader)
+        self.run_for(2.0)
+        self.assertEqual(cluster.allowed_failures.counts["repaired logs"], 1)
+        cluster.transfer_leadership(self.leader)
+        self.run_for(0.5)
+        self.assertEqual(cluster.leader(), self.leader)
+
+    def test_repaired_log_loses_the_write(self) -> None:
+        """A write that only the leader had is sent again, and the repair of its log does not bring it back."""
+        for name in self.followers:
+            self.cluster.network.block(self.leader, name)
+        answers = {name: self.write(name, put(name.encode(), b"damaged")) for name in self.followers}
+        self.replace_and_repair_leader()
+        self.assert_written_once(answers)
+
+    def test_repaired_log_keeps_the_write(self) -> None:
+        """A write that was committed without its follower is not sent again, although the leader's copy is damaged."""
+        lagging = self.followers[0]
+        self.drop_responses()
+        self.cluster.network.block(self.leader, lagging)
+        answers = self.write(lagging, put(b"k", b"damaged"))
+        self.replace_and_repair_leader()
+        self.assertEqual([self.read(name, b"k")[3] for name in NAMES], [1, 1, 1])
         self.assertIsInstance(answers[0], OutcomeUnknown)
