@@ -160,8 +160,8 @@ class LeaderChecks:
         self._skipped[address] = True
         question = self._core.probe(address, "/health/live", seconds)
         # In a crowd, the usual limit would waste most handshakes. A call may need this connection after its time-out.
-        factor = question.timeout_seconds / self._core.policy.connect_timeout_seconds
-        question.headers = {**question.headers, HANDSHAKE_HEADER: str(factor)}
+        if (factor := question.timeout_seconds / self._core.policy.connect_timeout_seconds) > 1:
+            question.headers = {**question.headers, HANDSHAKE_HEADER: str(factor)}
         try:
             answer = await self._runtime.exchange(question, self._closing)
         except (ExchangeFailed, Stopped):

@@ -319,6 +319,13 @@ class BoundTests(ChecksTestCase):
         self.slow_calls(1)
         self.assertEqual(self.treq.last_headers, {"X-Raft-Handshake": ["4.0"]})
 
+    def test_unlimited_handshake(self) -> None:
+        """A question keeps an infinite ``connect_timeout``, which a factor of 0 would turn into NaN."""
+        self.client = self.make(connect_timeout=math.inf)
+        self.meet()
+        self.slow_calls(1)
+        self.assertEqual(self.treq.last_headers, {})
+
     def test_no_timer_when_idle(self) -> None:
         """A client has no timer after a prompt call, an overdue one, or a cancelled one."""
         self.assertEqual(self.clock.getDelayedCalls(), [])
