@@ -3,6 +3,7 @@
 - Only an overdue attempt causes a question, which is a health check without credentials.
 - The pauses between the questions grow, and belong to the client: more calls cause no more questions.
 - An attempt moves only for another leader in a later term of the same history. So a slow leader gets no repeat.
+- An attempt whose repeat could fail stays if its own node responds in that term.
 - An attempt from before the client's first response has no term to compare. It moves if its node does not respond to
   a question while the leader does. With TLS it causes no question, since handshakes may be what delays it.
 """
@@ -20,7 +21,7 @@ from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 
 OVERDUE_SECONDS: Final = 1.0  #: the default election timeout, before which there is no new leader
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=0.1, max_backoff_seconds=2.0)
-_PROMPT_SECONDS: Final = 0.25  # the limit of a new client's questions, and of the delay of the client's own timer
+_PROMPT_SECONDS: Final = 0.25  # the limit of a question that delays a move, and of the delay of a timer
 
 
 class WatchedAttempt(Flag):
@@ -29,13 +30,15 @@ class WatchedAttempt(Flag):
     :ivar named: the leader that the client knew at its start.
     :ivar due: when it becomes overdue.
     :ivar forget: detaches it from the flag of its call.
+    :ivar url: of its request; empty for a health check.
     """
 
-    __slots__ = ("address", "due", "forget", "named")
+    __slots__ = ("address", "due", "forget", "named", "url")
     address: str
     due: float
     forget: Callable[[], None]
     named: NamedLeader | None
+    url: str
 
 
 class LeaderChecks:
@@ -58,7 +61,7 @@ class LeaderChecks:
 
     async def exchange(self, address: str, send: HTTPRequest, stop: Flag) -> Answer:
         """Like :meth:`Runtime.exchange`, but it also fails when the attempt moves."""
-        attempt = self.begin(address, stop, OVERDUE_SECONDS)
+        attempt = self.begin(address, stop, OVERDUE_SECONDS, send.url)
         try:
             return await self._runtime.exchange(send, attempt)
         except Stopped:
@@ -68,12 +71,13 @@ class LeaderChecks:
         finally:
             self.end(attempt)
 
-    def begin(self, address: str, stop: Flag, overdue_seconds: float) -> WatchedAttempt:
+    def begin(self, address: str, stop: Flag, overdue_seconds: float, url: str = "") -> WatchedAttempt:
         """Watch an attempt until :meth:`end`."""
         if self._cancel is None:
             self._cancel = self._runtime.call_later(OVERDUE_SECONDS, self._start)
         attempt = WatchedAttempt()
         attempt.address = address
+        attempt.url = url
         attempt.named = self._route.named
         attempt.due = self._runtime.now() + overdue_seconds
         attempt.forget = stop.on_set(attempt.set)
@@ -121,8 +125,28 @@ class LeaderChecks:
             return
         if named.address in (known.address, attempt.address):
             attempt.named = named
-        else:
-            self._move(attempt)
+            return
+        together = self._together(attempt)
+        if any(self._may_fail_if_moved(each) for each in together):
+            for each in together:
+                each.named = named  # so that no other check moves it meanwhile
+            if await self._is_in_term(attempt.address, named.term):
+                return
+        self._move(together)
+
+    def _may_fail_if_moved(self, attempt: WatchedAttempt) -> bool:
+        """The cluster keeps no large response of a transaction for a repeat, and a long attempt may not fit twice."""
+        policy = self._core.policy
+        is_long = 2 * policy.attempt_timeout_seconds > policy.timeout_seconds
+        return attempt.url.endswith("/v1/txn") or (is_long and bool(attempt.url))
+
+    async def _is_in_term(self, address: str, term: int) -> bool:
+        """Return whether a node responds promptly and in a term, as after a transfer of the leadership."""
+        question = self._core.probe(address, "/health/live", _PROMPT_SECONDS)
+        try:
+            return (await self._runtime.exchange(question, self._closing)).headers.get("x-raft-term") == str(term)
+        except (ExchangeFailed, Stopped):
+            return False
 
     async def _check_first(self, attempt: WatchedAttempt) -> None:
         address = attempt.address
@@ -136,7 +160,7 @@ class LeaderChecks:
             and leader != address
             and await self._ask(leader, _PROMPT_SECONDS)
         ):
-            self._move(attempt)
+            self._move(self._together(attempt))
         else:
             for each in self._attempts:
                 each.named = each.named or self._route.named
@@ -176,9 +200,12 @@ class LeaderChecks:
             self._core.heard(address, answer.headers)
         return True
 
-    def _move(self, overdue: WatchedAttempt) -> None:
-        """End an attempt, and the younger ones at its node."""
-        if overdue in self._attempts:  # otherwise the node may have responded
-            for attempt in list(self._attempts):
-                if attempt.address == overdue.address and attempt.named == overdue.named:
-                    attempt.set()
+    def _together(self, overdue: WatchedAttempt) -> list[WatchedAttempt]:
+        """Return an attempt and the younger ones at its node; none if it has ended, since the node may be alive."""
+        if overdue not in self._attempts:
+            return []
+        return [each for each in self._attempts if each.address == overdue.address and each.named == overdue.named]
+
+    def _move(self, attempts: list[WatchedAttempt]) -> None:
+        for attempt in attempts:
+            attempt.set()

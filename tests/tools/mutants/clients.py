@@ -127,6 +127,13 @@ MUTANTS = (
         hints=("tests.unit.client.test_leader_checks",),
     ),
     Mutant(
+        name="transaction-leaves-live-node",
+        rule="A transaction stays at a node that follows the new leader.",
+        reference="our design",
+        edits=(Edit(LEADER_CHECKS, "await self._is_in_term(attempt.address, named.term)", "False"),),
+        hints=("tests.unit.client.test_leader_checks",),
+    ),
+    Mutant(
         name="unrepeatable-call-moves",
         rule="A call that cannot be repeated waits for its node.",
         reference="our design",

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectionRefusedError as Refused
 
+from raftkv.client import Get, Put
 from raftkv.client.programs import leader_checks
 from raftkv.errors import OutcomeUnknown
 from tests.unit.client.fakes import A, B, C, FakeResponse, FakeTreq
@@ -209,6 +210,54 @@ class MoveTests(ChecksTestCase):
         self.wait(1)
         self.treq.last.refuse(403, "forbidden")
         self.error_of(call, OutcomeUnknown)
+
+    def transaction(self) -> None:
+        """Begin a transaction whose response may be too large to be kept for a repeat."""
+        self.start(self.client.transaction(success=[Put("k", "v"), Get("large")]))
+
+    def test_transaction_after_transfer(self) -> None:
+        """A transaction stays at a node that follows the new leader, also if another call is the overdue one."""
+        self.treq.views = dict.fromkeys((A, B, C), view(C, 2))
+        self.start()
+        self.transaction()
+        self.wait(4 - STEP)
+        self.assertEqual(self.nodes(), [A, A])
+        self.assertEqual(self.treq.asked.count(A), 1)
+
+    def test_transaction_at_silent_leader(self) -> None:
+        """A transaction moves after one unanswered question to its own node."""
+        self.elect()
+        self.transaction()
+        self.wait(1.25)
+        self.assertEqual(self.nodes(), [A, C])
+        self.assertEqual(self.treq.asked.count(A), 1)
+
+    def test_transaction_at_isolated_leader(self) -> None:
+        """A transaction leaves a node that responds, but has missed the election."""
+        self.elect()
+        self.treq.views[A] = view(A, 1)
+        self.transaction()
+        self.wait(1)
+        self.assertEqual(self.nodes(), [A, C])
+
+    def test_transaction_beside_cancelled_call(self) -> None:
+        """A transaction moves even if the overdue call ends during the question to its node."""
+        self.elect()
+        overdue = self.start()
+        self.transaction()
+        self.wait(1.125)
+        overdue.cancel()
+        self.wait(0.125)
+        self.assertEqual(self.nodes(), [A, A, C])
+
+    def test_long_attempt_after_transfer(self) -> None:
+        """Any call stays at a node that follows the new leader if ``timeout`` may be too short for a repeat."""
+        self.client = self.make(attempt_timeout=10)
+        self.meet()
+        self.treq.views = dict.fromkeys((A, B, C), view(C, 2))
+        self.start(self.client.get("k"))
+        self.wait(9)
+        self.assertEqual(self.nodes(), [A])
 
     def test_not_repeatable(self) -> None:
         """A call that cannot be repeated waits for its node."""
