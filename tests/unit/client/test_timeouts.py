@@ -24,12 +24,12 @@ class SignatureTests(SynchronousTestCase):
     """The parameter ``timeout``."""
 
     def test_every_call(self) -> None:
-        """Every call of every client has it; closing has its own limit, and ``election`` sends nothing."""
+        """Every call of every client has it; ``close`` and ``settings`` have other limits, ``election`` none."""
         events = {name: getattr(WatchProgram, name) for name in ("ready", "next_revision", "next_batch")}
         for kind in (Calls, KeyCalls, ElectionProgram, NativeClient, events):
             members = kind if isinstance(kind, dict) else vars(kind)
             for name, method in members.items():
-                if callable(method) and name[0] != "_" and name not in ("close", "election"):
+                if callable(method) and name[0] != "_" and name not in ("close", "election", "settings"):
                     self.assertIn("timeout", signature(method).parameters, f"{kind}.{name}")
 
 
