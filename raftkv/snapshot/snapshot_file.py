@@ -74,7 +74,7 @@ class SnapshotInfo:
     raw_bytes: int
     digest: str
     key_id: str
-    history_id: str
+    history_id: str = ""
 
     @property
     def head(self) -> SnapshotHead:

@@ -41,6 +41,22 @@ class ReplacedPackageTests(FunctionalTestCase):
         self.assertEqual(self.count(node), 0)
         self.assertNotIn("damaged", node.log())
 
+    def test_upgrade_with_history_id(self) -> None:
+        """A release that knows no history id of snapshots continues, also after a commit that has one."""
+        self.install(str(ROOT))
+        self.start(node := self.make_node(engine="lmdb"))
+        node.set("a", "v")
+        self.commit(node)
+        node.stop()
+        self.install(released_program("0.7.1"))
+        self.start(node)
+        self.install(str(ROOT))
+        self.commit(node)
+        node.set("b", "v")
+        self.commit(node)
+        self.assertEqual(self.count(node), 2)
+        self.assertNotIn("damaged", node.log())
+
     def test_downgrade(self) -> None:
         """The release writes no commit for this program, since it would leave out the large values of the history."""
         self.install(str(ROOT))
