@@ -5,7 +5,7 @@
 - An attempt moves only for another leader in a later term of the same history. So a slow leader gets no repeat.
 - An attempt whose repeat could fail stays if its own node responds in that term.
 - An attempt from before the client's first response has no term to compare. It moves if its node does not respond to
-  a question while the leader does. With TLS it causes no question, since handshakes may be what delays it.
+  a question while the leader does. With TLS it is not watched, since handshakes may be what delays it.
 """
 
 from __future__ import annotations
@@ -73,21 +73,23 @@ class LeaderChecks:
 
     def begin(self, address: str, stop: Flag, overdue_seconds: float, url: str = "") -> WatchedAttempt:
         """Watch an attempt until :meth:`end`."""
-        if self._cancel is None:
-            self._cancel = self._runtime.call_later(OVERDUE_SECONDS, self._start)
         attempt = WatchedAttempt()
         attempt.address = address
         attempt.url = url
         attempt.named = self._route.named
         attempt.due = self._runtime.now() + overdue_seconds
         attempt.forget = stop.on_set(attempt.set)
-        self._attempts[attempt] = None
+        # In a process with hundreds of new clients, even the timers would delay the handshakes.
+        if attempt.named is not None or not address.startswith("https:"):
+            if self._cancel is None:
+                self._cancel = self._runtime.call_later(OVERDUE_SECONDS, self._start)
+            self._attempts[attempt] = None
         return attempt
 
     def end(self, attempt: WatchedAttempt) -> None:
         """Stop watching an attempt."""
         attempt.forget()
-        del self._attempts[attempt]
+        self._attempts.pop(attempt, None)
         if not self._attempts and (cancel := self._cancel):
             self._cancel = None
             cancel()
@@ -152,8 +154,7 @@ class LeaderChecks:
         address = attempt.address
         # The node may be a follower that waits for a slow leader, or that leader under another name.
         if (
-            not address.startswith("https:")
-            and (other := self._choose(address))
+            (other := self._choose(address))
             and not await self._ask(address, _PROMPT_SECONDS)
             and await self._ask(other, _PROMPT_SECONDS)
             and (leader := self._route.leader)

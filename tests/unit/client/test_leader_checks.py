@@ -483,10 +483,11 @@ class NewClientTests(ChecksTestCase):
         self.assertEqual(self.nodes(), [A])
 
     def test_tls(self) -> None:
-        """With TLS, it asks nothing."""
+        """With TLS, it asks nothing, and has no timer but that of its attempt."""
         self.addresses = [each.replace("http:", "https:") for each in (A, B, C)]
         self.client = self.make()
         self.start()
+        self.assertEqual(len(self.clock.getDelayedCalls()), 1)
         self.wait(9)
         self.assertEqual(self.treq.asked, [])
 
