@@ -109,7 +109,7 @@ class Core:
         self.waiting_session = ClientSession(entropy=entropy, owner=owner and (owner, "waiting"))
         self.policy = policy
         self.random = SystemRandom() if random is None else random
-        self._answer_seconds: float | None = None  # moving average of writes
+        self.answer_seconds: float | None = None  #: moving average of writes
 
     @property
     def is_idle(self) -> bool:
@@ -118,8 +118,8 @@ class Core:
 
     def write_answered(self, seconds: float) -> None:
         """Note the response time of a write."""
-        mean = seconds if self._answer_seconds is None else self._answer_seconds
-        self._answer_seconds = mean + _SMOOTHING * (seconds - mean)
+        mean = seconds if self.answer_seconds is None else self.answer_seconds
+        self.answer_seconds = mean + _SMOOTHING * (seconds - mean)
 
     def heard(self, address: str, headers: Mapping[str, str]) -> None:
         """Note the leader that the headers of a response contain."""
@@ -161,7 +161,7 @@ class Core:
         if timeout_seconds is None:
             timeout_seconds = self.policy.timeout_seconds + operation.wait_seconds
         else:
-            least_seconds = _RESPONSE_TIMES * (self._answer_seconds or 0.0)
+            least_seconds = _RESPONSE_TIMES * (self.answer_seconds or 0.0)
             attempt_seconds = min(attempt_seconds, max(timeout_seconds / _ATTEMPTS, least_seconds))
         return HTTPCall(self, operation, timeout_seconds, attempt_seconds, now)
 

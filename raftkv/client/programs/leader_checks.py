@@ -22,6 +22,7 @@ from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 OVERDUE_SECONDS: Final = 1.0  #: the default election timeout, before which there is no new leader
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=0.1, max_backoff_seconds=2.0)
 _PROMPT_SECONDS: Final = 0.25  # the limit of a question that delays a move, and of the delay of a timer
+_ROUND_TRIPS: Final = 4  # a question on a new connection with TLS needs three
 
 
 class WatchedAttempt(Flag):
@@ -58,6 +59,7 @@ class LeaderChecks:
         self._pauses = Backoff(_PAUSES)
         self._skipped: dict[str, bool] = {}  # True: a question there is pending or has failed; False: another history
         self._rotation = 0
+        self._question_seconds = 0.0  # of the last one that was answered
 
     async def exchange(self, address: str, send: HTTPRequest, stop: Flag) -> Answer:
         """Like :meth:`Runtime.exchange`, but it also fails when the attempt moves."""
@@ -144,7 +146,8 @@ class LeaderChecks:
 
     async def _is_in_term(self, address: str, term: int) -> bool:
         """Return whether a node responds promptly and in a term, as after a transfer of the leadership."""
-        question = self._core.probe(address, "/health/live", _PROMPT_SECONDS)
+        seconds = _ROUND_TRIPS * max(self._question_seconds, self._core.answer_seconds or 0.0)
+        question = self._core.probe(address, "/health/live", min(max(seconds, _PROMPT_SECONDS), OVERDUE_SECONDS))
         try:
             return (await self._runtime.exchange(question, self._closing)).headers.get("x-raft-term") == str(term)
         except (ExchangeFailed, Stopped):
@@ -183,6 +186,7 @@ class LeaderChecks:
         if address in self._skipped:
             return False
         self._skipped[address] = True
+        began = self._runtime.now()
         question = self._core.probe(address, "/health/live", seconds)
         # In a crowd, the usual limit would waste most handshakes. A call may need this connection after its time-out.
         if (factor := question.timeout_seconds / self._core.policy.connect_timeout_seconds) > 1:
@@ -191,6 +195,7 @@ class LeaderChecks:
             answer = await self._runtime.exchange(question, self._closing)
         except (ExchangeFailed, Stopped):
             return False
+        self._question_seconds = self._runtime.now() - began
         if self._route.history not in ("", answer.headers.get("x-raft-history")):
             self._skipped[address] = False
             return False

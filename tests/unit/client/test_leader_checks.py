@@ -224,6 +224,32 @@ class MoveTests(ChecksTestCase):
         self.assertEqual(self.nodes(), [A, A])
         self.assertEqual(self.treq.asked.count(A), 1)
 
+    def test_distant_transaction_after_transfer(self) -> None:
+        """A transaction stays if its node is as far away as the others, and the question needs a new connection."""
+        self.treq.views = {}
+        self.transaction()
+        self.wait(1.125)
+        self.treq.pending.pop(0).callback(FakeResponse(200, view(C, 2), b"{}"))
+        self.wait(0.375)
+        self.assertEqual(self.nodes(), [A])
+        self.treq.pending.pop(0).callback(FakeResponse(200, view(C, 2), b"{}"))
+        self.wait(2)
+        self.assertEqual(self.nodes(), [A])
+
+    def test_transaction_after_slow_writes(self) -> None:
+        """After slow writes, a transaction gives its silent node one second for the question, and no more."""
+        for _ in range(3):
+            self.start()
+            self.wait(0.875)
+            self.treq.last.answer(200, WRITTEN, **view(A, 1))
+        self.treq.sent.clear()
+        self.elect()
+        self.transaction()
+        self.wait(2 - STEP)
+        self.assertEqual(self.nodes(), [A])
+        self.wait(STEP)
+        self.assertEqual(self.nodes(), [A, C])
+
     def test_transaction_at_silent_leader(self) -> None:
         """A transaction moves after one unanswered question to its own node."""
         self.elect()
