@@ -50,6 +50,18 @@ class BackupSimulationTests(SynchronousTestCase):
         self.assertEqual(story.run().failure, "")
         self.assertTrue(story.features["backups"].faults.is_archived())
 
+    def test_all_marks_replaced(self) -> None:
+        """A node that refuses its folder, since the id and all members were replaced, resumes when that is moved."""
+        story = Simulation(2701030162)
+        self.assertEqual(story.run().failure, "")
+        self.assertEqual(story.features["backups"].counts["own archives moved"], 1)
+
+    def test_removed_before_it_knows_its_history(self) -> None:
+        """The archives are complete without a node that was removed before it learned the id; it raises no alarm."""
+        story = Simulation(2701030123)
+        self.assertEqual(story.run().failure, "")
+        self.assertIsNone(story.cluster.nodes["n2"].life.replica.archiver.position)
+
 
 class BrokenRuleTests(SynchronousTestCase):
     """Bugs in backups, archives and restores."""

@@ -1,6 +1,7 @@
 """Simulates the archive of an earlier cluster with the same id, and checks that only that one is refused.
 
-In some runs, each node finds such a file in its folder, which an operator moves away during the faults.
+In some runs, each node finds such a file in its folder, which an operator moves away during the faults. The operator
+also moves a folder away in the one case in which ``docs/decisions/backup.md`` lets a node refuse its own.
 """
 
 from __future__ import annotations
@@ -14,12 +15,13 @@ from typing import Final
 from raftkv.interfaces import Recovered
 from raftkv.kvstore.commands import pack_batch, put
 from raftkv.membership.history_identity import HistoryIdentity
+from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.raft.node import RaftNode
 from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
-from raftkv.snapshot.log_archive import ArchiveFolder
+from raftkv.snapshot.log_archive import ArchiveFolder, ArchiveInfo
 from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.disk import MemoryDisk
 
@@ -47,11 +49,13 @@ class ArchiveHistories(ClusterObserver):
         self._unplanted = set(cluster.names) if rng.random() < _TRIAL_SHARE else set()
         self._planted: dict[str, str] = {}  # the files, by node
         self._may_refuse: set[str] = set()
+        self._keyring = NO_KEYS
         self._late_id_seconds = rng.choice((math.inf, rng.uniform(1, 8)))
         cluster.observers.append(self)
 
-    def start(self, fault_seconds: float) -> None:
+    def start(self, fault_seconds: float, keyring: Keyring) -> None:
         """Choose when the operator moves each folder away, and begin to exchange ids."""
+        self._keyring = keyring
         self._exchange_ids()
         for name in sorted(self._unplanted):
             self._cluster.clock.callLater(self._rng.uniform(0, fault_seconds / 2), self._move_away, name)
@@ -95,11 +99,15 @@ class ArchiveHistories(ClusterObserver):
     def _move_away(self, name: str) -> None:
         self._unplanted.discard(name)
         if file := self._planted.pop(name, ""):
-            disk = self._disks[name]
-            disk.mend()
-            disk.remove(file)
-            disk.sync_folder(file.rpartition("/")[0])
+            self._empty(name, file.rpartition("/")[0])
             self._counts["archives of another history moved"] += 1
+
+    def _empty(self, name: str, folder: str) -> None:
+        disk = self._disks[name]
+        disk.mend()
+        for file in disk.names(folder):
+            disk.remove(f"{folder}/{file}")
+        disk.sync_folder(folder)
 
     def event_processed(self, name: str, replica: Replica) -> None:
         """Check that the node refuses the planted file, and no other one."""
@@ -110,4 +118,20 @@ class ArchiveHistories(ClusterObserver):
                 raise Violation("archive", f"{name} continues the archive of another history")
             self._may_refuse.discard(name)
         elif name not in self._may_refuse and "move the old" in (failure := replica.archiver.facts()["failure"] or ""):
-            raise Violation("archive", f"{name} refuses its own archive: {failure}")
+            own = replica.identity
+            folder = ArchiveFolder(
+                self._disks[name].copy(), cluster_id=own.cluster_id, node_id=name, keyring=self._keyring
+            )
+            if not _has_lost_all_marks(replica, folder.last()):
+                raise Violation("archive", f"{name} refuses its own archive: {failure}")
+            self._may_refuse.add(name)
+            self._empty(name, folder.path)
+            self._counts["own archives moved"] += 1
+
+
+def _has_lost_all_marks(replica: Replica, last: ArchiveInfo | None) -> bool:
+    """Return whether both the id and the data directories of all members were replaced since a node's last file."""
+    history, members = replica.identity.history, replica.driver.node.configuration.members
+    if last is None or history is None or history.history_id != _LATE_ID or last.head.history_id in ("", _LATE_ID):
+        return False
+    return {member.incarnation for member in members.values()}.isdisjoint(last.head.incarnations.split())

@@ -199,6 +199,9 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
             archiver = life.replica.archiver
             if archiver is None or archiver.alarms():
                 return False
+            history = life.replica.identity.history
+            if history is not None and not history.history_id and life.replica.status()["role"] == "removed":
+                continue  # no member tells it the id, so it cannot know whether its folder is from this history
             if (archiver.position or 0) < life.replica.driver.node.commit_index:
                 return False
         return True
@@ -451,7 +454,7 @@ class Backups(Feature):
         simulation.corruption.end()  # a backup would contain the corruption until it is detected
         self.faults.keyring = simulation.keyring
         self.faults.start()
-        self._histories.start(simulation.fault_seconds)
+        self._histories.start(simulation.fault_seconds, simulation.keyring)
         self.cluster.clock.callLater(simulation.fault_seconds, self.faults.end)
 
     def end(self) -> None:
