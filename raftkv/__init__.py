@@ -3,7 +3,7 @@
 import importlib
 import os
 
-__version__ = "0.7.2"
+__version__ = "0.8.0"
 
 
 def _check_distributions(folder: str) -> None:

@@ -1,1 +1,0 @@
-``client.settings(PREFIX, Settings)`` keeps a dataclass or a model of pydantic current, and ignores invalid values. **If you copied the recipe** ``typed_settings.py``, **use this call instead.** With the recipe, one mistyped value stops a web server when it replaces a worker, and under ``gunicorn --preload`` the workers never see a change.

@@ -1,1 +1,0 @@
-If the leader's machine fails, a call of a Python client continues a moment after the election, where it waited four seconds. A call that has lasted a second asks another node for ``/health/live``, and moves only if that names a new leader. ``docs/concepts.md`` says what an application sees when a machine fails.
