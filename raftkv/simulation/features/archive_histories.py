@@ -122,7 +122,7 @@ class ArchiveHistories(ClusterObserver):
             folder = ArchiveFolder(
                 self._disks[name].copy(), cluster_id=own.cluster_id, node_id=name, keyring=self._keyring
             )
-            if not _has_lost_all_marks(replica, folder.last()):
+            if "another history" not in failure or not _has_lost_all_marks(replica, folder.last()):
                 raise Violation("archive", f"{name} refuses its own archive: {failure}")
             self._may_refuse.add(name)
             self._empty(name, folder.path)
@@ -132,6 +132,8 @@ class ArchiveHistories(ClusterObserver):
 def _has_lost_all_marks(replica: Replica, last: ArchiveInfo | None) -> bool:
     """Return whether both the id and the data directories of all members were replaced since a node's last file."""
     history, members = replica.identity.history, replica.driver.node.configuration.members
-    if last is None or history is None or history.history_id != _LATE_ID or last.head.history_id in ("", _LATE_ID):
+    if last is None or history is None or last.head.history_id in ("", _LATE_ID):
         return False
-    return {member.incarnation for member in members.values()}.isdisjoint(last.head.incarnations.split())
+    own, former = history.describe(replica.identity), last.head.incarnations.split()
+    present = {*own.founders, *(member.incarnation for member in members.values())}
+    return own.history_id == _LATE_ID and bool(members and former) and present.isdisjoint(former)

@@ -199,8 +199,9 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
             archiver = life.replica.archiver
             if archiver is None or archiver.alarms():
                 return False
-            history = life.replica.identity.history
-            if history is not None and not history.history_id and life.replica.status()["role"] == "removed":
+            own = life.replica.identity
+            lacks_id = own.history is not None and not own.history.describe(own).history_id
+            if lacks_id and archiver.position is None and life.replica.status()["role"] == "removed":
                 continue  # no member tells it the id, so it cannot know whether its folder is from this history
             if (archiver.position or 0) < life.replica.driver.node.commit_index:
                 return False
