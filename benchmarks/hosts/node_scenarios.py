@@ -170,6 +170,7 @@ def forwarded_write(cluster: HostCluster) -> Figures:
     if repeatable:
         figures["failures with a session"] = sum(not response for response in responses[: len(repeatable)])
         errors = [response.body["error"] for response in responses[len(repeatable) :] if not response]
+        figures["failures without a session"] = len(errors)
         figures["unknown without a session"] = sum(error["outcome"] == "unknown" for error in errors)
     return figures
 

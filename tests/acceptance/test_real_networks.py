@@ -58,9 +58,9 @@ class RealNetworkTests(SynchronousTestCase):
         self.check_rows("recovery")
 
     def test_forwarded_writes(self) -> None:
-        """Only writes with a session are repeated. This runs alone, since they must be sent before the election."""
+        """Writes succeed with and without a session. This runs alone, since they must be sent before the election."""
         (found,) = self.figures([(node_scenarios.forwarded_write, SETUP)])
-        self.assertEqual((found["failures with a session"], found["unknown without a session"]), (0, 2))
+        self.assertEqual((found["failures with a session"], found["failures without a session"]), (0, 0))
 
     def test_slow_links(self) -> None:
         """Large values, full links and distance cause no election and no failure."""
