@@ -89,6 +89,10 @@ class RunTests(SynchronousTestCase):
         use_random_failovers(self)
         self.assertFalse(run_seed(2701020104).failure)
 
+    def test_closing_connection(self) -> None:
+        """A simulated client sends nothing more on a connection that its node closes after a refusal for memory."""
+        self.assertFalse(run_seed(2701040166).failure)
+
     def test_batched_keepalives(self) -> None:
         """Leases survive faults if keepalives wait for writes."""
         # The simulated load is light, and its leases are short.

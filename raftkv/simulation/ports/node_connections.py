@@ -62,7 +62,7 @@ class NodeConnections:
 
     def http(self) -> HttpClient:
         """Return an idle connection; if there is none, mostly a new one."""
-        self._http = [each for each in self._http if not each.disconnecting]
+        self._http = [each for each in self._http if each.is_kept and not each.disconnecting]
         if idle := [each for each in self._http if not each.pending]:
             return idle[0]
         if not self._http or self._random.random() >= _PIPELINED_SHARE:
@@ -174,10 +174,12 @@ class HttpClient(NodeSocket):
 
     :param stream: receives the chunks of a response as they arrive; without it, they are joined.
     :ivar pending: the requests without a complete response, in order.
+    :ivar is_kept: false after a response with ``Connection: close``, since the node discards further requests.
     """
 
     def __init__(self, node: NodeConnections, stream: Callable[[bytes], None] | None = None) -> None:
         self.pending: deque[Deferred[tuple[int, Any]]] = deque()
+        self.is_kept = True
         self._chunks: list[bytes] = []
         self._stream = stream or self._chunks.append
         self._data = b""
@@ -204,6 +206,7 @@ class HttpClient(NodeSocket):
     def _read_head(self) -> bool:
         head, found, rest = self._data.partition(b"\r\n\r\n")
         if found:
+            self.is_kept = b"\r\nConnection: close" not in head
             length = head.partition(b"\r\nContent-Length: ")[2].split()
             self._status, self._length, self._data = int(head.split()[1]), int(length[0]) if length else None, rest
         return bool(found)
