@@ -141,7 +141,7 @@ class LearnerPromoter:
             return
         before = self._directory.updated_configuration() or node.configuration
         try:
-            target = self._choose(before, ready) if self._size else with_voters(before, before.voters | ready)
+            target = self._choose(before, ready) if self._size else self._add_all(before, ready)
             if (target.voters, target.standbys) == (before.voters, before.standbys):
                 return
             node.propose_configuration(target)
@@ -150,6 +150,15 @@ class LearnerPromoter:
         else:
             self._log_change(before, target)
             self._wake()
+
+    def _add_all(self, configuration: Configuration, ready: frozenset[str]) -> Configuration:
+        """Return the next configuration of a cluster of unknown size.
+
+        :raises Conflict: too few of its voters have just answered. The change could be neither committed nor undone.
+        """
+        target = with_voters(configuration, configuration.voters | ready)
+        refuse_loss_of_quorum(target, target.voters - self._silent_for(_RECENT_TICKS))
+        return target
 
     def _choose(self, configuration: Configuration, ready: frozenset[str]) -> Configuration:
         """Return the next configuration of a cluster of known size.

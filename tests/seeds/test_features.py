@@ -93,6 +93,10 @@ class RunTests(SynchronousTestCase):
         """A simulated client sends nothing more on a connection that its node closes after a refusal for memory."""
         self.assertFalse(run_seed(2701040166).failure)
 
+    def test_promotion_of_failed_learner(self) -> None:
+        """Two of three voters keep their majority although a learner loses its disk just before its promotion."""
+        self.assertFalse(run_seed(2701040540).failure)
+
     def test_batched_keepalives(self) -> None:
         """Leases survive faults if keepalives wait for writes."""
         # The simulated load is light, and its leases are short.

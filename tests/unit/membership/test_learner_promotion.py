@@ -113,6 +113,15 @@ class PromoterTests(SynchronousTestCase):
         self.rounds(5)
         self.assertEqual([], self.node.proposed)
 
+    def test_just_silent(self) -> None:
+        """A learner that the majority would need waits while it misses heartbeats, since it may have just failed."""
+        self.node.ticks_since_contact = 3
+        self.rounds(5)
+        self.assertEqual([], self.node.proposed)
+        self.node.ticks_since_contact = 2
+        self.rounds(1)
+        self.assertEqual({"a", "b"}, self.node.proposed[0].voters)
+
     def test_unknown_incarnation(self) -> None:
         """A learner with an unknown incarnation is not promoted, since its votes could not be verified (B24)."""
         members = {**self.node.configuration.members, "b": Member(id="b", raft_addr="b:1")}
