@@ -57,6 +57,7 @@ class LearnerPromoter:
         self._stopping: dict[str, int] = {}  # by name, the tick of its last question
         self._ticks = 0
         self._round_index = 0
+        self._is_postponed = False
         self._rounds: dict[tuple[str, str], int] = {}  # by name and incarnation: a new disk starts from zero
 
     def caught_up(self) -> frozenset[str]:
@@ -113,6 +114,8 @@ class LearnerPromoter:
         if self._ticks % self._election_ticks == 0:
             self._count_rounds(is_first=self._ticks == 0)
             self._promote()
+        elif self._is_postponed:  # the end of each round could fall into a member's regular pause
+            self._promote()
         self._ticks += 1
 
     def _forget_restarted(self) -> None:
@@ -133,7 +136,7 @@ class LearnerPromoter:
         self._round_index = self._node.commit_index
 
     def _promote(self) -> None:
-        node = self._node
+        node, self._is_postponed = self._node, False
         # In an idle cluster, a learner keeps up even if it has no space for the next entry.
         full = {name for name, peer in node.progress().items() if peer.room is Room.NONE or peer.memory > node.memory}
         ready = (node.configuration.promoting & self.caught_up()) - full
@@ -154,11 +157,11 @@ class LearnerPromoter:
     def _add_all(self, configuration: Configuration, ready: frozenset[str]) -> Configuration:
         """Return the next configuration of a cluster of unknown size.
 
-        :raises Conflict: too few of its voters have just answered. The change could be neither committed nor undone.
+        It is the same while no majority of its voters answers: the change could be neither committed nor undone.
         """
-        target = with_voters(configuration, configuration.voters | ready)
-        refuse_loss_of_quorum(target, target.voters - self._silent_for(_RECENT_TICKS))
-        return target
+        voters = configuration.voters | ready
+        self._is_postponed = 2 * len(voters & self._silent_for(_RECENT_TICKS)) >= len(voters)
+        return configuration if self._is_postponed else with_voters(configuration, voters)
 
     def _choose(self, configuration: Configuration, ready: frozenset[str]) -> Configuration:
         """Return the next configuration of a cluster of known size.

@@ -309,7 +309,7 @@ def with_incarnation(member: Member, configuration: Configuration) -> Configurat
 def refuse_loss_of_quorum(target: Configuration, healthy: Collection[str]) -> None:
     """Reject a change after which the healthy voters would have no majority.
 
-    :param healthy: members that were heard from recently.
+    :param healthy: members that were heard from within an election timeout.
     :raises Conflict: fewer than a majority of the new voters are healthy; the message names the others.
     """
     silent = sorted(target.voters - set(healthy))

@@ -114,12 +114,13 @@ class PromoterTests(SynchronousTestCase):
         self.assertEqual([], self.node.proposed)
 
     def test_just_silent(self) -> None:
-        """A learner that the majority would need waits while it misses heartbeats, since it may have just failed."""
+        """A learner that the majority would need waits while it misses heartbeats, and no tick longer."""
         self.node.ticks_since_contact = 3
         self.rounds(5)
+        self.promoter.tick()  # so that the next tick ends no round
         self.assertEqual([], self.node.proposed)
         self.node.ticks_since_contact = 2
-        self.rounds(1)
+        self.promoter.tick()
         self.assertEqual({"a", "b"}, self.node.proposed[0].voters)
 
     def test_unknown_incarnation(self) -> None:
