@@ -179,7 +179,9 @@ class LoginWorkload(ClusterObserver):
             now_ms = login.used_ms = self._now_ms
             if error is None:
                 self._counts["uses_of_renewed_tokens"] += now_ms > login.began_ms + _TTL_MS
-                if was_logged_out or now_ms >= self._ends_ms[login.id]:
+                store = replica.state_machine.store
+                may_be_renewed = store.is_applying and store.applied_index >= self._index  # by an unfinished entry
+                if was_logged_out or (now_ms >= self._ends_ms[login.id] and not may_be_renewed):
                     self._report("token outlived its end", f"{login.id} was accepted at {now_ms:.0f}")
             elif isinstance(error, Unauthenticated):
                 login.refusals += 1
