@@ -56,6 +56,11 @@ class BackupSimulationTests(SynchronousTestCase):
         self.assertEqual(story.run().failure, "")
         self.assertEqual(story.features["backups"].counts["own archives moved"], 1)
 
+    def test_late_snapshot_after_gap(self) -> None:
+        """A restore refuses a revision between a gap of all archives and their next snapshot."""
+        outcome = run_seed(2701040621)
+        self.assertEqual((outcome.failure, outcome.faults["revisions in gaps of all archives"]), ("", 1))
+
     def test_removed_before_it_knows_its_history(self) -> None:
         """The archives are complete without a node that was removed before it learned the id; it raises no alarm."""
         story = Simulation(2701030123)

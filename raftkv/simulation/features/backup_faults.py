@@ -279,12 +279,16 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         self._compare(rebuilt.store, self._state_at(rebuilt.store.applied_index), "the backup with the archives")
 
     def _is_in_replaced_gap(self, revision: int, error: CorruptData) -> bool:
-        """Return whether a revision is among missing entries, in place of which a node has archived a snapshot."""
+        """Return whether a revision is between the start of a gap and the next snapshot in the archives.
+
+        A node archives its newest snapshot, which may be from well after the gap.
+        """
         if not (gap := re.search(r"entries (\d+) to (\d+) are missing", str(error))):
             return False
         first, last = map(int, gap.groups())
-        bases = find([*self.disks.values()], lambda name: name.endswith(".snapshot") and int(name[:20]) == last)
-        return bool(bases) and self._state_at(first - 1).revision < revision < self._state_at(last).revision
+        bases = find([*self.disks.values()], lambda name: name.endswith(".snapshot") and int(name[:20]) >= last)
+        end = min((int(base.name[:20]) for base in bases), default=0)
+        return self._state_at(first - 1).revision < revision < self._state_at(end).revision
 
     def _rebuild(self, target: ReplayTarget) -> RebuiltState:
         return rebuild_state(
