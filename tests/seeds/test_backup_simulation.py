@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
+from unittest import mock
 
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
@@ -15,6 +16,7 @@ from raftkv.raft.messages import Entry
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
+from raftkv.simulation.ports.node_connections import HttpClient
 from raftkv.simulation.program_changes import Downgrade
 from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.snapshot.log_archive import ArchiveHead, ArchiveWriter
@@ -63,6 +65,8 @@ class BackupSimulationTests(SynchronousTestCase):
 
     def test_removed_before_it_knows_its_history(self) -> None:
         """The archives are complete without a node that was removed before it learned the id; it raises no alarm."""
+        # This rare event occurs in the seed only if its clients also reuse connections that are closing.
+        self.enterContext(mock.patch.object(HttpClient, "is_kept", mock.PropertyMock(return_value=True), create=True))
         story = Simulation(2701030123)
         self.assertEqual(story.run().failure, "")
         self.assertIsNone(story.cluster.nodes["n2"].life.replica.archiver.position)
