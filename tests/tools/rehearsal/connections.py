@@ -20,7 +20,7 @@ from raftkv.client.sync import KVClient
 from raftkv.etcd.etcd_messages import METHODS
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import Node
-from tests.tools.rehearsal.cluster import USER, Cluster
+from tests.tools.rehearsal.cluster import OPENED, USER, Cluster
 from tests.tools.rehearsal.cluster_setup import CALL_SECONDS, LOCK_SECONDS, LOGIN_SECONDS
 from tests.tools.rehearsal.journal import Journal, counted
 from tests.tools.rehearsal.ledger import Stored
@@ -276,7 +276,13 @@ class EtcdConnection:
             channel.close()
 
     def _log_in(self) -> None:
-        self._token = self.call("Authenticate", name=USER, password=PASSWORD).token
+        began = time.monotonic()
+        try:
+            self._token = self.call("Authenticate", name=USER, password=PASSWORD).token
+        except errors.RaftKVError as error:
+            if not (self._journal.was_disturbed(OPENED, since=began) and "authentication is not enabled" in str(error)):
+                raise
+            self._journal.count("expected: logins to an open cluster")  # the next refusal causes another login
 
     def _start(self, name: str, request: dict[str, Any], place: int, seconds: float | None) -> Any:
         method = _ETCD_METHODS[name]
