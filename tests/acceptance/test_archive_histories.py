@@ -145,6 +145,7 @@ class FoundedAgainTests(ArchiveTestCase):
             for node in self.cluster:
                 self.facts(self.run_command("restore", backup, "--config", node.path.name, "--json"))
             self.start(self.cluster)
+            self.wait_until(lambda: all("history_id" in node.status() for node in self.cluster), "the id")
             self.write(70)
             if not is_again:
                 self.archive_all()
