@@ -180,8 +180,9 @@ class LoginWorkload(ClusterObserver):
             if error is None:
                 self._counts["uses_of_renewed_tokens"] += now_ms > login.began_ms + _TTL_MS
                 store = replica.state_machine.store
-                may_be_renewed = store.is_applying and store.applied_index >= self._index  # by an unfinished entry
-                if was_logged_out or (now_ms >= self._ends_ms[login.id] and not may_be_renewed):
+                token = store.accounts.token(login.id) if store.is_applying else None
+                end_here_ms = token.expires_ms if token else 0  # an unfinished entry may have renewed it
+                if was_logged_out or now_ms >= max(self._ends_ms[login.id], end_here_ms):
                     self._report("token outlived its end", f"{login.id} was accepted at {now_ms:.0f}")
             elif isinstance(error, Unauthenticated):
                 login.refusals += 1
