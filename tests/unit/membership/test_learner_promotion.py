@@ -26,6 +26,7 @@ class LeaderOnPaper:
         self.commit_index = 5
         self.match_index = 5
         self.ticks_since_contact = 0
+        self.silent: set[str] = set()
         self.configuration = Configuration(
             members={"a": Member(id="a", incarnation="ia"), "b": Member(id="b", incarnation="ib", raft_addr="b:1")},
             voters=frozenset("a"),
@@ -44,7 +45,9 @@ class LeaderOnPaper:
             room=self.room,
             memory=self.learner_memory,
         )
-        return {"b": view}
+        others = self.configuration.members.keys() - {"a"}
+        silent = dataclasses.replace(view, ticks_since_contact=ELECTION_TICKS)
+        return {name: silent if name in self.silent else view for name in others}
 
     def propose_configuration(self, configuration: Configuration) -> None:
         self.proposed.append(configuration)
@@ -122,6 +125,15 @@ class PromoterTests(SynchronousTestCase):
         self.node.ticks_since_contact = 2
         self.promoter.tick()
         self.assertEqual({"a", "b"}, self.node.proposed[0].voters)
+
+    def test_silent_voter(self) -> None:
+        """A silent voter delays no promotion while a majority answers, so that it can be replaced."""
+        before = self.node.configuration
+        members = {**before.members, **{name: Member(id=name, incarnation=f"i{name}") for name in "cd"}}
+        self.node.configuration = dataclasses.replace(before, members=members, voters=frozenset("acd"))
+        self.node.silent = {"d"}
+        self.rounds(3)
+        self.assertEqual({"a", "b", "c", "d"}, self.node.proposed[0].voters)
 
     def test_unknown_incarnation(self) -> None:
         """A learner with an unknown incarnation is not promoted, since its votes could not be verified (B24)."""
