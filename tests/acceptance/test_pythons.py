@@ -69,6 +69,7 @@ class PythonTestCase(ClientProgramTests):
                 "cryptography",
                 "hypothesis",
                 "opentelemetry-sdk",
+                "pydantic",
                 "ruff",
             )
             (home / "installed").touch()
