@@ -63,13 +63,14 @@ class KeptAnswerTests(MixedClusterTestCase):
     def fill_and_raise_level(self, node: Node, bystander: Bystander) -> None:
         self.assertEqual({self.send(node, number).status for number in range(1500)}, {200})
         self.assertRegex(self.raftkv(node, "doctor"), r"run\s+'raftkv\s+feature-level\s+7'")
-        refused = next((number for number in range(1500, 12_000) if self.send(node, number).status != 200), None)
+        # Only this response is certain to be a refusal, since the measured memory can fall again.
+        responses = ((number, self.send(node, number)) for number in range(1500, 12_000))
+        refused, refusal = next((number, response) for number, response in responses if response.status != 200)
         self.assertIn("session_memory_nearly_full", node.status()["alarms"])
         self.assertGreater(node.status()["machine"]["memory_used_bytes"], 0.58 * UPGRADED_LIMITS["maxMemoryBytes"])
         self.assertEqual(node.request("PUT", "/ns/db/v1/kv/k", b"v").status, 200)
         self.assertEqual(self.send(node, 0, "db").status, 200)
-        assert refused is not None
-        self.assertIn("raftkv feature-level 7", self.send(node, refused).json["error"]["message"])
+        self.assertIn("raftkv feature-level 7", refusal.json["error"]["message"])
         self.assertRegex(self.raftkv(node, "doctor"), r"records\s+1,\s+history\s+\d,.*\s+sessions\s+\d\d,")
         puts = bystander.rounds["large put"]
         self.wait_until(lambda: bystander.rounds["large put"] > puts or bystander.harms, "a large put meanwhile")
