@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import random
 import socket
+from contextlib import closing
 from typing import Any
 
 from raftkv.errors import NoRoom
+from raftkv.persistence.disk import LocalDisk
+from raftkv.snapshot.snapshot_directory import snapshot_name
+from raftkv.snapshot.snapshot_file import SnapshotReader, open_reader
 from tests.acceptance.bystander import Bystander
 from tests.functional.processes import Node, free_port
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
@@ -172,24 +176,31 @@ class ReleasedTests(LargeValuesTestCase):
         self.wait_ready(*nodes, limit_seconds=90)
         self.make_leader(old)
 
-        def checksums() -> set[str]:
+        def content(node: Node) -> tuple[int, int, bytes]:
+            """The checksums differ, since ad3ab6f writes no history id in the head."""
+            taken = self.call(node, "POST", "/v1/snapshots").json
+            name = f"snapshots/{snapshot_name(taken['index'], taken['term'])}"
+            with closing(open_reader(SnapshotReader, LocalDisk(str(node.data_dir)), name)) as reader:
+                return taken["index"], taken["term"], b"".join(reader.chunks())
+
+        def contents() -> set[tuple[int, int, bytes]]:
             self.assert_same_state(nodes)
-            return {self.call(node, "POST", "/v1/snapshots").json["checksum"] for node in nodes}
+            return set(map(content, nodes))
 
         before = self.load(old, 50, 200_000)
-        checksums()
+        contents()
         with Bystander(nodes):
             self.call(old, "DELETE", "/v1/kv?prefix=big/")
-        self.wait_until(lambda: len(checksums()) == 1, "equal snapshots", 120)
+        self.wait_until(lambda: len(contents()) == 1, "equal snapshots", 120)
         for programs in ((None, "0.1.0", "0.1.0"), ("0.1.0", None, None)):
             for node, program in zip(nodes, programs, strict=True):
                 self.restart_with(node, program)
                 self.assert_past(node, before, 50, 200_000)
             self.call(old, "PUT", "/v1/kv/k", b"v")
-            self.wait_until(lambda: len(checksums()) == 1, "equal snapshots", 120)
+            self.wait_until(lambda: len(contents()) == 1, "equal snapshots", 120)
         self.make_leader(new[0])
         self.call(new[0], "POST", "/v1/compact", {"revision": before + 1})
-        checksums()
+        contents()
         self.restart_with(new[1], "0.1.0")
         self.assert_same_state(nodes)
         self.assertEqual([self.deletes_from(node, before + 1) for node in nodes], [50] * 3)
