@@ -177,7 +177,7 @@ class ReleasedTests(LargeValuesTestCase):
         self.make_leader(old)
 
         def content(node: Node) -> tuple[int, int, bytes]:
-            """The checksums differ, since ad3ab6f writes no history id in the head."""
+            """Take a snapshot, and return it without its head, where only this release writes a history id."""
             taken = self.call(node, "POST", "/v1/snapshots").json
             name = f"snapshots/{snapshot_name(taken['index'], taken['term'])}"
             with closing(open_reader(SnapshotReader, LocalDisk(str(node.data_dir)), name)) as reader:
