@@ -97,6 +97,10 @@ class RunTests(SynchronousTestCase):
         """Two of three voters keep their majority although a learner loses its disk just before its promotion."""
         self.assertFalse(run_seed(2701040540).failure)
 
+    def test_empty_node_at_address_of_another(self) -> None:
+        """A node that loses its disk after an exchange of addresses is refused, and joins at a later start."""
+        self.assertFalse(run_seed(2701042027).failure)
+
     def test_renewal_in_long_entry(self) -> None:
         """A token works after its renewal, also before any node has applied the rest of that entry."""
         self.assertFalse(run_seed(2701041180).failure)
