@@ -289,7 +289,10 @@ def with_joined_node(member: Member, configuration: Configuration, *, gone: Coll
 def _refuse_taken_address(wanted: Member, members: Mapping[str, Member]) -> None:
     for other in members.values():
         if other.raft_addr == wanted.raft_addr and other.id != wanted.id:
-            raise Conflict(f"raft_addr: {wanted.raft_addr} is the address of {other.id}")
+            raise Conflict(
+                f"raft_addr: {wanted.raft_addr} is the address of {other.id}; if {other.id} has moved, start it first, "
+                f"or if it has lost its data, run 'raftkv member remove {other.id}'"
+            )
 
 
 def with_incarnation(member: Member, configuration: Configuration) -> Configuration:

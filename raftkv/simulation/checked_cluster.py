@@ -82,7 +82,8 @@ class CheckedCluster(SimulatedCluster):
             return True  # its program does not support the level in use
         if isinstance(error, JoinRefused) and life.process is not None:
             address, members = life.process.identity.raft_addr, self.committed_configuration().members
-            if any(each.raft_addr == address and each.id != name for each in members.values()):
+            owners = (each.id for each in members.values() if each.raft_addr == address and each.id != name)
+            if any(f"is the address of {owner};" in str(error) for owner in owners):
                 return True  # after an exchange of addresses, the cluster does not know the other node's new one yet
         # Before it serves, a node may not have been able to reserve any space.
         if life.replica is not None and allowed.had_enough_space(name, error, capacity_bytes):

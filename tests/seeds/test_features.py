@@ -8,6 +8,8 @@ from itertools import combinations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.errors import Conflict
+from raftkv.membership import member_changes
 from raftkv.persistence.segmented_log import SegmentedLog
 from raftkv.server.requests import keepalive_batching
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
@@ -100,6 +102,15 @@ class RunTests(SynchronousTestCase):
     def test_empty_node_at_address_of_another(self) -> None:
         """A node that loses its disk after an exchange of addresses is refused, and joins at a later start."""
         self.assertFalse(run_seed(2701042027).failure)
+
+    def test_refusal_of_free_address(self) -> None:
+        """A refusal for an address that no other member has is detected."""
+
+        def refuse(wanted, members):
+            raise Conflict(f"raft_addr: {wanted.raft_addr} is the address of n1; start it first")
+
+        self.patch(member_changes, "_refuse_taken_address", refuse)
+        self.assertIn("JoinRefused", run_seed(2701042027).failure)
 
     def test_renewal_in_long_entry(self) -> None:
         """A token works after its renewal, also before any node has applied the rest of that entry."""
