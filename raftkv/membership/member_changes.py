@@ -290,8 +290,9 @@ def _refuse_taken_address(wanted: Member, members: Mapping[str, Member]) -> None
     for other in members.values():
         if other.raft_addr == wanted.raft_addr and other.id != wanted.id:
             raise Conflict(
-                f"raft_addr: {wanted.raft_addr} is the address of {other.id}; if {other.id} has moved, start it first, "
-                f"or if it has lost its data, run 'raftkv member remove {other.id}'"
+                f"raft_addr: {wanted.raft_addr} is the address of {other.id}; use another one. If {other.id} has "
+                "moved, start it at its new address first. If it has lost its data, run "
+                f"'raftkv member remove {other.id}', and try again before you remove any other member"
             )
 
 
