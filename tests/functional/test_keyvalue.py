@@ -186,6 +186,11 @@ class EndpointTests(KeyValueTestCase):
 class WaitTests(KeyValueTestCase):
     """Requests that wait while a node ends."""
 
+    def kill_leader_after_responses(self, follower: Node) -> None:
+        """A wait can be in the queue before its follower has the leader's response; a later write's comes after it."""
+        self.ask(follower, "PUT", "/v1/kv/later", b"x")
+        self.first.kill()
+
     def test_leader_is_killed(self) -> None:
         """Waits on a follower continue when the leader is killed, and those on the leader when they are repeated."""
         body = {"ttl": 60, "wait": 60}
@@ -195,7 +200,7 @@ class WaitTests(KeyValueTestCase):
         self.waiting(self.followers[0], "l", 1)
         on_follower = Waiting(self.followers[0], "/v1/locks/l", body)
         self.waiting(self.followers[0], "l", 2)
-        self.first.kill()
+        self.kill_leader_after_responses(self.followers[0])
         on_leader.join(10)
         self.assertIsNotNone(on_leader.error)
         self.leader(self.followers)
@@ -217,7 +222,7 @@ class WaitTests(KeyValueTestCase):
         token = self.ask(self.followers[0], "POST", "/v1/locks/l", {"lease": lease})["token"]
         waits = Waiting(self.followers[1], "/v1/locks/l", {"ttl": 60, "wait": 60})
         self.waiting(self.followers[0], "l", 1)
-        self.first.kill()
+        self.kill_leader_after_responses(self.followers[1])
         answer = waits.answer().json
         self.assertGreaterEqual(time.monotonic() - began, 10)
         self.assertGreater(answer["token"], token)
