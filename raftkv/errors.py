@@ -42,7 +42,7 @@ class RaftKVError(Exception):
     :ivar fields: the constructor's arguments in order, which are attributes too, with their types. Without any, the
         constructor takes the message.
     :ivar json_fields: the integers among them that the HTTP API returns beside ``error``.
-    :ivar outcome: whether the failed write may have taken effect; a read is always ``not_applied``.
+    :ivar outcome: whether the failed write may have taken effect, or still may; a read is always ``not_applied``.
     :ivar retry_after_seconds: how long to wait before a retry; ``None`` if a retry does not help or need not wait.
     """
 
@@ -516,7 +516,7 @@ class RequestTimeout(RaftKVError):
 
 
 class WriteTimeout(RequestTimeout, OutcomeUnknown):
-    """No response to a write arrived in time, and it may have taken effect."""
+    """No response to a write arrived in time. It may have taken effect, or still may."""
 
 
 class OverloadTimeout(RequestTimeout, Overloaded):

@@ -122,5 +122,5 @@ def _sentence(error: RaftKVError) -> str:
     else:
         message = str(error)
     if isinstance(error, OutcomeUnknown) and "may have" not in message:
-        message += ". The change may have been applied nevertheless; check before you repeat it"
+        message += ". The change may have been applied, or may still be, so a repeat can apply it twice"
     return message

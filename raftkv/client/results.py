@@ -110,7 +110,7 @@ class UnexpectedAnswer(RaftKVError):
 
 
 class UnexpectedWriteAnswer(UnexpectedAnswer, OutcomeUnknown):
-    """The response to a write is not one of raftkv's API, and the write may have taken effect."""
+    """The response to a write is not one of raftkv's API, and the write may have taken effect, or still may."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,7 +33,7 @@ export const Message = ({ kind = "error", children }) =>
 export const Failure = ({ error }) =>
   error &&
   html`<${Message}>
-    ${error.message} ${error.isUnknown && "The change may have been applied: look at the current state before you repeat it."}
+    ${error.message} ${error.isUnknown && "The change may have been applied, or may still be, so a repeat can apply it twice."}
   </${Message}>`;
 
 export const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
