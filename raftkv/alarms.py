@@ -186,8 +186,8 @@ ALARMS: Final = (
     Alarm(
         name="archive_failed",
         meaning="the archive cannot be written, or is that of an earlier cluster with the same id",
-        advice="check that raft.archiveDir is mounted, writable and not full; if the cluster was founded or restored "
-        "again, move the old folders out of raft.archiveDir",
+        advice="check that raft.archiveDir is mounted, writable and not full; if the cluster was bootstrapped or "
+        "restored again, move the old folders out of raft.archiveDir",
         page="backup.md#point-in-time-recovery",
     ),
     Alarm(

@@ -180,7 +180,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="auth_initial",
         kind=Text("the path of a file"),
         derived="none: no authentication",
-        doc="YAML file of the accounts of a new cluster, which then requires authentication. Set it on all founders.",
+        doc="YAML file of the accounts of a new cluster, which then requires authentication. Set it on all nodes that "
+        "bootstrap it.",
     ),
     # -- discovery: where the other nodes are
     Setting(
@@ -195,7 +196,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="discovery_expect",
         kind=Integer(1, 15),
         derived="none: the node only joins",
-        doc="Number of nodes that found the cluster, instead of `raft.peers`.",
+        doc="Number of nodes that bootstrap the cluster, instead of `raft.peers`.",
     ),
     Setting(
         key="discovery.replaceMembers",

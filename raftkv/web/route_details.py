@@ -104,8 +104,8 @@ two minutes with the alarm `join_incomplete`. After joining with discovery, it a
 and fewer than twice its `discovery.voters` vote.
 """,
     "GET /v1/status": """\
-`role` is `leader`, `follower` or `candidate` for a voter; otherwise `learner`, `joining` (waits to found a cluster or
-to be admitted), `repairing` (fetches entries for its damaged log) or `removed`. `unreachable` lists the connections
+`role` is `leader`, `follower` or `candidate` for a voter; otherwise `learner`, `joining` (waits to bootstrap a cluster
+or to be admitted), `repairing` (fetches entries for its damaged log) or `removed`. `unreachable` lists the connections
 that the node cannot open. `machine` has its wall clock, the recent time of a log write, its open files and its disk.
 `discovery_voters` is its setting `discovery.voters`, if that applies.
 """,
