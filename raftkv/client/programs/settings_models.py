@@ -1,11 +1,12 @@
 """Makes an instance of the user's class of settings from stored values. pydantic is used, but never imported.
 
-The result depends only on the values, so workers with the same values have equal settings.
+Workers with the same values have equal settings, unless the class has other sources, such as the environment.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -17,6 +18,7 @@ import orjson
 T = TypeVar("T")
 
 _SCALARS: Final = (bool, int, float, str, NoneType)
+_ONE_LINE: Final = re.compile(r"([^\r\n]+)(?:\r\n|\r|\n)")
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "on", "yes", "1"), b"true"),
     **dict.fromkeys(("false", "off", "no", "0"), b"false"),
@@ -32,7 +34,7 @@ class SettingsModel(Generic[T]):
 
     :ivar keys: those of its fields, without the prefix.
     :ivar build: returns an instance, given the values of some keys. It raises whatever a validator raises.
-    :raises TypeError: it is neither, or has a field that is not supported.
+    :raises TypeError: it is neither, has a field that is not supported, or cannot be built without stored values.
     """
 
     def __init__(self, model: type[T]) -> None:
@@ -42,6 +44,10 @@ class SettingsModel(Generic[T]):
             required = [name for name, field in fields.items() if field.is_required()]
             self.keys = {key for name, field in fields.items() for key in _pydantic_keys(model, name, field)}
             self.build = partial(_build_pydantic, model)
+            if hasattr(model, "settings_customise_sources"):  # a BaseSettings, which also reads the environment
+                required = []
+                if problem := _environment_problem(model):
+                    raise TypeError(problem)
         elif isinstance(model, type) and dataclasses.is_dataclass(model):
             given = [field for field in dataclasses.fields(model) if field.init]
             required = [each.name for each in given if each.default is each.default_factory is dataclasses.MISSING]
@@ -50,8 +56,8 @@ class SettingsModel(Generic[T]):
             self.build = partial(_build_dataclass, model, hints)
             if other := [field.name for field in given if not _is_supported(hints[field.name])]:
                 raise TypeError(
-                    f"{model.__name__}.{other[0]}: found {hints[other[0]]}, expected JSON's types, Literal or a union "
-                    "of them; for other types, use a model of pydantic"
+                    f"{model.__name__}.{other[0]}: found {hints[other[0]]}, expected JSON's types, tuple[X, ...], "
+                    "Literal or a union of them; for other types, use a model of pydantic"
                 )
         else:
             raise TypeError(f"model: found {model!r}, expected a dataclass or a model of pydantic 2, as a class")
@@ -62,15 +68,17 @@ class SettingsModel(Generic[T]):
 def _meanings(key: str, value: bytes) -> list[bytes]:
     """Return what a value can mean, each as JSON: itself, its text, and a boolean."""
     try:
-        text = value.decode()
+        text = value.decode("utf-8-sig")  # editors on Windows can add a byte order mark
     except UnicodeDecodeError:
         raise InvalidValue(f"{key}: the value is not UTF-8") from None
+    if line := _ONE_LINE.fullmatch(text):  # from echo or a file
+        text = line[1]
     meanings = []
     with suppress(orjson.JSONDecodeError):
-        if isinstance(parsed := orjson.loads(value), str):
+        if isinstance(parsed := orjson.loads(text), str):
             text = parsed  # and never the text with its quotes, which could pass a validator that this one fails
         else:
-            meanings.append(value)
+            meanings.append(text.encode())
     meanings.append(orjson.dumps(text))
     if boolean := _BOOLEANS.get(text.strip().lower()):
         meanings.append(boolean)
@@ -96,6 +104,8 @@ def _is_supported(hint: Any) -> bool:
     kind, parts = get_origin(hint) or hint, get_args(hint)
     if kind is Literal:
         return all(type(part) in _SCALARS for part in parts)
+    if kind is tuple:
+        return not parts or (parts[1:] == (...,) and _is_supported(parts[0]))
     if kind is dict and parts and (len(parts) != 2 or parts[0] is not str):
         return False
     return kind in (*_SCALARS, None, Any, list, dict, Union, UnionType) and all(map(_is_supported, parts))
@@ -110,6 +120,9 @@ def _fits(value: Any, hint: Any) -> list[Any]:
         return [part for part in parts if type(part) is type(value) and part == value]
     if kind is float and type(value) is int:
         return [float(value)]
+    if kind is tuple and type(value) is list:
+        value = tuple(value)
+        parts = parts[:1]
     if kind is not Any and type(value) is not kind:
         return []
     if not parts:
@@ -117,7 +130,7 @@ def _fits(value: Any, hint: Any) -> list[Any]:
     items = [each for item in (value.values() if kind is dict else value) for each in _fits(item, parts[-1])]
     if len(items) < len(value):
         return []
-    return [dict(zip(value, items, strict=True)) if kind is dict else items]
+    return [dict(zip(value, items, strict=True)) if kind is dict else kind(items)]
 
 
 # -- pydantic ----------------------------------------------------------------------------------------------------------
@@ -131,6 +144,21 @@ def _pydantic_keys(model: Any, name: str, field: Any) -> Iterator[str]:
         yield name
     for choice in getattr(alias, "choices", [] if alias is None else [alias]):
         yield choice if isinstance(choice, str) else choice.path[0]
+
+
+def _environment_problem(model: Any) -> str | None:
+    """Return why a ``BaseSettings`` cannot be built, if so. pydantic's own error quotes values, such as passwords."""
+    try:
+        model.model_validate_json(b"{}")
+    except ValueError as error:
+        if not hasattr(error, "errors"):
+            raise
+        problem = min(error.errors(), key=lambda each: each["type"] != "missing")
+        path = [model.__name__, *map(str, problem["loc"])]
+        if problem["type"] == "missing":
+            return f"{'.'.join(path)}: needs a value in the environment or a default, for a start during an outage"
+        return f"{'.'.join(path[:2])}: invalid in this environment ({problem['type']}); call {path[0]}() for details"
+    return None
 
 
 def _build_pydantic(model: Any, values: Mapping[str, bytes]) -> Any:

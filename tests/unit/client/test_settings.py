@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import json
+import os
+import secrets
 import sys
+import traceback
 from collections.abc import Mapping
 from dataclasses import InitVar, dataclass, field, make_dataclass
 from datetime import date
 from decimal import Decimal
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Literal, Optional
+from unittest import mock
 
 import pydantic
 from hypothesis import given
 from hypothesis import strategies as st
+from pydantic_settings import BaseSettings
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
@@ -96,6 +102,13 @@ class LifeTests(SettingsTestCase):
         self.assertEqual(settings.current, Plain(dark=True))
         self.write(settings, size="5O", dark="off")
         self.assertEqual((settings.current, set(settings.ignored)), (Plain(dark=True), {"size", "dark"}))
+
+    def test_value_from_a_file(self) -> None:
+        """The field gets the text alone, and the store keeps all bytes."""
+        settings = self.start()
+        self.write(settings, user="\ufeffann\r\n", password="x\n")
+        self.assertEqual(settings.current, Plain(user="ann", password="x"))
+        self.assertEqual(self.run_call(lambda: self.client.get("s/user")), "\ufeffann\r\n")
 
     def test_read(self) -> None:
         """A read sends no request, and returns the same object until a value changes."""
@@ -244,8 +257,31 @@ class MeaningTests(SynchronousTestCase):
 
     def test_text(self) -> None:
         """Quotes are optional, and what looks like another type stays text."""
-        texts = ("hello", "1.10", "true", "null", "", " a\n", '"', '1, "y": 2', "ü", "NaN", r'"\ud800"')
+        texts = ("hello", "1.10", "true", "null", "", " a ", '"', '1, "y": 2', "ü", "NaN", r'"\ud800"')
         self.check(str, {'"hello"': "hello", '"1"': "1", b"\xff": INVALID, **{text: text for text in texts}})
+
+    def test_line_end(self) -> None:
+        """A single line means its text without the line end."""
+        self.check(str, {"a\n": "a", "a\r\n": "a", "a\r": "a", " a \n": " a ", "1.10\n": "1.10"})
+        self.check(Literal["a"], {"a\n": "a"})
+
+    def test_intended_line_ends(self) -> None:
+        """Several lines, a lone line end and a quoted one stay."""
+        self.check(str, {text: text for text in ("a\nb\n", "a\r\nb\r\n", "a\n\n", "\na", "\n", "\r\n", "a\f")})
+        self.check(str, {'"a\\n"': "a\n", '"a\\n"\n': "a\n"})
+
+    def test_byte_order_mark(self) -> None:
+        """A leading byte order mark is ignored for each type, and any other one stays."""
+        self.check(str, {"\ufeffa\nb\n": "a\nb\n", '\ufeff"a"': "a", "a\ufeff": "a\ufeff", '"\ufeffa"': "\ufeffa"})
+        self.check(bool, {"\ufeffon\r\n": True})
+        self.check(list[int], {"\ufeff[\r\n1\r\n]\r\n": [1]})
+
+    def test_tuples(self) -> None:
+        """A tuple of any length is stored as a list."""
+        self.check(tuple[float, ...], {"[1, 2.5]": (1.0, 2.5), "[]": (), '[1, "a"]': INVALID})
+        self.check(tuple[str, ...] | None, {'["a"]': ("a",), "null": None, "ab": INVALID, '{"a": 1}': INVALID})
+        self.check(dict[str, tuple[tuple[int, ...], ...]], {'{"a": [[1], []]}': {"a": ((1,), ())}})
+        self.check(tuple, {'[1, "a"]': (1, "a")})
 
     def test_booleans(self) -> None:
         """Four pairs of words are booleans, in any case."""
@@ -345,7 +381,8 @@ class ClassTests(SettingsTestCase):
 
     def test_other_types(self) -> None:
         """A dataclass with a type that JSON lacks gets the advice to use pydantic."""
-        for hint in (date, set[str], tuple[int, ...], dict[int, str], list[date], date | None, Plain, Literal[b""]):
+        tuples = tuple[int], tuple[int, str], tuple[date, ...]
+        for hint in (date, set[str], *tuples, dict[int, str], list[date], date | None, Plain, Literal[b""]):
             self.assertRegex(self.refusal(make_dataclass("S", [("x", hint, None)])), r"^S\.x: .* pydantic$")
 
     def test_no_class(self) -> None:
@@ -357,6 +394,82 @@ class ClassTests(SettingsTestCase):
         """A factory is a default, and a field that the constructor does not take is no key."""
         model = make_dataclass("S", [("x", list, field(default_factory=list)), ("y", date, field(init=False))])
         self.assertEqual(SettingsModel(model).keys, {"x"})
+
+
+class Shop(BaseSettings, env_prefix="SHOP_"):
+    password: str
+    host: str
+    size: int = 20
+    ports: tuple[int, ...] = ()
+    salt: str = pydantic.Field(default_factory=secrets.token_hex)
+
+    @pydantic.field_validator("host")
+    @classmethod
+    def checked(cls, host: str) -> str:
+        if "@" in host:
+            raise ValueError(f"{host} is no host")
+        return host
+
+
+class EnvironmentTests(SettingsTestCase):
+    """A ``BaseSettings`` whose required fields come from the environment."""
+
+    driver_class = BlockingDriver
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.enterContext(mock.patch.dict(os.environ, SHOP_PASSWORD="hunter2", SHOP_HOST="db"))
+
+    def refusal(self) -> str:
+        """Return the error's text, after checking that nothing attached to it has the password."""
+        error = self.assertRaises(TypeError, self.client.settings, "s/", Shop)
+        self.assertNotIn("hunter2", "".join(traceback.format_exception(error)))
+        self.assertIsNone(error.__context__)
+        return str(error)
+
+    def test_stored_value(self) -> None:
+        """A stored value overrides the environment until it is deleted."""
+        with self.client.settings("s/", Shop, start_within=60) as settings:
+            self.assertEqual(settings.current.host, "db")
+            self.write(settings, host="1.10")
+            self.assertEqual(settings.current.host, "1.10")
+            self.write(settings, host=None)
+            self.assertEqual(settings.current.host, "db")
+
+    def test_missing_variable(self) -> None:
+        """The error names the field without a value, and not the first required one."""
+        del os.environ["SHOP_HOST"]
+        self.assertRegex(self.refusal(), r"^Shop\.host: needs a value in the environment or a default")
+
+    def test_invalid_variable(self) -> None:
+        """The error names the invalid field, without the validator's text."""
+        os.environ["SHOP_HOST"] = "ann:hunter2@db"
+        self.assertEqual(
+            self.refusal(), "Shop.host: invalid in this environment (value_error); call Shop() for details"
+        )
+
+    def test_malformed_variable(self) -> None:
+        """A variable that pydantic-settings cannot parse is not quoted either."""
+        os.environ["SHOP_PORTS"] = "hunter2"
+        self.assertIn("call Shop() for details", self.refusal())
+
+    def test_built_again(self) -> None:
+        """Each change calls the factories and reads the file again. An unknown name there blocks the change."""
+        path = Path(self.mktemp()).resolve()
+
+        class WithFile(Shop, env_file=path):
+            pass
+
+        with self.client.settings("s/", WithFile, start_within=60) as settings:
+            first = settings.current
+            path.write_text("SHOP_SIZE=30\n")
+            self.write(settings, host="a")
+            self.assertEqual(settings.current.size, 30)
+            self.assertNotEqual(settings.current.salt, first.salt)
+            path.write_text("SHOP_OTHER=1\n")
+            self.write(settings, host="b")
+            self.assertEqual(settings.current.host, "a")
+            self.assertIn("shop_other", settings.ignored["host"])
 
 
 class Worker:
