@@ -372,10 +372,10 @@ class ElectionHandle(Handle[ElectionProgram]):
         return CandidateProgram(self._engine, lambda: self._leading(work, campaign, verb))
 
     def _periodic(
-        self, period: float | timedelta, job: Callable[[Any], object], at: time | None
+        self, period: float | timedelta, job: Callable[[Any], object], at: time | None, *, has_thread: bool = False
     ) -> Callable[[LeadershipHandle], Awaitable[None]]:
         """Return the coroutine function that ``every`` runs in each term."""
-        program = PeriodicProgram(self._engine, self._program.name, Schedule(period, at), job)
+        program = PeriodicProgram(self._engine, self._program.name, Schedule(period, at), job, has_thread=has_thread)
         return lambda leadership: program.serve(leadership, leadership._program)
 
     def _leading(

@@ -163,6 +163,16 @@ class Reporter:
         """Report a periodic job whose key prevents its runs. The caller does so once for each value."""
         self._write("{what} does not run while {reason}", is_warning=True, what=what, reason=reason)
 
+    def overran(self, what: str, seconds: float) -> None:
+        """Report a long run of a periodic job. The caller limits the rate, so that one job does not hide another."""
+        message = "{what} has run for {duration_seconds:.1f} s, which exceeds its period"
+        self._write(message, is_warning=True, what=what, duration_seconds=seconds)
+
+    def runs_behind(self, what: str, prefix: str) -> None:
+        """Report a periodic job that has waited in vain for settings."""
+        message = "{what} runs although the settings of {key} are not current"
+        self._write(message, is_warning=True, what=what, key=repr(prefix))
+
     def ignored(self, key: str, reason: str) -> None:
         """Report a setting that does not apply. The caller does so once for each value."""
         self._write("the setting {key} is ignored: {reason}", is_warning=True, key=repr(key), reason=reason)

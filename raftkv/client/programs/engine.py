@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeVar
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from raftkv.client.answers import Answer
 from raftkv.client.call_hook import ATTEMPTS, OnCall
@@ -62,6 +62,7 @@ class Engine:
     :param write: writes the lines of the log. It can be pickled.
     :ivar reporter: counts and logs retries and the like.
     :ivar closing: set when the client is closed. Everything that was spawned ends then.
+    :ivar settings: each ``SettingsProgram`` that was ever started, also before a fork.
     """
 
     def __init__(
@@ -77,6 +78,7 @@ class Engine:
         if not isinstance(max_running, int) or max_running < 1:
             raise ValueError(f"max_connections: found {max_running!r}, expected at least 1")
         self.closing = Flag()
+        self.settings: WeakSet[Any] = WeakSet()
         self._make_core = make_core
         self._make_runtime = make_runtime
         self._max_running = max_running

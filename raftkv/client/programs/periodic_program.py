@@ -12,6 +12,7 @@ import inspect
 import json
 import math
 import socket
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,6 +25,7 @@ from raftkv.client import operations
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.lead_program import exit_in
 from raftkv.client.programs.lock_program import LockProgram
+from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.requests import Put, Transaction
 from raftkv.client.runtime import Stopped, Task
 from raftkv.client.validation import LATEST, checked_fence, seconds_number
@@ -32,6 +34,9 @@ from raftkv.errors import BadRequest, RaftKVError
 _DAY: Final = timedelta(days=1)
 _READ_EVERY_SECONDS: Final = 60.0  # so that the leader notices an operator's write, and a step of the clock
 _MIN_PAUSE_SECONDS: Final = 0.001  # rounding can put the end of a period into that period
+_WARN_EVERY_SECONDS: Final = 60.0
+_SETTINGS_SECONDS: Final = 10.0  # how long the first run of a term waits for the client's settings
+_SETTINGS_POLL_SECONDS: Final = 0.05
 
 
 class Period(NamedTuple):
@@ -50,7 +55,7 @@ class Schedule:
 
     def __init__(self, period: float | timedelta, at: time_of_day | None) -> None:
         seconds = period.total_seconds() if isinstance(period, timedelta) else period
-        self._seconds = seconds_number("period", seconds, at_least=1)
+        self.seconds = seconds_number("period", seconds, at_least=1)
         if at is not None and not isinstance(at, time_of_day):
             raise BadRequest(f"at: found {at!r}, expected a datetime.time")
         if at is not None and seconds != _DAY.total_seconds():
@@ -60,17 +65,19 @@ class Schedule:
     def period_at(self, now: float) -> Period:
         """Return the period that contains a Unix time."""
         if (at := self._at) is None:
-            start = now // self._seconds * self._seconds
-            return Period(start, start + self._seconds, start)
+            start = now // self.seconds * self.seconds
+            return Period(start, start + self.seconds, start)
 
-        def start_on(day: date) -> float:
-            return datetime.combine(day, at).timestamp()
+        def start_on(day: date, clock: time_of_day = at) -> float:
+            if localize := getattr(at.tzinfo, "localize", None):  # combine() takes the oldest offset of a zone of pytz
+                return float(localize(datetime.combine(day, clock, None)).timestamp())
+            return datetime.combine(day, clock, at.tzinfo).timestamp()
 
         day = datetime.fromtimestamp(now, at.tzinfo).date()
         while start_on(day) > now:
             day -= _DAY
         # Any run of that day counts, since `at` may have changed. But summer time can move the previous one into it.
-        midnight = datetime.combine(day, time_of_day(), at.tzinfo).timestamp()
+        midnight = start_on(day, time_of_day())
         return Period(start_on(day), start_on(day + _DAY), max(midnight, start_on(day - _DAY) + 1))
 
 
@@ -78,24 +85,31 @@ class PeriodicProgram:
     """A job with its schedule.
 
     :param name: of the election.
+    :param has_thread: whether the job runs in a thread of its own, as with the blocking client.
     :raises TypeError: a call with the leadership would not run ``job``.
     """
 
-    def __init__(self, engine: Engine, name: bytes, schedule: Schedule, job: Callable[[Any], object]) -> None:
+    def __init__(
+        self, engine: Engine, name: bytes, schedule: Schedule, job: Callable[[Any], object], *, has_thread: bool
+    ) -> None:
         _check_job(job)
         self._engine = engine
         self._key = name
         self._last_run_key = name + b".last-run"
         self._schedule = schedule
         self._job = job
+        self._has_thread = has_thread
         self._what = f"the job of the election {name.decode()!r}"
         self._reported: bytes | None = None  # the unusable value of the key that was logged
+        self._quiet_until = -math.inf  # no warning of a long run before this time of the runtime
+        self._has_close_failed = False
 
     async def serve(self, leadership: object, lock: LockProgram) -> None:
         """Run the job whenever it is due, until the term ends.
 
         :param leadership: the job's argument, which stands for ``lock``.
         """
+        is_first_run = True
         while True:
             try:
                 record = await self._engine.call(operations.get_record(self._key, LATEST), stop=lock.stopping)
@@ -108,9 +122,26 @@ class PeriodicProgram:
             if record is None:
                 await self._write(lock, Put(self._key, str(period.start)))
             elif self._last_start(record.value, now) < period.done_from:
-                await self._run(leadership, lock, period)
+                behind = [each for each in self._engine.settings if each.is_behind] if is_first_run else []
+                is_first_run = False
+                if not behind:
+                    await self._run(leadership, lock, period)
+                elif await self._wait_for_settings(behind, lock):
+                    continue  # another period may have begun
             if await lock.wait_for_stop(min(max(period.end - time.time(), _MIN_PAUSE_SECONDS), _READ_EVERY_SECONDS)):
                 return
+
+    async def _wait_for_settings(self, behind: list[SettingsProgram[Any]], lock: LockProgram) -> bool:
+        """Wait until the settings are current, or warn after a time. Return whether the term continues."""
+        deadline = self._engine.runtime.now() + _SETTINGS_SECONDS
+        for settings in behind:
+            self._engine.spawn(settings.resume_after_fork())
+        while (behind := [each for each in behind if each.is_behind]) and self._engine.runtime.now() < deadline:
+            if await lock.wait_for_stop(_SETTINGS_POLL_SECONDS):
+                return False
+        for settings in behind:
+            self._engine.reporter.runs_behind(self._what, settings.prefix)
+        return True
 
     def _last_start(self, value: bytes, now: float) -> float:
         """Return the time in the key. If it is in the future or no number, log that once, and return infinity."""
@@ -154,14 +185,24 @@ class PeriodicProgram:
         The job is a task of its own, since it can turn a cancellation into any error or result.
         """
         runtime = self._engine.runtime
-        task: Task[object] = runtime.start_work(partial(self._job, leadership))
+        began = runtime.now()
+        job = self._job_in_thread if self._has_thread else self._job
+        task: Task[object] = runtime.start_work(partial(job, leadership))
         cancellation: BaseException | None = None
-        while not task.ended.is_set:
+        warn_at = max(began + self._schedule.seconds, self._quiet_until)
+        while True:
+            if (now := runtime.now()) >= warn_at:  # also after the end, since a job can block its event loop
+                self._engine.reporter.overran(self._what, now - began)
+                self._quiet_until = now + _WARN_EVERY_SECONDS
+                warn_at = max(now + self._schedule.seconds, self._quiet_until)
+            if task.ended.is_set:
+                break
             try:
-                await runtime.wait(task.ended, math.inf)
+                await runtime.wait(task.ended, warn_at - now)
             except runtime.cancellation as caught:
                 cancellation = caught
-            task.cancel()  # which does nothing after its end
+                warn_at = math.inf  # a stop has its own warning, and must leave no timer
+                task.cancel()
         error = task.error
         if cancellation is not None and (task.is_cancelled or error is not None):
             raise (error.__context__ if isinstance(error, Stopped) else error) or cancellation
@@ -170,6 +211,20 @@ class PeriodicProgram:
         if any(inspect.isgenerator(each) or inspect.isasyncgen(each) for each in task.results):
             return TypeError("the job has returned a generator, whose code does not run")
         return error
+
+    def _job_in_thread(self, leadership: object) -> object:
+        """Call the job, and close Django's connections of this thread: Django renews them only around requests."""
+        try:
+            return self._job(leadership)
+        finally:
+            try:
+                connections = getattr(sys.modules.get("django.db"), "connections", None)
+                if connections is not None and sys.modules["django.conf"].settings.configured:
+                    connections.close_all()
+            except Exception as error:
+                if not self._has_close_failed:
+                    self._engine.reporter.callback_failed(f"closing Django's connections after {self._what}", error)
+                self._has_close_failed = True
 
     async def _write(self, lock: LockProgram, *puts: Put, timeout_seconds: float | None = None) -> None:
         request = operations.transaction(Transaction(success=puts), checked_fence(lock.fence))

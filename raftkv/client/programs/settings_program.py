@@ -18,7 +18,7 @@ from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.results import Record
-from raftkv.errors import Conflict
+from raftkv.errors import Conflict, RaftKVError
 
 T = TypeVar("T")
 
@@ -75,7 +75,22 @@ class SettingsProgram(CacheProgram, Generic[T]):
     async def start(self) -> None:
         """Read the settings, and keep them current from then on."""
         self._warned = set()  # each worker logs what it ignores, also if its parent has done so
+        self._engine.settings.add(self)
         await super().start()
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether they are started but not current. After a fork, they count as started if a read would start them."""
+        if self._process is not this_process() or self._stop.is_set:
+            return self._is_inherited and self.run_blocking is not None
+        return self._copy is None or not self.is_current
+
+    async def resume_after_fork(self) -> None:
+        """Start inherited settings as a read would, but log a failure."""
+        try:
+            await self._start_if_inherited()
+        except RaftKVError as error:
+            self._engine.reporter.failed(self._engine.runtime.now(), self._what, error)
 
     def _before_copy(self, records: Mapping[str, Record]) -> None:
         known = self._state.writes

@@ -304,12 +304,12 @@ class Election(ElectionHandle):
 
         :param period: in seconds, at least 1. Periods count from 1970 in UTC.
         :param job: called with the leadership, in a thread of its own. A stop waits for it, and the run counts unless
-            the job resigns.
+            the job resigns. Django's database connections of that thread are closed after each run.
         :param at: the time of day, for a period of one day; in UTC unless it has a ``tzinfo``.
         """
         if inspect.iscoroutinefunction(job):
             raise TypeError(f"job: {job!r} is async; write 'def', or use the client for asyncio or Twisted")
-        engine, serve = self._engine, self._periodic(period, job, at)
+        engine, serve = self._engine, self._periodic(period, job, at, has_thread=True)
         program = self._run(lambda leadership: run(engine, partial(serve, leadership)), None, "every")
         return Candidate(engine, program, "every")
 

@@ -4,24 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import runpy
+import signal
 import socket
 import sys
 import threading
 import time as real_time
+import warnings
+from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 from functools import partial, wraps
+from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 from zoneinfo import ZoneInfo
 
+import pytz
 from twisted.internet import defer
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
+from raftkv.client import handles
 from raftkv.client.programs import periodic_program
 from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.periodic_program import Schedule
@@ -36,6 +43,12 @@ MINUTE, HOUR, DAY = 60, 3600, 86_400
 MIDNIGHT = datetime(2030, 3, 29, tzinfo=UTC).timestamp()  # two days before Europe's summer time
 BERLIN = ZoneInfo("Europe/Berlin")
 READ, WRITE = "GET /v1/kv/report", "POST /v1/txn"
+RANGE = "GET /v1/kv"
+
+
+@dataclass
+class Settings:
+    paused: bool = False
 
 
 class EveryTestCase(LoggedTestCase):
@@ -99,6 +112,9 @@ class EveryTestCase(LoggedTestCase):
 
     def last_run(self) -> dict[str, Any]:
         return json.loads(self.stored("report.last-run"))
+
+    def set_limit(self, name: str, seconds: float) -> None:
+        self.enterContext(mock.patch.dict(vars(periodic_program), {name: seconds}))
 
     def depose(self) -> None:
         self.cluster.apply(commands.unlock(b"elections/report"))
@@ -302,7 +318,240 @@ class RunTests(EveryTestCase):
             self.assertIn("at: ", str(self.assertRaises(errors.BadRequest, self.election.every, period, print, at=at)))
 
 
-in_all_flavours(globals(), RunTests)
+class LongRunTests(EveryTestCase):
+    """The warning of a run that outlasts its period. Each wait of a run advances its clock instead of sleeping.
+
+    :ivar until: the time at which that clock stops.
+    """
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.elapsed = self.until = 0.0
+        test = self
+
+        class Proxy:
+            """The engine of a periodic job, and its runtime."""
+
+            def __init__(self, real: Any) -> None:
+                self.real = real
+
+            def __getattr__(self, name: str) -> Any:
+                return Proxy(self.real.runtime) if name == "runtime" else getattr(self.real, name)
+
+            def now(self) -> float:
+                return test.elapsed
+
+            async def wait(self, flag: Any, seconds: float) -> bool:
+                if test.elapsed + seconds > test.until:
+                    return await self.real.wait(flag, float("inf"))
+                test.elapsed += seconds
+                return False
+
+        make = periodic_program.PeriodicProgram
+        self.patch(handles, "PeriodicProgram", lambda engine, *more, **options: make(Proxy(engine), *more, **options))
+
+    def assert_warned(self, *durations: float, name: str = "report") -> None:
+        line = "the job of the election {!r} has run for {:.1f} s, which exceeds its period"
+        self.assertEqual(self.warnings, [line.format(name, each) for each in durations])
+
+    def hang(self, period: float, seconds: float, name: str = "report") -> None:
+        """Let a run last for some time, and wait until it has succeeded."""
+        self.until = self.elapsed + seconds
+        self.is_released = False
+        self.runs.clear()
+        self.store(name, "0")
+        self.start(candidate=self.client.election(name).every(period, self.job(self.hold)))
+        self.wait_for_runs(1)
+        self.run_call(lambda: self.client.get(name))  # served after the run has begun its real wait
+        self.is_released = True
+        self.cluster.wait_for(lambda: self.stored(name) != "0")
+        self.assertEqual(json.loads(self.stored(f"{name}.last-run"))["state"], "succeeded")
+        self.assertEqual(self.runs, [0])
+
+    def test_each_period(self) -> None:
+        """A run is logged after each of its periods, and is not cancelled."""
+        self.hang(HOUR, 3.5 * HOUR)
+        self.assert_warned(HOUR, 2 * HOUR, 3 * HOUR)
+
+    def test_short_period(self) -> None:
+        """The warning is repeated at most once a minute."""
+        self.hang(2, 150)
+        self.assert_warned(2, 62, 122)
+
+    def test_within_the_period(self) -> None:
+        """A run that ends within its period is not logged."""
+        self.hang(HOUR, HOUR - 1)
+        self.assert_warned()
+
+    def test_two_jobs(self) -> None:
+        """The warning of one job does not suppress that of another."""
+        self.hang(2, 3)
+        self.warnings.clear()
+        self.hang(2, 3, "mail")
+        self.assert_warned(2, name="mail")
+
+    def test_slow_runs(self) -> None:
+        """Runs that never yield are logged at their end, and share the limit of one warning a minute."""
+
+        async def block(_: object) -> None:
+            self.elapsed += 25
+            self.now += 25 * (len(self.runs) < 5)
+
+        self.start(candidate=self.election.every(2, self.job(block)))
+        self.wait_for_runs(5)
+        self.settle()
+        self.assert_warned(25, 25)
+
+
+class SettingsTestCase(EveryTestCase):
+    """A due job, and settings that the cluster does not serve yet.
+
+    :ivar seen: the setting in each run of :meth:`look`.
+    """
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.set_limit("_SETTINGS_SECONDS", DAY)
+        self.store("settings/paused", "true")
+        self.refuse(RANGE, errors.NoLeader())
+        self.settings = self.client.settings("settings/", Settings, start_within=0)
+        self.run_call(self.settings.start)
+        self.seen: list[bool] = []
+
+    async def look(self, leadership: object) -> None:
+        self.seen.append(self.settings.current.paused)
+
+    def start_waiting(self, job: Any = None) -> Any:
+        """Start a candidate, and give it time for a run."""
+        candidate = self.start(job)
+        self.cluster.wait_for(lambda: self.count(READ) >= 1)
+        real_time.sleep(0.1)
+        return candidate
+
+
+class SettingsTests(SettingsTestCase):
+    """The wait of a term's first run."""
+
+    def test_stored_value(self) -> None:
+        """The run gets the stored value, and counts for the period in which its wait ends."""
+        self.start_waiting(self.job(self.look))
+        self.now = HOUR
+        self.cluster.before.clear()
+        self.settle()
+        self.assertEqual(self.seen, [True])
+        self.assertNotIn("although", str(self.warnings))
+
+    def test_limit(self) -> None:
+        """After the limit, the job runs with a warning. The term's next run does not wait."""
+        self.set_limit("_SETTINGS_SECONDS", 0.1)
+        self.start(self.job(self.look))
+        self.wait_for_runs(1)
+        self.now = HOUR
+        self.cluster.wait_for(lambda: self.seen == [False, False])
+        line = "the job of the election 'report' runs although the settings of 'settings/' are not current"
+        self.assertEqual(self.warnings.count(line), 1)
+
+    def test_stop(self) -> None:
+        """A stop ends the wait, and leaves the run to the next leader."""
+        self.run_call(self.start_waiting().stop)
+        self.assertEqual(self.runs, [])
+        self.assertIsNone(self.stored("report.last-run"))
+
+    def test_closed_meanwhile(self) -> None:
+        """Closing the settings ends the wait."""
+        self.start_waiting()
+        self.assertEqual(self.runs, [])
+        self.run_call(self.settings.close)
+        self.wait_for_runs(1)
+
+    def test_no_delay(self) -> None:
+        """A run waits neither for current, closed or unstarted settings, nor for a cache or another client."""
+        self.run_call(self.settings.close)
+        self.cluster.before.clear()
+        self.run_call(self.client.settings("current/", Settings, start_within=None).start)
+        self.refuse(RANGE, errors.NoLeader())
+        unstarted = self.client.settings("unstarted/", Settings)
+        self.addCleanup(self.run_call, unstarted.close)
+        self.run_call(self.client.cache("flags/", start_within=0).start)
+        self.run_call(self.make().settings("other/", Settings, start_within=0).start)
+        self.term(0)
+        self.assertEqual(self.runs, [0])
+
+
+in_all_flavours(globals(), RunTests, LongRunTests, SettingsTests)
+
+
+class ForkTests(SettingsTestCase):
+    """A worker that inherits its settings, as with ``gunicorn --preload``."""
+
+    driver_class = BlockingDriver
+
+    def setUp(self) -> None:
+        with mock.patch("tests.unit.client.flavour_drivers.use_running_time"):  # that clock stands still in a child
+            super().setUp()
+
+    def test_inherited_settings(self) -> None:
+        """The run gets the stored value, although the parent had the default and the worker has not read it yet."""
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of a fork beside threads
+            child = os.fork()
+        if child == 0:
+            try:
+                self.election.every(HOUR, lambda _: self.client.set("seen", str(self.settings.current.paused))).start()
+                real_time.sleep(HOUR)
+            finally:
+                os._exit(1)
+        self.addCleanup(os.waitpid, child, 0)
+        self.addCleanup(os.kill, child, signal.SIGKILL)
+        self.cluster.wait_for(lambda: self.count(READ) >= 1)
+        self.cluster.before.clear()
+        self.cluster.wait_for(lambda: self.stored("seen") is not None)
+        self.assertEqual(self.stored("seen"), "True")
+
+
+class DjangoTests(EveryTestCase):
+    """Stand-ins for Django's modules; ``tests/acceptance/test_django_jobs.py`` has the real ones."""
+
+    driver_class = BlockingDriver
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.django = mock.Mock()
+        self.close_all = self.django.connections.close_all
+        self.patch_modules({"django.db": self.django, "django.conf": self.django})
+
+    def patch_modules(self, modules: dict[str, object]) -> None:
+        self.enterContext(mock.patch.object(periodic_program, "sys", SimpleNamespace(modules=modules), create=True))
+
+    def test_closed(self) -> None:
+        """The job's thread closes its connections after a run, also after one that has failed."""
+        threads: list[int] = []
+        self.close_all.side_effect = lambda: threads.append(threading.get_ident())
+        for divisor in (0, 1):
+            threads.clear()
+            self.term(divisor * HOUR, lambda _, by=divisor: (threads.append(threading.get_ident()), 1 / by))
+            self.assertEqual(threads, [threads[0]] * 2)
+
+    def test_error(self) -> None:
+        """An error of the closing is logged once for each job, and fails no run."""
+        self.close_all.side_effect = OSError
+        self.store("mail", "0")
+        for name in ("report", "mail"):
+            self.start(candidate=self.client.election(name).every(HOUR, self.job()))
+        self.wait_for_runs(2)
+        self.now = HOUR
+        self.cluster.wait_for(lambda: self.stored("report") == self.stored("mail") == str(MIDNIGHT + HOUR))
+        self.assertEqual(self.last_run()["state"], "succeeded")
+        line = "closing Django's connections after the job of the election {!r} failed"
+        self.assertCountEqual([text for text, _ in self.errors], [line.format("report"), line.format("mail")])
+
+    def test_unused(self) -> None:
+        """Django is left alone if it is not configured, or if its import is under way."""
+        self.django.settings.configured = False
+        self.term(0)
+        self.patch_modules({"django.db": SimpleNamespace()})
+        self.term(HOUR)
+        self.close_all.assert_not_called()
+        self.assertEqual(self.errors, [])
 
 
 class BlockingTests(EveryTestCase):
@@ -496,6 +745,17 @@ class CalendarTests(SynchronousTestCase):
         self.lead("01-03 02:00", "01-04 02:00")
         self.assertEqual(self.runs, ["01-01 03:00", "01-02 05:00", "01-03 01:00", "01-04 00:00"])
 
+    def test_earlier_time(self) -> None:
+        """If ``at`` moves to a time that has passed on a day without a run, the job runs at once."""
+        self.lead("01-01 22:00", "01-02 12:00", at=time(23))
+        self.lead("01-02 12:00", "01-03 03:00", at=time(2))
+        self.assertEqual(self.runs, ["01-01 23:00", "01-02 12:00", "01-03 02:00"])
+
+    def test_pytz(self) -> None:
+        """A zone of pytz gives the local time in winter and in summer."""
+        self.lead("03-30 00:00", "04-01 00:00", at=time(9, tzinfo=pytz.timezone("Europe/Berlin")))
+        self.assertEqual(self.runs, ["03-30 08:00", "03-31 07:00"])
+
     def test_summer_time(self) -> None:
         """A local time that is skipped or repeated runs once on that day."""
         self.lead("03-30 00:00", "04-02 00:00", at=time(2, 30, tzinfo=BERLIN), reads=HOUR)
@@ -525,8 +785,8 @@ class CalendarTests(SynchronousTestCase):
     def test_years(self) -> None:
         """Each day of a year has one run, also if summer time skips midnight, or moves ``at`` past it."""
         for zone in ("Europe/Berlin", "America/Havana", "America/Nuuk", "Australia/Lord_Howe", "Pacific/Kiritimati"):
-            for hour in (0, 1, 2, 23):
-                schedule = Schedule(DAY, time(hour, 30, tzinfo=ZoneInfo(zone)))
+            for hour, make_zone in product((0, 1, 2, 23), (ZoneInfo, pytz.timezone)):
+                schedule = Schedule(DAY, time(hour, 30, tzinfo=make_zone(zone)))
                 periods = [schedule.period_at(MIDNIGHT - 30 * DAY)]
                 for _ in range(365):
                     last, period = periods[-1], schedule.period_at(periods[-1].end)
