@@ -212,7 +212,7 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     module, advice = "deferred", "install raftkv-client[twisted], or use raftkv.client.sync or raftkv.client.aio"
     if name == "NativeClient":
-        module, advice = "native", "install the distribution raftkv"
+        module, advice = "native", "uninstall raftkv-client first, and then install the distribution raftkv"
     try:
         return getattr(import_module(f"{__name__}.{module}"), name)
     except ModuleNotFoundError as error:

@@ -38,7 +38,7 @@ dependencies = ["raftkv-client"]
 [dependency-groups]
 dev = ["pytest"]
 [tool.uv.sources]
-raftkv-client = {path = "source/deploy/raftkv-client"}
+raftkv-client = {path = "raftkv/deploy/raftkv-client"}
 """
 APPLICATION_TEST = """
 import pytest
@@ -73,6 +73,7 @@ def test_job(raftkv_env):
             assert sizes.get(timeout=60) == 50
         assert client.get("shop/mailer") != "0"
 """
+NATIVE_IMPORT = "from raftkv.client import NativeClient"
 UV = (sys.executable, "-m", "uv")
 
 
@@ -83,7 +84,7 @@ class ClientPackageTests(FunctionalTestCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.source = self.folder / "source"
+        self.source = self.folder / "raftkv"
         unwanted = shutil.ignore_patterns(".*", "_trial_temp*", "data", "*.egg-info", "build", "tests", "__pycache__")
         shutil.copytree(ROOT, self.source, ignore=unwanted)
         self.addCleanup(shutil.rmtree, self.folder / "venv")
@@ -99,6 +100,12 @@ class ClientPackageTests(FunctionalTestCase):
 
     def pip(self, *arguments: str) -> str:
         return self.call(self.python, "-m", "pip", *arguments)
+
+    def follow(self, page: str, command: str, *further: str) -> str:
+        """Run a command for pip or uv that a page of the manual has."""
+        self.assertIn(f"`{command}`", (ROOT / "docs" / page).read_text())
+        tool, *arguments = *command.split(), *further
+        return self.pip(*arguments) if tool == "pip" else self.call(*UV, *arguments)
 
     def start(self, size: int) -> None:
         nodes = self.make_cluster(size)
@@ -157,11 +164,36 @@ class ClientPackageTests(FunctionalTestCase):
         self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
 
         # The manual's remedy for an application that had raftkv in that group.
-        self.call(*UV, "add", "--dev", "--no-workspace", "--no-editable", "./source")
+        self.call(*UV, "add", "--dev", "--no-workspace", "--no-editable", "./raftkv")
         self.assertIn("LocalCluster", self.call(*pytest))
         self.call(*UV, "remove", "--dev", "raftkv")
-        self.call(*UV, "sync", "--reinstall-package", "raftkv-client")
+        self.assertIn("ModuleNotFoundError", self.call(self.python, "-c", PROGRAM, status=1))
+        self.follow("testing.md", "uv sync --reinstall-package raftkv-client")
         self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
+
+    def test_advice_for_uv(self) -> None:
+        """Tests get ``raftkv_store`` without a change of the environment, and raftkv can replace the client."""
+        (self.folder / "pyproject.toml").write_text(APPLICATION)
+        for name in ("counters.py", "test_expiry.py"):
+            shutil.copy(EXAMPLES / name, self.folder)
+        self.variables["UV_PROJECT_ENVIRONMENT"] = str(self.folder / "venv")
+        self.assertIn("1 passed", self.follow("testing.md", "uv run --with ./raftkv pytest", "test_expiry.py"))
+        self.assertIn("uninstall raftkv-client first", self.call(self.python, "-c", NATIVE_IMPORT, status=1))
+        self.follow("frameworks.md", "uv remove raftkv-client")
+        self.follow("frameworks.md", "uv add --no-workspace ./raftkv")
+        self.call(self.python, "-c", NATIVE_IMPORT)
+
+    def test_advice_for_pip(self) -> None:
+        """A client that the removal of raftkv has broken can be repaired, and raftkv can replace it."""
+        self.pip("install", str(self.source / CLIENT), str(self.source))
+        self.pip("uninstall", "--yes", "raftkv")
+        self.call(self.python, "-c", "from raftkv.client.sync import KVClient", status=1)
+        self.follow("testing.md", f"pip install --force-reinstall --no-deps ./raftkv/{CLIENT}")
+        self.call(self.python, "-c", "from raftkv.client.sync import KVClient")
+        self.assertIn("uninstall raftkv-client first", self.call(self.python, "-c", NATIVE_IMPORT, status=1))
+        self.follow("frameworks.md", "pip uninstall raftkv-client", "--yes")
+        self.follow("frameworks.md", "pip install ./raftkv")
+        self.call(self.python, "-c", NATIVE_IMPORT)
 
     def test_job_and_settings(self) -> None:
         """``every`` and ``settings`` need only the client, and work in a test with ``raftkv_env``."""

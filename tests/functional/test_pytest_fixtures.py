@@ -80,6 +80,27 @@ def test_theme(raftkv_env):
     flags.wait_for(raftkv_env.client().set("shop/flags/dark", "on").revision)
     assert Client(headers={"host": "localhost"}).get("/theme").text == "dark"
 """
+_SLOW_SETTINGS = """
+import dataclasses, time
+
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    page_size: int = 20
+
+    def __post_init__(self):
+        time.sleep(0.2)  # as on a busy machine, the next test begins before the settings have seen the cleanup
+
+settings = client.settings("shop/settings/", Settings).start()
+"""
+_MOCKED_SETTINGS = """
+from unittest import mock
+from shop import Settings, settings
+
+def test_mock():
+    with mock.patch.object(type(settings), "current", Settings(page_size=7)):
+        assert settings.current.page_size == 7
+    assert settings.current.page_size == 20
+"""
 _LONG_FIXTURES = """
 import atexit, os
 import pytest
@@ -640,6 +661,11 @@ class FixtureTests(FunctionalTestCase):
         """The manual's application for Django can be tested with the option."""
         require_package("django")
         self.assertIn(" 1 passed", self.pytest("-o", "raftkv_session=true", test_it=_DJANGO))
+
+    def test_own_settings(self) -> None:
+        """With the manual's fixture, a test does not see the settings of the previous one."""
+        tests = (ROOT / "docs/examples/test_page_size.py").read_text() + _MOCKED_SETTINGS
+        self.assertIn("= 3 passed in", self.pytest("-oraftkv_session=true", shop=_SHOP + _SLOW_SETTINGS, test_it=tests))
 
     def test_other_runner(self) -> None:
         """``environment()`` redirects the tests of ``manage.py test``."""
