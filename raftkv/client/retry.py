@@ -122,7 +122,7 @@ class Route:
         self._seen_histories: set[str] = set()
         self._is_compared = False
         self._advertised: frozenset[str] = frozenset()  # those of `addresses` that were not given
-        self._proven: set[str] = set()  # addresses that have responded
+        self.proven: set[str] = set()  #: addresses that have responded
 
     def is_given(self, address: str) -> bool:
         """Return whether an address comes from the user, or from the user's source of addresses."""
@@ -204,7 +204,7 @@ class Route:
                 self._leader, self._leader_term = None, 0
             return
         self._avoided_until.pop(address, None)
-        self._proven.add(address)
+        self.proven.add(address)
         if self.late_handshakes:
             self.late_handshakes.reset(address)
         if leader is not None and (self.named is None or term > self.named.term or self.history != self.named.history):
@@ -226,14 +226,14 @@ class Route:
                 return False  # such as a node that a recovery has left behind
             self.replacements += 1
             self._leader, self._leader_term, self._current = None, 0, self.addresses.index(address)
-            self._proven.clear()
+            self.proven.clear()
         self.history, self._history_source = history, address
         return True
 
     def failed(self, address: str, now: float) -> None:
         """Note that an address failed. Others are tried first for a while."""
         self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
-        is_plausible = self.is_given(address) or address in self._proven
+        is_plausible = self.is_given(address) or address in self.proven
         self._avoided_until[address] = now + (AVOIDED_SECONDS if is_plausible else _UNPROVEN_SECONDS)
         if address == self._leader:
             self._leader = None

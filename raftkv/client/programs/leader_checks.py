@@ -5,7 +5,8 @@
 - An attempt moves only for another leader in a later term of the same history. So a slow leader gets no repeat.
 - An attempt whose repeat could fail stays if its own node responds in that term.
 - An attempt from before the client's first response has no term to compare. It moves if its node does not respond to
-  a question while the leader does. With TLS it is not watched, since handshakes may be what delays it.
+  a question while the leader does.
+- With TLS, a request is watched only if its address has responded before, since handshakes may be what delays it.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ class LeaderChecks:
         attempt.due = self._runtime.now() + overdue_seconds
         attempt.forget = stop.on_set(attempt.set)
         # In a process with hundreds of new clients, even the timers would delay the handshakes.
-        if attempt.named is not None or not address.startswith("https:"):
+        if not address.startswith("https:") or (attempt.named and (address in self._route.proven or not url)):
             if self._cancel is None:
                 self._cancel = self._runtime.call_later(OVERDUE_SECONDS, self._start)
             self._attempts[attempt] = None

@@ -518,6 +518,39 @@ class NewClientTests(ChecksTestCase):
         self.assertEqual(self.treq.asked, [])
 
 
+class TLSTests(ChecksTestCase):
+    """A client with TLS that has learned the leader from a follower, or from a proxy."""
+
+    addresses = follower, leader = ("https://b:8080", "https://a:8080")
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.meet()
+
+    def test_first_request(self) -> None:
+        """The first request to the leader causes no question, which would take the connection that its retry needs."""
+        self.start()
+        self.wait(4 - STEP)
+        self.assertEqual(self.nodes(), [self.leader])
+        self.assertEqual(self.treq.asked, [])
+
+    def test_later_request(self) -> None:
+        """A request leaves a silent leader that has responded before."""
+        self.meet()
+        self.treq.views = {self.follower: view(B, 2)}
+        self.start()
+        self.wait(1)
+        self.assertEqual(self.nodes(), [self.leader, self.follower])
+
+    def test_first_request_for_a_lock(self) -> None:
+        """A wait for a lock leaves a silent leader even if it is the first request there."""
+        self.treq.views = {self.follower: view(B, 2)}
+        self.start(self.client.lock("x", ttl=90).acquire())
+        self.wait(1.1)
+        self.assertEqual(self.nodes(), [self.leader, self.follower])
+        self.treq.last.answer(200, GRANTED)
+
+
 class FlavourTests(FlavouredTestCase):
     """With sockets. An attempt lasts longer than a test, so only a move can end it."""
 
