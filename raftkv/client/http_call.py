@@ -122,9 +122,12 @@ class Core:
         self.answer_seconds = mean + _SMOOTHING * (seconds - mean)
 
     def heard(self, address: str, headers: Mapping[str, str]) -> None:
-        """Note the leader that the headers of a response contain."""
+        """Note a response, and the leader that its headers contain."""
+        if headers.get("x-raft-leader") != "":  # a node without a leader answers stale reads, but holds other calls
+            self.route.unanswered_since.pop(address, None)
         if "x-raft-leader" not in headers or headers.get("x-raft-term") == "":
             return  # the response of a proxy, or to a client that is not logged in
+        self.route.node_ids[address] = headers.get("x-raft-node")
         term = headers.get("x-raft-term", "")
         self.route.heard(
             address,
@@ -237,6 +240,8 @@ class HTTPCall(Generic[T]):
         self._sent = now
         self._is_under_way, self._is_answered = True, False
         operation = self._operation
+        if not operation.wait_seconds:
+            self._core.route.unanswered_since.setdefault(attempt.address, now)
         headers = dict(operation.headers)
         if attempt.handshake_factor != 1:
             headers[HANDSHAKE_HEADER] = str(attempt.handshake_factor)
@@ -297,6 +302,11 @@ class HTTPCall(Generic[T]):
         outcome: Outcome = "unknown" if self._operation.is_write else "not_applied"
         error = RequestTimeout("no response in time", outcome)
         return self._retries.failed(now, error, maybe_received=True, answered=False)
+
+    def cancelled(self, now: float) -> None:
+        """Handle an attempt that its caller has cancelled. A wait for a lock says nothing about the node."""
+        if not self._operation.wait_seconds:
+            self._core.route.cancelled(self.address, now)
 
     def too_late(self) -> RequestTimeout:
         """Return the error for a call whose deadline passed before it was admitted."""

@@ -48,6 +48,7 @@ _RECORDED_RESULTS: Final = (PreconditionFailed, LeaseNotFound, LockHeld, LockNot
 _RETRIED_STATUSES: Final = frozenset({502, 503, 504})  # from a proxy whose node is unavailable
 AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it failed
 _UNPROVEN_SECONDS: Final = 30.0  # likewise for an advertised address that has never worked, as behind a tunnel
+_SILENT_SECONDS: Final = 1.0  # without a response, after which a cancellation counts as a failure of the address
 NOT_VERIFIED: Final = "the server at this advertised address did not show that it belongs to the cluster"
 _MAX_HANDSHAKE_DOUBLINGS: Final = 3
 _LATE_SECONDS: Final = 10.0  # after a late handshake, new calls get its limit; more than the back-off between calls
@@ -98,6 +99,7 @@ class Route:
     :ivar named: the leader of the highest term that was heard, even if it has failed since; ``None`` at first.
     :ivar warn: called with a message if the given addresses report several histories.
     :ivar late_handshakes: with which a new call over HTTP begins, up to the time ``late_until``.
+    :ivar unanswered_since: by address, when the first HTTP request after its last response was sent.
     """
 
     refusal_seconds = 0.0  #: for how long all addresses have to refuse a certificate before a call ends
@@ -117,6 +119,8 @@ class Route:
         self.named: NamedLeader | None = None
         self.late_handshakes = LateHandshakes()
         self.late_until = 0.0
+        self.unanswered_since: dict[str, float] = {}
+        self.node_ids: dict[str, str | None] = {}  #: by address; a given name and an advertised one can share a node
         self.warn: Callable[[str], None] = lambda _: None
         self._history_source = ""  # the address that has introduced it
         self._seen_histories: set[str] = set()
@@ -241,6 +245,16 @@ class Route:
         # Many calls can fail at the same address at once; only the first of them advances the rotation.
         if address == self.addresses[self._current]:
             self._current = (self._current + 1) % len(self.addresses)
+
+    def cancelled(self, address: str, now: float) -> None:
+        """Note that a caller has cancelled an attempt. With a short limit of its own, no attempt would ever fail."""
+        if now >= (since := self.unanswered_since.get(address, now)) + _SILENT_SECONDS:
+            self.failed(address, now)
+            following = self.addresses[self._current]
+            if (node_id := self.node_ids.get(address)) and node_id == self.node_ids.get(following):
+                self.failed(following, now)
+            # The next address may be in the same failed zone, so it gets one call and not another second.
+            self.unanswered_since.setdefault(self.addresses[self._current], since)
 
 
 class Refusals:

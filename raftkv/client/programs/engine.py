@@ -334,7 +334,12 @@ class Engine:
                     answer = await (wait or parts.leader_checks).exchange(call.address, send, stop)
                 else:  # leaving its node could only make it fail
                     answer = await runtime.exchange(send, stop)
+            except runtime.cancellation:
+                call.cancelled(runtime.now())
+                raise
             except Stopped:
+                if not self.closing.is_set:  # as for the parts of a cancelled put_many
+                    call.cancelled(runtime.now())
                 verdict = None
             except ExchangeFailed as broken:
                 verdict = self.broke(call, broken)
@@ -439,6 +444,9 @@ class Engine:
             send = replace(send, timeout_seconds=limit_seconds)
         try:
             stream = await self._parts.runtime.open(send, stop)
+        except self._parts.runtime.cancellation:
+            call.cancelled(self._parts.runtime.now())
+            raise
         except ExchangeFailed as broken:
             retry = self.broke(call, broken)
             if broken.is_refusal and isinstance(retry, RetryAfter):  # a watch may try for minutes

@@ -113,6 +113,13 @@ MUTANTS = (
         hints=("tests.unit.client.test_leader_checks",),
     ),
     Mutant(
+        name="cancellation-leaves-live-node",
+        rule="Cancellations with a response between them move nothing.",
+        reference="our design",
+        edits=(Edit("raftkv/client/http_call.py", "self.route.unanswered_since.pop(address, None)", "pass"),),
+        hints=("tests.unit.client.test_own_limits",),
+    ),
+    Mutant(
         name="new-client-leaves-live-follower",
         rule="A new client stays at a follower that waits for a slow leader.",
         reference="our design",

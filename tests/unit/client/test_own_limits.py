@@ -1,0 +1,156 @@
+"""A program cancels its calls with a time limit of its own, which is too short for any attempt to fail."""
+
+from __future__ import annotations
+
+from twisted.internet import defer
+
+from tests.unit.client.fakes import A, B, C, FakeResponse
+from tests.unit.client.flavour_drivers import awaited
+from tests.unit.client.leader_views import ALIAS, GRANTED, WRITTEN, ChecksTestCase, view
+
+
+class OwnLimitTests(ChecksTestCase):
+    def setUp(self):
+        super().setUp()
+        self.meet()
+
+    def give_up(self, count, seconds=0.5, call=None):
+        """Let calls exceed their caller's limit, one after the other."""
+        for _ in range(count):
+            pending = defer.Deferred.fromCoroutine(awaited(call or (lambda: self.client.get("k"))))
+            pending.addTimeout(seconds, self.clock)
+            self.wait(seconds)
+            self.failureResultOf(pending, defer.TimeoutError)
+
+    def respond(self, leader=A, term=1):
+        self.start()
+        self.treq.last.answer(200, WRITTEN, **view(leader, term))
+
+    def test_silent_leader(self):
+        """Calls stay at a silent leader for a second, and then find the new one without a question."""
+        self.give_up(8, 0.125)
+        self.respond(C, 2)
+        self.start()
+        self.assertEqual(self.nodes(), [*[A] * 8, B, C])
+        self.assertEqual(self.treq.asked, [])
+
+    def test_rare_caller(self):
+        """A caller with long pauses loses two calls."""
+        for _ in range(3):
+            self.give_up(1, 0.125)
+            self.clock.advance(3600)
+        self.assertEqual(self.nodes(), [A, A, B])
+
+    def test_after_slow_writes(self):
+        """Slow responses before the failure do not delay the move."""
+        self.start()
+        self.wait(3)
+        self.treq.sent.pop().answer(200, WRITTEN, **view(A, 1))
+        self.give_up(3)
+        self.assertEqual(self.nodes(), [A, A, B])
+
+    def test_next_address_is_silent_too(self):
+        """A second silent node costs one call, and not another second."""
+        self.give_up(6, 0.25)
+        self.assertEqual(self.nodes(), [A, A, A, A, B, C])
+
+    def after_first_response_of(self, node_id):
+        """Return the addresses of three calls, if the first given address has led to a node and A is ``n1``."""
+        self.addresses = (ALIAS, B, A)
+        self.client = self.make()
+        for each in (node_id, "n1"):
+            self.start()
+            self.treq.sent.pop().answer(200, WRITTEN, X_Raft_Node=each, **view(A, 1))
+        self.give_up(3)
+        return self.nodes()
+
+    def test_other_name_of_the_leader(self):
+        """Another name of the silent leader costs no further call."""
+        self.assertEqual(self.after_first_response_of("n1"), [A, A, B])
+
+    def test_name_of_a_follower(self):
+        """The name of another node is not skipped."""
+        self.assertEqual(self.after_first_response_of("n3"), [A, A, ALIAS])
+
+    def test_next_address_responds(self):
+        """After its first response, the next address has a whole second too."""
+        self.give_up(2)
+        self.respond(B, 2)
+        self.give_up(2)
+        self.assertEqual(self.nodes(), [A, A, B, B, B])
+
+    def test_bulk_call(self):
+        """A call whose requests run in the background moves too."""
+        self.give_up(3, call=lambda: self.client.put_many({"a": "1", "b": "2"}))
+        self.assertEqual(self.nodes(), [A, A, B])
+
+    def test_new_watch(self):
+        """The start of a watch moves too."""
+        self.give_up(3, call=lambda: self.client.watch("k").__aenter__())
+        self.assertEqual(self.nodes(), [A, A, B])
+
+    def test_silent_follower(self):
+        """Stale reads leave a silent follower while the leader answers the writes."""
+        self.respond(C, 2)
+        for _ in range(3):
+            self.give_up(1, call=lambda: self.client.get("k", consistency="stale"))
+            self.respond(C, 2)
+        self.assertEqual(self.nodes()[1:], [A, C, A, C, B, C])
+
+    def test_node_without_leader(self):
+        """Calls leave a node that is cut off from the others, although it answers stale reads."""
+        for _ in range(2):
+            self.start(self.client.get("k", consistency="stale"))
+            self.treq.sent.pop().refuse(404, "key_not_found", **view("", 1))
+            self.give_up(1)
+        self.start()
+        self.assertEqual(self.nodes(), [A, A, B])
+
+    def test_responses_in_between(self):
+        """Cancellations with a response between them move nothing."""
+        for _ in range(5):
+            self.give_up(1, 0.875)
+            self.respond()
+        self.assertEqual(set(self.nodes()), {A})
+
+    def test_long_calls_beside_prompt_ones(self):
+        """The cancellation of long calls moves nothing if their node has answered others meanwhile."""
+        calls = [self.start(), self.start()]
+        self.wait(2)
+        self.respond()
+        for call in calls:
+            call.cancel()
+        self.start()
+        self.assertEqual(set(self.nodes()), {A})
+
+    def test_beside_a_wait_for_a_lock(self):
+        """The time that a request waits for a lock does not count as silence."""
+        self.start(self.client.lock("x", ttl=90).acquire())
+        self.wait(5)
+        self.give_up(2, 0.25)
+        self.treq.sent[0].answer(200, GRANTED)
+        self.assertEqual(set(self.nodes()), {A})
+
+    def test_abandoned_lock(self):
+        """An abandoned wait for a lock moves nothing, even after another cancellation."""
+        self.give_up(1)
+        waiting = self.start(self.client.lock("x", ttl=90).acquire())
+        self.wait(5)
+        waiting.cancel()
+        self.treq.last.refuse(409, "lock_held", **view(A, 1))
+        self.start()
+        self.assertEqual(set(self.nodes()), {A})
+
+    def test_abandoned_event(self):
+        """Abandoned waits for an event move nothing."""
+        watch = self.client.watch("k")
+        for _ in range(3):
+            waiting = self.start(defer.Deferred.fromCoroutine(awaited(watch.__anext__)))
+            self.treq.last.responding.callback(
+                FakeResponse(200, {"Content-Type": "text/event-stream", **view(A, 1)}, None)
+            )
+            self.wait(2)
+            waiting.cancel()
+            self.failureResultOf(waiting, defer.CancelledError)
+        self.start()
+        self.assertEqual(set(self.nodes()), {A})
