@@ -51,6 +51,12 @@ def sleep(seconds: float) -> None:
     (_green_library() or time).sleep(seconds)
 
 
+def sleep_natively(seconds: float) -> None:
+    """Sleep without letting other green threads run, also if :func:`time.sleep` is patched."""
+    with suppress(Empty):
+        SimpleQueue().get(timeout=seconds)
+
+
 class Mailbox(Protocol):
     """A queue that one caller waits for, and the worker fills."""
 

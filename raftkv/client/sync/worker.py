@@ -33,7 +33,15 @@ from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.process import on_fork, this_process
 from raftkv.client.reporting import write_to_logging
 from raftkv.client.runtime import monotonic_clock
-from raftkv.client.sync.waiting import READABLE, Mailbox, is_green, make_mailbox, make_poll, wake_callers
+from raftkv.client.sync.waiting import (
+    READABLE,
+    Mailbox,
+    is_green,
+    make_mailbox,
+    make_poll,
+    sleep_natively,
+    wake_callers,
+)
 from raftkv.errors import OutcomeUnknown
 
 T = TypeVar("T")
@@ -41,6 +49,7 @@ T = TypeVar("T")
 # How long an interrupted caller waits until its call has ended. Only last requests, such as the release of a lock, take
 # that long.
 SECONDS_TO_END: Final = 1.0
+_END_CHECK_SECONDS: Final = 0.0005  # how often a fork checks whether an idle thread has ended
 _MAX_POLL_SECONDS: Final = 3600.0
 _MAX_POSTPONED_TURNS: Final = 3  # for which a request waits to be sent together with others
 _TAKE_OVER_SECONDS: Final = (
@@ -74,6 +83,7 @@ class Worker:
         self._is_in_caller = False  # no thread could be started
         self._is_asleep = False
         self._is_ending = False
+        self._is_closed = False  # no later thread stays when it is idle
         self._postponed_turns = 0  # in a row, in which jobs that were due were not resumed
         self._alarm, self._bell = socket.socketpair()  # data in it ends the sleep
         for end in (self._alarm, self._bell):
@@ -144,16 +154,22 @@ class Worker:
                     self._running.release()
 
     def end(self) -> None:
-        """End the thread when all jobs have ended. The next job starts another one."""
-        self._is_ending = True
+        """End the thread when all jobs have ended. The next job starts another one, which ends likewise."""
+        self._is_closed = True
         self.post(_do_nothing)
 
     def end_if_idle(self) -> None:
-        """End the thread now, unless it is in use."""
-        if self._process is this_process() and self._running.locked() and not self.unfinished and not self.is_caller:
-            self.end()
-            if self._running.acquire(timeout=SECONDS_TO_END):
-                self._running.release()
+        """End the thread now, unless it is in use. A green one ends by itself."""
+        if self._process is this_process() and self._host is None and self._is_idle() and not self.is_caller:
+            self._is_ending = True
+            self.post(_do_nothing)
+            # Do not wait by acquiring `_running`: start() would take that for a thread, and its job would never run.
+            until = self.now() + SECONDS_TO_END
+            while self._is_ending and self._is_idle() and self.now() < until:
+                sleep_natively(_END_CHECK_SECONDS)
+
+    def _is_idle(self) -> bool:
+        return self._running.locked() and not self.unfinished
 
     @property
     def is_caller(self) -> bool:
@@ -192,7 +208,9 @@ class Worker:
             try:
                 self._take_over()
                 # A green thread is cheap to start, and the native thread that has it may never switch to it again.
-                while self.unfinished or self._ready or not (self._is_ending or self._host is not None):
+                while (
+                    self.unfinished or self._ready or not (self._is_ending or self._is_closed or self._host is not None)
+                ):
                     if not self._turn():
                         return
                 self._is_ending = False
