@@ -21,7 +21,7 @@ from twisted.web.iweb import IResponse
 
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.deferred.reactor_pipes import Dialer
-from raftkv.client.deferred.treq_agent import PooledTreq
+from raftkv.client.deferred.treq_agent import ParsedResponseDone, PooledTreq
 from raftkv.client.http_connections import Connections
 from raftkv.client.runtime import ExchangeFailed
 from raftkv.tls import ClientTls
@@ -139,8 +139,9 @@ class _Collector(TwistedProtocol):
         if self._finished:
             return
         self._finished = True
-        if reason.check(ResponseDone, PotentialDataLoss):
-            self.done.callback(_answer_of(self._response, b"".join(self._parts)))
+        if isinstance(end := reason.value, ResponseDone | PotentialDataLoss):
+            headers = end.headers if isinstance(end, ParsedResponseDone) else _headers_of(self._response)
+            self.done.callback(Answer(status=self._response.code, headers=headers, body=b"".join(self._parts)))
         else:
             self.done.errback(reason)
 
@@ -216,10 +217,6 @@ class BodyStream(TwistedProtocol):
 
     def _cancelled(self, _: Deferred[bytes]) -> None:
         self._reading = None
-
-
-def _answer_of(response: IResponse, body: bytes) -> Answer:
-    return Answer(status=response.code, headers=_headers_of(response), body=body)
 
 
 def _headers_of(response: IResponse) -> dict[str, str]:

@@ -7,7 +7,6 @@ Twisted's own agent and pool would also cost half as much CPU time again.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from functools import lru_cache, partial
 from http.cookiejar import CookieJar
 from typing import Any, Final
@@ -21,6 +20,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import UNKNOWN_LENGTH, IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
+from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Progress, WireStream, split_url
 from raftkv.client.runtime import ExchangeFailed
@@ -111,7 +111,14 @@ class _PoolAgent:
             answer = await self._connections.exchange(send, progress)
         except CancelledError:
             raise ExchangeFailed("no response in time", maybe_received=progress.is_sent) from None
-        return _Response(answer.status, answer.headers, answer.body)
+        return _Response(answer)
+
+
+class ParsedResponseDone(ResponseDone):
+    """Ends the body of a response that the pool has parsed, and carries its headers past treq without a conversion."""
+
+    def __init__(self, answer: Answer) -> None:
+        self.headers = answer.headers
 
 
 class _Response:
@@ -119,24 +126,26 @@ class _Response:
 
     length = UNKNOWN_LENGTH
 
-    def __init__(self, status: int, headers: Mapping[str, str], body: bytes = b"") -> None:
-        self.code = status
-        self.headers = Headers({name: [value] for name, value in headers.items()})
-        self._body = body
+    def __init__(self, answer: Answer) -> None:
+        self.code = answer.status
+        self.headers = Headers()
+        if encoding := answer.headers.get("content-encoding"):  # the only header that treq acts on
+            self.headers.addRawHeader("content-encoding", encoding)
+        self._answer = answer
 
     def deliverBody(self, protocol: IProtocol) -> None:
-        protocol.dataReceived(self._body)
-        protocol.connectionLost(_DONE)
+        protocol.dataReceived(self._answer.body)
+        protocol.connectionLost(Failure(ParsedResponseDone(self._answer)))
 
 
-_DONE: Final = Failure(ResponseDone())
-
-
-class _StreamedResponse(_Response):
+class _StreamedResponse:
     """A response that passes on its body as it arrives. It is also the transport of the protocol that receives it."""
 
+    length = UNKNOWN_LENGTH
+
     def __init__(self, stream: WireStream) -> None:
-        super().__init__(stream.status, stream.headers)
+        self.code = stream.status
+        self.headers = Headers({name: [value] for name, value in stream.headers.items()})
         self._stream = stream
         self._resumed: Deferred[None] | None = None
 

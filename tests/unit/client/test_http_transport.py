@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -215,6 +216,32 @@ class BytesTests(WireTestCase):
             self.refuse() if len(self.reactor.tcpClients) > 1 else None
             self.reactor.advance(0.5)
         self.assertEqual(self.failureResultOf(call, errors.RequestTimeout).value.outcome, "unknown")
+
+
+class ResponseTests(WireTestCase):
+    """Whole responses, on their way through treq."""
+
+    def receive(self, response: bytes) -> Any:
+        transport = HTTPTransport(self.reactor, requester=None, max_connections=1, connect_timeout_seconds=1.0)
+        exchange = transport.exchange("GET", "http://127.0.0.1:8080/", {}, None)
+        wire = self.accept()
+        for start in range(0, len(response), 65536):
+            wire.protocol.dataReceived(response[start : start + 65536])
+        return self.successResultOf(exchange)
+
+    def test_parts(self) -> None:
+        """The status, the headers and a body of any size arrive unchanged."""
+        for body in (b"", b"small", bytes(range(256)) * 20_000):
+            received = self.receive(answer(body, b"409 Conflict\r\nX-Raft-Term: 7"))
+            self.assertEqual(received.status, 409)
+            self.assertEqual(received.headers["x-raft-term"], "7")
+            self.assertEqual(received.body, body)
+
+    def test_compressed(self) -> None:
+        """A response that a proxy has compressed is decompressed, and keeps its headers."""
+        received = self.receive(answer(gzip.compress(b"text"), b"200 OK\r\nContent-Encoding: gzip\r\nX-Raft-Term: 7"))
+        self.assertEqual(received.body, b"text")
+        self.assertEqual(received.headers["x-raft-term"], "7")
 
 
 class ReasonTests(WireTestCase):
