@@ -1,7 +1,19 @@
 """Each test has its own settings. Move the fixture to ``conftest.py`` to use it in all modules."""
 
+from dataclasses import dataclass
+
 import pytest
-from shop import client, settings
+
+from raftkv.client.sync import KVClient
+
+
+@dataclass(frozen=True)
+class Settings:
+    page_size: int = 20
+
+
+client = KVClient.from_env()  # in your tests, import these two from the application
+settings = client.settings("shop/settings/", Settings).start()
 
 
 @pytest.fixture(autouse=True)

@@ -81,20 +81,12 @@ def test_theme(raftkv_env):
     assert Client(headers={"host": "localhost"}).get("/theme").text == "dark"
 """
 _SLOW_SETTINGS = """
-import dataclasses, time
-
-@dataclasses.dataclass(frozen=True)
-class Settings:
-    page_size: int = 20
-
-    def __post_init__(self):
-        time.sleep(0.2)  # as on a busy machine, the next test begins before the settings have seen the cleanup
-
-settings = client.settings("shop/settings/", Settings).start()
-"""
-_MOCKED_SETTINGS = """
+import time
 from unittest import mock
-from shop import Settings, settings
+
+# As on a busy machine, the next test begins before the settings have seen the cleanup.
+build = Settings.__init__
+Settings.__init__ = lambda self, **values: time.sleep(0.2) or build(self, **values)
 
 def test_mock():
     with mock.patch.object(type(settings), "current", Settings(page_size=7)):
@@ -664,8 +656,8 @@ class FixtureTests(FunctionalTestCase):
 
     def test_own_settings(self) -> None:
         """With the manual's fixture, a test does not see the settings of the previous one."""
-        tests = (ROOT / "docs/examples/test_page_size.py").read_text() + _MOCKED_SETTINGS
-        self.assertIn("= 3 passed in", self.pytest("-oraftkv_session=true", shop=_SHOP + _SLOW_SETTINGS, test_it=tests))
+        tests = (ROOT / "docs/examples/test_page_size.py").read_text() + _SLOW_SETTINGS
+        self.assertIn("= 3 passed in", self.pytest("-oraftkv_session=true", test_it=tests))
 
     def test_other_runner(self) -> None:
         """``environment()`` redirects the tests of ``manage.py test``."""

@@ -130,7 +130,7 @@ def _fits(value: Any, hint: Any) -> list[Any]:
     items = [each for item in (value.values() if kind is dict else value) for each in _fits(item, parts[-1])]
     if len(items) < len(value):
         return []
-    return [dict(zip(value, items, strict=True)) if kind is dict else kind(items)]
+    return [dict(zip(value, items, strict=True)) if kind is dict else type(value)(items)]
 
 
 # -- pydantic ----------------------------------------------------------------------------------------------------------
