@@ -1,4 +1,4 @@
-"""An hourly job in one of all workers: ``uvicorn fastapi_job:app --workers 4``."""
+"""An hourly job in one worker: ``uvicorn fastapi_job:app --workers 4``."""
 
 from contextlib import asynccontextmanager
 

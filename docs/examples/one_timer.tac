@@ -1,4 +1,4 @@
-"""A poll in one of all processes: ``twistd -ny one_timer.tac``."""
+"""A poll in one process: ``twistd -ny one_timer.tac``."""
 
 from twisted.application.internet import TimerService
 from twisted.application.service import Application

@@ -65,7 +65,7 @@ class ExampleTypeTests(SynchronousTestCase):
         pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", packages]
         subprocess.run([*pip, *_FRAMEWORKS], check=True)
         subprocess.run(["npm", "install", "--silent", "--prefix", folder, "pyright@1.1"], check=True)
-        (folder / "mypy.ini").write_text("[mypy]\n[mypy-apscheduler.*]\nignore_missing_imports = true\n")  # untyped
+        (folder / "mypy.ini").write_text("[mypy]\n[mypy-apscheduler.*,gevent.*]\nignore_missing_imports = true\n")
         findings = ""
         for command in (
             [sys.executable, "-m", "mypy", f"--config-file={folder / 'mypy.ini'}", "--check-untyped-defs", "."],

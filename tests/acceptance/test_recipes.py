@@ -236,6 +236,15 @@ class RecipeTests(ShopTestCase):
             caller.ask("run(life.__aexit__(None, None, None))")
             self.assertIsNone(self.client.election("shop/mailer").info().leader)
 
+    def test_run_jobs(self) -> None:
+        """The command starts its schedule, and resigns after SIGTERM. ``test_django_jobs`` runs its job."""
+        caller = self.start()[0]
+        caller.send("Command().handle()")
+        self.wait_until(lambda: self.client.get("shop/cleanup"), "the first period", 120)
+        caller.terminate()
+        self.assertEqual(caller.wait(120), 0)
+        self.assertIsNone(self.client.election("shop/cleanup").info().leader)
+
     def test_gunicorn_hooks(self) -> None:
         """With ``--max-requests``, a job keeps its rhythm although no worker lives as long as its interval."""
         site = Site(self.folder / "django", self.variables)
