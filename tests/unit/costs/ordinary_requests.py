@@ -36,10 +36,18 @@ def measure():
     return OrdinaryRequests().measure() | {"idle second": IdleNodes().measure()}
 
 
-def _average_cost(case, work, repeats):
+def steady_cost(case, send, *, with_packages=False):
+    """Return the cost of a request that follows others of its kind."""
+    case.rest(1)
+    for _ in range(_WARM_UP):
+        send()
+    return _average_cost(case, send, _REPEATS, with_packages=with_packages)
+
+
+def _average_cost(case, work, repeats, *, with_packages=False):
     messages = case.messages_sent()
     with patch.object(MemoryFile, "sync", autospec=True, side_effect=MemoryFile.sync) as sync:
-        executed = instructions_by_function(lambda: [work() for _ in range(repeats)])
+        executed = instructions_by_function(lambda: [work() for _ in range(repeats)], with_packages=with_packages)
     totals = dict(zip(TOTALS, (executed.total(), case.messages_sent() - messages, sync.call_count), strict=True))
     return Counter({name: round(count / repeats, 1) for name, count in (totals | executed).items()})
 
@@ -74,16 +82,10 @@ class OrdinaryRequests(SteadyClusterTestCase):
         costs = {}
         for port in (self._http, self._rpc, self._grpc):
             for name, send in port():
-                costs[f"{port.__name__[1:]} {name}"] = self._cost(send)
+                costs[f"{port.__name__[1:]} {name}"] = steady_cost(self, send)
             self.rest()
         self.tearDown()
         return costs
-
-    def _cost(self, send):
-        self.rest(1)
-        for _ in range(_WARM_UP):
-            send()
-        return _average_cost(self, send, _REPEATS)
 
     def _http(self):
         connection = self.leader.site.buildProtocol(None)

@@ -1,4 +1,4 @@
-"""The ordinary requests and an idle second cost no more than ``budgets.csv`` records."""
+"""The ordinary requests, an idle second and the clients' calls cost no more than their recorded budgets."""
 
 from __future__ import annotations
 
@@ -8,11 +8,10 @@ from functools import cache
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.unit.costs import budgets
-from tests.unit.costs.ordinary_requests import measure
+from tests.unit.costs import budgets, client_calls
 
 _ADVICE = "Remove the work, or run 'python -m tests.unit.costs.budgets' and give the reason in the commit."
-_costs = cache(measure)
+_costs = cache(budgets.measure)
 
 
 class BudgetTests(SynchronousTestCase):
@@ -21,11 +20,17 @@ class BudgetTests(SynchronousTestCase):
             self.fail("\n".join([*found, _ADVICE]))
 
     def test_instructions(self):
-        """No request executes 3 % more instructions on the three nodes than its budget."""
+        """No request executes 3 % more instructions than its budget on the three nodes, and no call in its client."""
         self.assert_within_budgets("instructions")
+
+    def test_repeatable(self):
+        """A second measurement of the clients gives the same counts."""
+        for call, cost in client_calls.measure().items():
+            self.assertEqual(cost, _costs()[call], call)
 
     if sys.version_info[:2] != budgets.PYTHON:
         test_instructions.skip = "the instructions are recorded for Python {}.{}".format(*budgets.PYTHON)
+        test_repeatable.skip = test_instructions.skip
 
     def test_messages(self):
         """No request needs more of Raft's messages."""
