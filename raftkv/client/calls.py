@@ -179,10 +179,11 @@ class Calls(KeyCalls):
         the field's default. An invalid value, or another key with the prefix, is logged and ignored.
 
         :param model: a dataclass, or a model of pydantic 2. Each field needs a default that is safe at any time. Its
-            validators run in the client's thread or event loop, so they must not wait or use the client.
+            validators run in the client's thread or event loop, so they must not wait or use the client. For a
+            ``BaseSettings``, a value from the environment counts as a default.
         :param start_within: the longest wait of the start, in seconds. If no node has responded by then, or the client
             is refused, the settings start with their defaults, and catch up later. ``None``: the start fails instead.
-        :raises TypeError: a field has no default, or that of a dataclass has a type that JSON lacks.
+        :raises TypeError: a field has no valid default, or that of a dataclass has an unsupported type.
         """
         return SettingsProgram(self._engine, prefix, model, start_within=start_within)
 

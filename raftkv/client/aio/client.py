@@ -274,8 +274,8 @@ class KVClient(ClientHandle):
     """A client for asyncio. ``async with`` closes it.
 
     Calls raise a :class:`raftkv.errors.RaftKVError`, whose ``outcome`` says whether a write may have been applied. If a
-    call is cancelled, its connection is closed; a write that was already sent may have been applied. A client can be
-    used in one event loop after another, but not in two at the same time.
+    call is cancelled, its connection is closed; a write that was already sent may have been applied, or may still be.
+    A client can be used in one event loop after another, but not in two at the same time.
 
     The parameters are those of :class:`raftkv.client.KVClient`, except ``reactor`` and ``treq_client``.
     """

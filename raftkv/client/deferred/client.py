@@ -278,7 +278,7 @@ class KVClient(CallsHandle):
 
     Calls fail with a :class:`raftkv.errors.RaftKVError`, whose ``outcome`` says whether a write may have been applied.
     If a Deferred is cancelled, the connection of its call is closed; a write that was already sent may have been
-    applied.
+    applied, or may still be.
 
     :param addresses: the nodes' URLs: a string such as ``"http://localhost:8080"``, several separated by commas,
         several strings, or a list. A URL can end with ``/ns/NAME``; ``"unix:PATH"`` is the control socket of a node.
