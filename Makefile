@@ -32,7 +32,8 @@ BENCH ?=
 # The modules of tests/acceptance that a patch of the client must pass.
 CLIENT_MODULES := $(addprefix test_,client_package pythons windows other_systems example_types green_threads \
 	frozen_clients recipes released_recipes periodic_jobs elected_application surviving_applications leases_and_locks \
-	semaphore_workers short_clients name_servers lost_network more_commands fleet)
+	semaphore_workers short_clients name_servers lost_network more_commands fleet web_workers django_jobs \
+	impatient_callers unknown_outcomes)
 
 .PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls planted mutants released bench docs screenshot lint format upgrade clean distclean
 

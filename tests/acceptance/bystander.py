@@ -45,11 +45,16 @@ class Wrong(Exception):
 
 
 class Harm(NamedTuple):
-    """:ivar is_doubtful: whether a stall of the machine explains it."""
+    """An error that an activity has met.
+
+    :ivar is_doubtful: whether a stall of the machine explains it.
+    :ivar began: when its time limit began, on the monotonic clock.
+    """
 
     name: str
     message: str
     is_doubtful: bool
+    began: float
 
 
 class Bystander:
@@ -136,7 +141,7 @@ class Bystander:
             is_delay = isinstance(error, (RequestTimeout, LockNotHeld, Late))
             is_doubtful = is_delay and self._stalls.longest_pause(now - limit) >= limit / 2
             message = f"after {now - self._began:.0f} s: {error}"
-            self.harms.append(Harm(f"{activity}: {type(error).__name__}", message, is_doubtful))
+            self.harms.append(Harm(f"{activity}: {type(error).__name__}", message, is_doubtful, now - limit))
         else:
             self.rounds[activity] += 1
 

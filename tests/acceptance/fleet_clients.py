@@ -2,6 +2,7 @@
 
 The environment has the addresses and the token. The clients start together at SIGUSR1. Each has a cache of
 ``settings/`` and a key below ``services/``, and confirms each value of ``settings/stage`` with a key below ``seen/``.
+The process prints a line for each completed handshake.
 """
 
 from __future__ import annotations
@@ -22,6 +23,12 @@ from twisted.internet.task import react
 from raftkv.client import RequestTimeout, aio, deferred, sync
 
 FLAVOURS = {"blocking": sync, "asyncio": aio, "twisted": deferred}
+
+
+class ReportedSession(ssl.SSLObject):
+    def do_handshake(self):
+        super().do_handshake()
+        os.write(sys.stdout.fileno(), b"handshake completed\n")
 
 
 def work(client, name):
@@ -65,6 +72,7 @@ def main(flavour, count, ca):
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     context = ssl.create_default_context(cafile=ca)
     context.set_ecdh_curve("prime256v1")  # some systems prefer P-384, with which this process is slower than a node
+    context.sslobject_class = ReportedSession
     make = FLAVOURS[flavour].KVClient.from_env
     clients = {f"{flavour}/{os.getpid()}/{number}": make(tls=context) for number in range(int(count))}
     # Real clients do not share a garbage collector, or compete for the lock of one interpreter.

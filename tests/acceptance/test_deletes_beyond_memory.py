@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -111,6 +112,11 @@ class AllWaysTests(DeletesTestCase):
         attempt = partial(self.nodes[0].request, "DELETE", f"/v1/leases/{lease}", limit=60)
         self.wait_until(lambda: attempt().status in (200, 404), "the revocation")
 
+    def has_large_lease(self, leases: list[int]) -> bool:
+        """Return whether any node may still have the keys of one of these leases."""
+        paths = [f"/v1/kv/leased/{lease}/000000/000?consistency=stale" for lease in leases]
+        return any(node.request("GET", path, limit=60).status != 404 for node in self.nodes for path in paths)
+
     def delete_in_parts(self, prefix: str) -> None:
         command = [*RAFTKV, "delete", "--prefix", "--in-parts", prefix, "--timeout", "60", "-a", self.nodes[1].url]
         subprocess.run(command, env=environment(), check=True)
@@ -154,7 +160,18 @@ class AllWaysTests(DeletesTestCase):
             self.report(f"filled, with {len(leases)} leases")
             self.assertIn("lease_keys_nearly_full", self.alarms(first))
         time.sleep(LEASE_SECONDS / 2)
-        expected = {
+        leases_gone: list[float] = []  # the time, once it has come
+
+        def note_end_of_leases() -> None:
+            if not leases_gone and not self.has_large_lease(leases):
+                leases_gone.append(time.monotonic())
+                print("the large leases have ended", flush=True)
+
+        timeouts = dict.fromkeys(
+            ("*: RequestTimeout", "*: WriteTimeout"),
+            "If several such leases end together, the waits add up, and can exceed a client's `timeout`.",
+        )
+        expected = timeouts | {
             "expiry: Late": "When a lease of that size ends, other requests and expiries can wait for several seconds.",
             # A large lease leaves the leader that full until its next commit, which can outlast a call's timeout.
             "delete: OverloadTimeout": "deletes and leases of up to 500 short keys, unless the leader is almost full.",
@@ -162,6 +179,7 @@ class AllWaysTests(DeletesTestCase):
         with (
             Bystander(self.nodes, expects=expected) as bystander,
             self.repeating(write_other, 0.1),
+            self.repeating(note_end_of_leases, 1),
             self.repeating(self.start_mirror, 1),
             ThreadPoolExecutor(8) as pool,
         ):
@@ -182,6 +200,8 @@ class AllWaysTests(DeletesTestCase):
         self.assertLess(max(refused), min(100, len(refused)))  # ten seconds of refusals
         timed_out = [harm for harm in bystander.harms if harm.name == "delete: OverloadTimeout"]
         self.assertLessEqual(len(timed_out), len(leases), timed_out)
+        later = [harm for harm in bystander.harms if leases_gone and harm.began > leases_gone[0]]
+        self.assertEqual([harm for harm in later if any(fnmatchcase(harm.name, each) for each in timeouts)], [])
         self.assert_same_state(self.nodes)
         logs = "".join(node.log() for node in self.nodes)
         self.assertIn("are compacted early", logs)
