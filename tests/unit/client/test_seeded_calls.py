@@ -1,0 +1,27 @@
+"""The real client against a simulated cluster with faults; :mod:`tests.seeds.client_calls` has the checks."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.seeds.client_calls import KINDS, run_seed
+
+
+class SeedTests(SynchronousTestCase):
+    """Whole runs."""
+
+    def test_seeds(self) -> None:
+        """Calls end in time, find the leader and write at most once, and ``close()`` leaves nothing."""
+        outcomes: Counter[tuple[str, str]] = Counter()
+        for seed in range(16):
+            run = run_seed(seed)
+            self.assertEqual(run.violations, [], f"for the trace, run: python -m tests.seeds.client_calls {seed}")
+            outcomes += run.outcomes
+        self.assertEqual({kind for kind, outcome in outcomes if outcome == "ok"}, {*KINDS, "release", "event"})
+        self.assertEqual({outcome for _, outcome in outcomes}, {"ok", "held", "cancelled", "not_applied", "unknown"})
+
+    def test_repeatable(self) -> None:
+        """A seed gives the same trace each time."""
+        self.assertEqual(run_seed(1).lines, run_seed(1).lines)
