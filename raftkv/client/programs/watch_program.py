@@ -251,6 +251,12 @@ class WatchProgram(Iteration[Event]):
         began = now()
         try:
             await self._receive(stream, min(self._silence_seconds - self._waited_seconds, limit_seconds))
+        except self._engine.runtime.cancellation:
+            # A partitioned node accepts each new stream, and short waits would never notice its silence.
+            is_silent = self._heard_at is None or now() >= self._heard_at + self._silence_seconds
+            if is_silent and stream.headers.get("x-raft-leader") == "" and self._call is not None:
+                self._call.cancelled(now())
+            raise
         except ExchangeFailed as error:
             self._waited_seconds += now() - began
             if not error.timed_out or self._waited_seconds >= self._silence_seconds:

@@ -154,3 +154,24 @@ class OwnLimitTests(ChecksTestCase):
             self.failureResultOf(waiting, defer.CancelledError)
         self.start()
         self.assertEqual(set(self.nodes()), {A})
+
+    def poll_watch(self, headers, progress_messages):
+        """Abandon four waits for an event; each opens a new stream, on which some progress messages arrive."""
+        watch = self.client.watch("k")
+        for _ in range(4):
+            waiting = watch.next_batch().addTimeout(2, self.clock)
+            stream = FakeResponse(200, {"Content-Type": "text/event-stream", **headers}, None)
+            self.treq.last.responding.callback(stream)
+            stream.protocol.dataReceived(b'event: progress\ndata: {"revision": 1}\n\n' * progress_messages)
+            self.wait(2)
+            self.failureResultOf(waiting, defer.TimeoutError)
+
+    def test_watch_without_leader(self):
+        """A watch leaves a node that is cut off from the others, even if no wait lasts as long as its ``silence``."""
+        self.poll_watch(view("", 1), 1)
+        self.assertEqual(self.nodes(), [A, A, A, B])
+
+    def test_watch_after_election(self):
+        """A watch stays if its node had no leader at first, but has reported progress since."""
+        self.poll_watch(view("", 1), 2)
+        self.assertEqual(self.nodes(), [A] * 4)
