@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import Generic, NamedTuple, TypeVar
 
 from raftkv.client.model import Event
-from raftkv.client.process import this_process
+from raftkv.client.process import Process, this_process
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
@@ -60,6 +60,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
         self._model = SettingsModel(model)
         self._state = SettingsState(current=self._model.build({}), accepted={}, ignored={}, writes=None)
         self._warned: set[tuple[str, bytes | None]] = set()  # ignored keys, with the values of those that are known
+        self._resumed_in: Process | None = None  # the process in which a job has started them, and the user has not
 
     def read(self) -> SettingsState[T]:
         """Return the state; from any thread. In the child of a fork, this starts the cache like any read of it."""
@@ -67,29 +68,40 @@ class SettingsProgram(CacheProgram, Generic[T]):
             self._current()
         except Conflict:
             # Twisted serves requests while a service starts, and the defaults are safe if the start may end with them.
-            is_starting = not self._stop.is_set and self._process is this_process()
-            if not is_starting or self._start_within is None:
+            if not self._is_started or self._start_within is None:
                 raise
         return self._state
 
     async def start(self) -> None:
         """Read the settings, and keep them current from then on."""
+        if self._is_started and self._resumed_in is this_process():
+            self._resumed_in = None
+            await self._start_if_inherited()  # waits for the job's attempt, and repeats it if that fails
+            return
         self._warned = set()  # each worker logs what it ignores, also if its parent has done so
         self._engine.settings.add(self)
         await super().start()
 
     @property
+    def _is_started(self) -> bool:
+        return not self._stop.is_set and self._process is this_process()
+
+    @property
     def is_behind(self) -> bool:
         """Whether they are started but not current. After a fork, they count as started if a read would start them."""
-        if self._process is not this_process() or self._stop.is_set:
+        if not self._is_started:
             return self._is_inherited and self.run_blocking is not None
         return self._copy is None or not self.is_current
 
     async def resume_after_fork(self) -> None:
-        """Start inherited settings as a read would, but log a failure."""
+        """Start inherited settings as a read would, but log a failure. The user can still call ``start`` once."""
+        if self._is_started:
+            return
+        self._resumed_in = this_process()
         try:
             await self._start_if_inherited()
         except RaftKVError as error:
+            self._resumed_in = None
             self._engine.reporter.failed(self._engine.runtime.now(), self._what, error)
 
     def _before_copy(self, records: Mapping[str, Record]) -> None:

@@ -490,22 +490,37 @@ class ForkTests(SettingsTestCase):
         with mock.patch("tests.unit.client.flavour_drivers.use_running_time"):  # that clock stands still in a child
             super().setUp()
 
-    def test_inherited_settings(self) -> None:
-        """The run gets the stored value, although the parent had the default and the worker has not read it yet."""
+    def fork(self, job: Any) -> None:
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of a fork beside threads
             child = os.fork()
         if child == 0:
             try:
-                self.election.every(HOUR, lambda _: self.client.set("seen", str(self.settings.current.paused))).start()
+                self.election.every(HOUR, job).start()
                 real_time.sleep(HOUR)
             finally:
                 os._exit(1)
         self.addCleanup(os.waitpid, child, 0)
         self.addCleanup(os.kill, child, signal.SIGKILL)
+
+    def test_inherited_settings(self) -> None:
+        """The run gets the stored value, although the parent had the default and the worker has not read it yet."""
+        self.fork(lambda _: self.client.set("seen", str(self.settings.current.paused)))
         self.cluster.wait_for(lambda: self.count(READ) >= 1)
         self.cluster.before.clear()
         self.cluster.wait_for(lambda: self.stored("seen") is not None)
         self.assertEqual(self.stored("seen"), "True")
+
+    def test_own_start(self) -> None:
+        """The worker can start its settings after the job's wait has done so, but only once."""
+
+        def job(_: object) -> None:
+            with self.settings:
+                self.assertRaises(errors.Conflict, self.settings.start)
+
+        self.cluster.before.clear()
+        self.fork(job)
+        self.cluster.wait_for(lambda: self.stored("report") == str(MIDNIGHT))
+        self.assertIsNone(self.last_run()["error"])
 
 
 class DjangoTests(EveryTestCase):
