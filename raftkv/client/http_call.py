@@ -38,6 +38,7 @@ _ATTEMPTS: Final = 3  # that have to fit into a short call
 # otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
 _RESPONSE_TIMES: Final = 3
 _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving average
+_BRIEF_SECONDS: Final = 0.01  # a call that is cancelled sooner has given its node no time to respond
 _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
 _IN_NAMESPACES: Final = tuple(
     f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
@@ -193,7 +194,7 @@ class HTTPCall(Generic[T]):
         self.address = ""
         self._token = ""  # of the last attempt
         self._is_repeat = False
-        self._sent = now
+        self._began = self._sent = now
         self._is_under_way = self._is_answered = False
         self._retries = RetryState(  # keyword arguments would double the time of this call
             operation.description,
@@ -305,7 +306,7 @@ class HTTPCall(Generic[T]):
 
     def cancelled(self, now: float) -> None:
         """Handle an attempt that its caller has cancelled. A wait for a lock says nothing about the node."""
-        if not self._operation.wait_seconds:
+        if not self._operation.wait_seconds and now - self._began >= _BRIEF_SECONDS:
             self._core.route.cancelled(self.address, now)
 
     def too_late(self) -> RequestTimeout:

@@ -251,7 +251,8 @@ class Route:
         if now >= (since := self.unanswered_since.get(address, now)) + _SILENT_SECONDS:
             self.failed(address, now)
             following = self.addresses[self._current]
-            if (node_id := self.node_ids.get(address)) and node_id == self.node_ids.get(following):
+            node_id = None if address in self.addresses else self.node_ids.get(address)  # given ones may be two proxies
+            if node_id and node_id == self.node_ids.get(following):
                 self.failed(following, now)
             # The next address may be in the same failed zone, so it gets one call and not another second.
             self.unanswered_since.setdefault(self.addresses[self._current], since)

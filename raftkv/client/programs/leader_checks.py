@@ -7,6 +7,7 @@
 - An attempt from before the client's first response has no term to compare. It moves if its node does not respond to
   a question while the leader does.
 - With TLS, a request is watched only if its address has responded before, since handshakes may be what delays it.
+  If ``connect_timeout`` is too long to end an overdue handshake, a response of any address is enough.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ class LeaderChecks:
         self._route = core.route
         self._runtime = runtime
         self._closing = closing
+        self._waits_long_for_handshakes = core.policy.connect_timeout_seconds > OVERDUE_SECONDS
         self._attempts: dict[WatchedAttempt, None] = {}
         self._cancel: Callable[[], object] | None = None  # ends the timer, or the coroutine that it has started
         self._named: NamedLeader | None = None  # the next two start again with each leader
@@ -83,7 +85,9 @@ class LeaderChecks:
         attempt.due = self._runtime.now() + overdue_seconds
         attempt.forget = stop.on_set(attempt.set)
         # In a process with hundreds of new clients, even the timers would delay the handshakes.
-        if not address.startswith("https:") or (attempt.named and (address in self._route.proven or not url)):
+        if not address.startswith("https:") or (
+            attempt.named and (address in self._route.proven or not url or self._waits_long_for_handshakes)
+        ):
             if self._cancel is None:
                 self._cancel = self._runtime.call_later(OVERDUE_SECONDS, self._start)
             self._attempts[attempt] = None

@@ -470,6 +470,15 @@ class TLSTests(ChecksTestCase):
         self.wait(1)
         self.assertEqual(self.nodes(), [self.leader, self.follower])
 
+    def test_long_connect_timeout(self) -> None:
+        """The first request leaves a silent leader after a second, too, if its handshake may take longer."""
+        self.client = self.make(connect_timeout=4)
+        self.meet()
+        self.treq.views = {self.follower: view(B, 2)}
+        self.start()
+        self.wait(1)
+        self.assertEqual(self.nodes(), [self.leader, self.follower])
+
     def test_first_request_for_a_lock(self) -> None:
         """A wait for a lock leaves a silent leader even if it is the first request there."""
         self.treq.views = {self.follower: view(B, 2)}

@@ -56,8 +56,9 @@ class OwnLimitTests(ChecksTestCase):
 
     def after_first_response_of(self, node_id):
         """Return the addresses of three calls, if the first given address has led to a node and A is ``n1``."""
-        self.addresses = (ALIAS, B, A)
+        self.addresses = (ALIAS, B)
         self.client = self.make()
+        self.client._engine.core.route._follow_leader = True  # a client with the test's treq would not
         for each in (node_id, "n1"):
             self.start()
             self.treq.sent.pop().answer(200, WRITTEN, X_Raft_Node=each, **view(A, 1))
@@ -71,6 +72,24 @@ class OwnLimitTests(ChecksTestCase):
     def test_name_of_a_follower(self):
         """The name of another node is not skipped."""
         self.assertEqual(self.after_first_response_of("n3"), [A, A, ALIAS])
+
+    def test_two_proxies(self):
+        """Calls leave a silent proxy, even if the other one has led to the same node."""
+        self.addresses = (B, C)
+        self.client = self.make()
+        for _ in range(2):
+            self.start()
+            self.treq.last.answer(200, WRITTEN, X_Raft_Node="n1", **view(A, 1))
+            self.give_up(2)
+        self.start()
+        self.assertEqual(self.nodes(), [B, B, B, C, C, C, B])
+
+    def test_cancelled_at_once(self):
+        """Calls that give their node no time to respond move nothing."""
+        for _ in range(3):
+            self.start().addTimeout(0.005, self.clock)
+            self.clock.pump([0.005, 2])
+        self.assertEqual(self.nodes(), [A, A, A])
 
     def test_next_address_responds(self):
         """After its first response, the next address has a whole second too."""
