@@ -200,7 +200,8 @@ class AllWaysTests(DeletesTestCase):
         self.assertLess(max(refused), min(100, len(refused)))  # ten seconds of refusals
         timed_out = [harm for harm in bystander.harms if harm.name == "delete: OverloadTimeout"]
         self.assertLessEqual(len(timed_out), len(leases), timed_out)
-        later = [harm for harm in bystander.harms if leases_gone and harm.began > leases_gone[0]]
+        note_end_of_leases()  # if they were the last keys to go
+        later = [harm for harm in bystander.harms if harm.began > leases_gone[0]]
         self.assertEqual([harm for harm in later if any(fnmatchcase(harm.name, each) for each in timeouts)], [])
         self.assert_same_state(self.nodes)
         logs = "".join(node.log() for node in self.nodes)
