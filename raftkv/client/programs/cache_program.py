@@ -255,6 +255,8 @@ class CacheProgram:
                 await self._start_in_time(self._stop, self._start_within, inherited)
         except BaseException:
             self._end()
+            if self._start_within is None:
+                self._over.set()  # there is no task that close() could wait for
             raise
         self._opened_in = None if self._stop.is_set else self._process
 

@@ -15,6 +15,7 @@ from raftkv.client.programs import cache_program
 from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore.commands import put
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
+from tests.unit.client.http_case import ClientTestCase
 
 
 class CacheTestCase(FlavouredTestCase):
@@ -492,6 +493,15 @@ class BlockingThreadTests(CacheTestCase):
         self.set("flags/a", "1")
         self.cluster.wait_for(lambda: bool(found))
         self.assertEqual(found, [("1", "1")])
+
+
+class PendingStartTests(ClientTestCase):
+    def test_close(self) -> None:
+        """Closing a cache during its start ends both calls without a wait."""
+        cache = self.client.cache("p/")
+        starting = cache.start()
+        self.successResultOf(cache.close())
+        self.failureResultOf(starting)
 
 
 in_all_flavours(globals(), ContentTests, TroubleTests, HistoryTests, EndTests)
