@@ -38,7 +38,7 @@ _ATTEMPTS: Final = 3  # that have to fit into a short call
 # otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
 _RESPONSE_TIMES: Final = 3
 _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving average
-_BRIEF_SECONDS: Final = 0.01  # a call that is cancelled sooner has given its node no time to respond
+_BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its node no time to respond
 _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
 _IN_NAMESPACES: Final = tuple(
     f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")

@@ -87,8 +87,8 @@ class OwnLimitTests(ChecksTestCase):
     def test_cancelled_at_once(self):
         """Calls that give their node no time to respond move nothing."""
         for _ in range(3):
-            self.start().addTimeout(0.005, self.clock)
-            self.clock.pump([0.005, 2])
+            self.start().addTimeout(0.03, self.clock)
+            self.clock.pump([0.03, 2])
         self.assertEqual(self.nodes(), [A, A, A])
 
     def test_next_address_responds(self):
