@@ -70,6 +70,8 @@ class PythonTestCase(ClientProgramTests):
                 "hypothesis",
                 "opentelemetry-sdk",
                 "pydantic",
+                "pydantic-settings",
+                "pytz",
                 "ruff",
             )
             (home / "installed").touch()
