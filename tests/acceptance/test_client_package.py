@@ -177,7 +177,9 @@ class ClientPackageTests(FunctionalTestCase):
         for name in ("counters.py", "test_expiry.py"):
             shutil.copy(EXAMPLES / name, self.folder)
         self.variables["UV_PROJECT_ENVIRONMENT"] = str(self.folder / "venv")
-        self.assertIn("1 passed", self.follow("testing.md", "uv run --with ./raftkv pytest", "test_expiry.py"))
+        self.assertIn(
+            "1 passed", self.follow("testing.md", "uv run --with ./raftkv python -m pytest", "test_expiry.py")
+        )
         self.assertIn("uninstall raftkv-client first", self.call(self.python, "-c", NATIVE_IMPORT, status=1))
         self.follow("frameworks.md", "uv remove raftkv-client")
         self.follow("frameworks.md", "uv add --no-workspace ./raftkv")
