@@ -102,4 +102,6 @@ class CacheTests(ClientTestCase, BackupTestCase):
             self.assertFalse({"lost0", "time1-0" if time == 2 else "time2-0"} & set(content))
         self.assertEqual(self.torn, [])
         for name, (_, client, _) in begun.items():
-            self.assertEqual(client.counters.refilled_caches, 2, name)
+            # If the watch reaches a restored node before that has a history id, the client learns the id during the
+            # next read. Its pages could then come from both clusters, so the cache reads once more.
+            self.assertIn(client.counters.refilled_caches, (2, 3, 4), name)
