@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, FirstError
 from twisted.internet.error import ConnectingCancelledError
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -249,9 +249,11 @@ class _Bounded(Generic[T]):
         cancels the Deferred.
     """
 
-    def __init__(self, work: Deferred[T], reactor: IReactorTime, timeout_seconds: float, stop: Flag) -> None:
+    def __init__(self, work: Deferred[T], reactor: Any, timeout_seconds: float, stop: Flag) -> None:
         self.result: Deferred[T] = Deferred(lambda _: self._abort())
         self._work = work
+        self._reactor = reactor
+        self._thread = get_ident()
         self._timed_out = False
         self._stopped = False
         self._is_over = False
@@ -295,7 +297,10 @@ class _Bounded(Generic[T]):
 
     def _stop(self) -> None:
         self._stopped = True
-        self._work.cancel()
+        if self._thread == get_ident():
+            self._work.cancel()
+        else:  # the garbage collector can end a cache in any thread
+            self._reactor.callFromThread(self._work.cancel)
 
     def _abort(self) -> None:
         self._end()

@@ -503,6 +503,21 @@ class PendingStartTests(ClientTestCase):
         self.successResultOf(cache.close())
         self.failureResultOf(starting)
 
+    def test_collected_in_another_thread(self) -> None:
+        """If another thread drops a cache, the reactor's thread cancels its request."""
+        handed_over = []
+        self.clock.callFromThread = handed_over.append
+        caches = [self.client.cache("p/", start_within=0)]
+        caches[0].start().addCallback(lambda _: None)
+        self.clock.advance(0)
+        dropping = threading.Thread(target=caches.clear)
+        dropping.start()
+        dropping.join()
+        self.assertFalse(self.treq.sent[0].cancelled)
+        for function in handed_over:
+            function()
+        self.assertTrue(self.treq.sent[0].cancelled)
+
 
 in_all_flavours(globals(), ContentTests, TroubleTests, HistoryTests, EndTests)
 del CacheTestCase

@@ -468,12 +468,16 @@ class SettingsTests(SettingsTestCase):
         """A run waits neither for current, closed or unstarted settings, nor for a cache or another client."""
         self.run_call(self.settings.close)
         self.cluster.before.clear()
-        self.run_call(self.client.settings("current/", Settings, start_within=None).start)
+        current = self.client.settings("current/", Settings, start_within=None)
+        self.run_call(current.start)
         self.refuse(RANGE, errors.NoLeader())
         unstarted = self.client.settings("unstarted/", Settings)
-        self.addCleanup(self.run_call, unstarted.close)
-        self.run_call(self.client.cache("flags/", start_within=0).start)
-        self.run_call(self.make().settings("other/", Settings, start_within=0).start)
+        cache = self.client.cache("flags/", start_within=0)
+        other = self.make().settings("other/", Settings, start_within=0)
+        for each in (current, unstarted, cache, other):
+            self.addCleanup(self.run_call, each.close)
+        self.run_call(cache.start)
+        self.run_call(other.start)
         self.term(0)
         self.assertEqual(self.runs, [0])
 
