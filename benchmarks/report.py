@@ -59,7 +59,7 @@ PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
     },
 }
 _HEADLINES: Final[Mapping[_Row, str]] = {
-    ("http-put-64", "per_second", "POST /set"): "`POST /set`, beside etcd's JSON gateway",
+    ("http-put-64", "per_second", "POST /set"): "`POST /set`, compared with etcd's JSON gateway",
     ("threads-50", "per_second", ""): "reads and writes from 50 Python threads",
     ("grpc-cas-64", "per_second", ""): "compare-and-swaps through etcd's own gRPC API",
 }
@@ -222,7 +222,7 @@ def summary(sessions: Sequence[Session]) -> str:
     chosen = [(text, *found[row]) for row, text in _HEADLINES.items() if row in found]
     cores = " or ".join(sorted({str(session.machine["cores"]) for _, _, session in chosen}))
     versions = " or ".join(sorted({session.versions["etcd"] for _, _, session in chosen}))
-    head = (f"three nodes on {cores} cores", HOME, f"etcd {versions}", "times the rate (range)", "rounds")
+    head = (f"three nodes on {cores} cores", HOME, f"etcd {versions}", "raftkv ÷ etcd (range)", "rounds")
     return _markdown([head, *((text, *_with_spread(line)) for text, line, _ in chosen)]) + "\n"
 
 

@@ -122,7 +122,7 @@ class Standing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Joined:
-    """How a node became a member: it joined a running cluster, or founded one with others.
+    """How a node became a member: it joined a running cluster, or bootstrapped one with others.
 
     :ivar incarnation: hex; stored before the cluster is contacted, so that a repeated request has no further effect.
     :ivar cluster_id: hex; empty until the cluster has responded.

@@ -262,7 +262,7 @@ class NodeConfig:
 
     @property
     def discovers_cluster(self) -> bool:
-        """Whether ``discovery.source`` decides which cluster the node founds or joins."""
+        """Whether ``discovery.source`` decides which cluster the node bootstraps or joins."""
         return bool(self.discovery_source) and not self.peers and not self.join
 
     @property
