@@ -19,6 +19,8 @@ T = TypeVar("T")
 
 _SCALARS: Final = (bool, int, float, str, NoneType)
 _ONE_LINE: Final = re.compile(r"([^\r\n]+)(?:\r\n|\r|\n)")
+# If pydantic-settings cannot parse a variable, only the text of its error names the field.
+_UNPARSED_FIELD: Final = re.compile(r'^Value error, error parsing value for field "(\w+)"')
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "on", "yes", "1"), b"true"),
     **dict.fromkeys(("false", "off", "no", "0"), b"false"),
@@ -154,7 +156,8 @@ def _environment_problem(model: Any) -> str | None:
         if not hasattr(error, "errors"):
             raise
         problem = min(error.errors(), key=lambda each: each["type"] != "missing")
-        path = [model.__name__, *map(str, problem["loc"])]
+        unparsed = _UNPARSED_FIELD.findall(problem["msg"])
+        path = [model.__name__, *map(str, problem["loc"] or unparsed)]
         if problem["type"] == "missing":
             return f"{'.'.join(path)}: needs a value in the environment or a default, for a start during an outage"
         return f"{'.'.join(path[:2])}: invalid in this environment ({problem['type']}); call {path[0]}() for details"

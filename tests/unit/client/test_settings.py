@@ -449,9 +449,11 @@ class EnvironmentTests(SettingsTestCase):
         )
 
     def test_malformed_variable(self) -> None:
-        """A variable that pydantic-settings cannot parse is not quoted either."""
+        """The error names the field whose variable pydantic-settings cannot parse, and quotes no value."""
         os.environ["SHOP_PORTS"] = "hunter2"
-        self.assertIn("call Shop() for details", self.refusal())
+        self.assertEqual(
+            self.refusal(), "Shop.ports: invalid in this environment (value_error); call Shop() for details"
+        )
 
     def test_built_again(self) -> None:
         """Each change calls the factories and reads the file again. An unknown name there blocks the change."""
