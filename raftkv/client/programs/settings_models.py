@@ -159,6 +159,7 @@ def _environment_problem(model: Any) -> str | None:
         unparsed = _UNPARSED_FIELD.findall(problem["msg"])
         path = [model.__name__, *map(str, problem["loc"] or unparsed)]
         if problem["type"] == "missing":
+            path[2:-1] = "*" * len(path[2:-1])  # these can be the keys of a dict, which are part of a value
             return f"{'.'.join(path)}: needs a value in the environment or a default, for a start during an outage"
         return f"{'.'.join(path[:2])}: invalid in this environment ({problem['type']}); call {path[0]}() for details"
     return None

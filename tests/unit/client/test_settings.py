@@ -455,6 +455,19 @@ class EnvironmentTests(SettingsTestCase):
             self.refusal(), "Shop.ports: invalid in this environment (value_error); call Shop() for details"
         )
 
+    def test_incomplete_entry(self) -> None:
+        """The error names the field that an entry of a dict lacks, but not the entry's key."""
+
+        class User(pydantic.BaseModel):
+            name: str
+
+        class WithTokens(Shop):
+            tokens: dict[str, User]
+
+        os.environ["SHOP_TOKENS"] = '{"hunter2": {}}'
+        error = self.assertRaises(TypeError, self.client.settings, "s/", WithTokens)
+        self.assertRegex(str(error), r"^WithTokens\.tokens\.\*\.name: needs a value")
+
     def test_built_again(self) -> None:
         """Each change calls the factories and reads the file again. An unknown name there blocks the change."""
         path = Path(self.mktemp()).resolve()
