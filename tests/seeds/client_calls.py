@@ -53,6 +53,7 @@ class Run:
     :ivar outcomes: the number of calls, by name and outcome.
     :ivar writes: the outcome of each write, by its key, which no other call writes.
     :ivar stable_since: the last change of the leader or the faults; infinite without a working leader.
+    :ivar faults_since: the last time that a node failed or returned.
     """
 
     def __init__(self, seed: int) -> None:
@@ -64,6 +65,7 @@ class Run:
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self.writes: dict[str, str] = {}
         self.stable_since = inf
+        self.faults_since = 0.0
         self._leader: str | None = None
         self._tasks: list[Deferred[None]] = []
 
@@ -116,6 +118,7 @@ class Run:
                 cluster.fail(name, random.choice(FAULTS))
             self.note(f"{name} is {cluster.faults.get(name, 'back')}")
             self._leader, self.stable_since = None, inf
+            self.faults_since = self.clock.seconds()
             pause = random.uniform(0, 12 if len(cluster.faults) == 1 else 3)
 
     def _check_writes(self) -> None:
@@ -251,10 +254,13 @@ class Program:
         """With a working leader, a call may only fail for a short limit, and while its client discovers a fault.
 
         A client notices silence only by its calls. So the two seconds count from the first call that it loses under
-        this leader. It may lose all calls of the first second, and one more: for a rare caller, that is two.
+        this leader. It may lose all calls of the first second, and one more: for a rare caller, that is two. A call
+        from before the present faults does not count, since it may have waited for another node.
         """
-        stable_since = self._run.stable_since
-        lost = sorted((start, end) for start, end in self._failures if stable_since <= end <= began)
+        stable_since, faults_since = self._run.stable_since, self._run.faults_since
+        lost = sorted(
+            (start, end) for start, end in self._failures if start >= faults_since and stable_since <= end <= began
+        )
         self._failures.append((began, self._clock.seconds()))
         first = lost[0][0] if lost else inf
         is_informed = began >= first + RECOVERY_SECONDS and any(end >= first + SILENT_SECONDS for _, end in lost[1:])
