@@ -304,7 +304,21 @@ class ViewTests(DashboardTestCase):
         self.tab_to("Save")
         browser.press("Enter")
         self.see("The value was saved.")
-        self.assertEqual(node.get("app/colour"), "green")
+        revisions = {"create_revision": 1, "mod_revision": 3, "version": 2}
+        (stored,) = node.request("GET", "/v1/kv?prefix=app/").json["kvs"]
+        self.assertEqual(stored, {"key": "app/colour", "value": "green", **revisions})
+
+    def test_typed_numbers(self) -> None:
+        """A limit is stored as it was typed, and the arrows do not set one."""
+        self.open(self.closed_node())
+        before = self.administer("PUT", "/v1/namespaces/shop", {"max_bytes": 50000})
+        self.log_in("alice")
+        self.click("Accounts", "Namespaces", "Edit shop")
+        self.wait_for("document.activeElement.placeholder === 'no limit'")
+        self.browser.press("ArrowDown", "Tab", "Home", "Delete", "8", *["Tab"] * 7, *"2.5", "Enter")
+        self.see("The namespace shop was saved.")
+        expected = {**before, "max_bytes": 80000, "requests_per_second": 2.5}
+        self.assertEqual(self.administer("GET", "/v1/namespaces/shop"), expected)
 
     def tab_to(self, text: str) -> None:
         """Press Tab until the element with a text has the focus."""

@@ -25,6 +25,9 @@ _FLAGS = (
     "--disable-sync",
     "--remote-debugging-pipe",
 )
+_KEY_CODES = {"Backspace": 8, "Tab": 9, "Enter": 13, "Escape": 27, " ": 32, "End": 35, "Home": 36, "Delete": 46}
+_KEY_CODES |= {"ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40}
+_MODIFIERS = {"": 0, "Control": 2, "Shift": 8}
 #: The errors of a script that was sent while the page was being replaced.
 _PAGE_REPLACED = re.compile("target navigated|context was destroyed|Cannot find (default execution )?context")
 
@@ -95,13 +98,24 @@ class Browser:
         """Return a picture of the window as PNG."""
         return base64.b64decode(self._call("Page.captureScreenshot")["data"])
 
-    def press(self, key: str) -> None:
-        """Press and release a key, such as ``Enter`` or ``a``, as a user does."""
-        known = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, "")}
-        known |= {"ArrowUp": (38, ""), "ArrowRight": (39, ""), "ArrowDown": (40, "")}
-        code, text = known.get(key, (ord(key[0].upper()), key))
-        self._call("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, text=text)
-        self._call("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
+    def press(self, *keys: str) -> None:
+        """Press and release keys, such as ``Enter``, ``a`` or ``Shift-Tab``, one after the other as a user does."""
+        for each in keys:
+            modifier, _, key = each.rpartition("-") if len(each) > 1 else ("", "", each)
+            code = _KEY_CODES.get(key) or (ord(key.upper()) if key.isascii() and key.isalnum() else 0)
+            text = "\r" if key == "Enter" else key if len(key) == 1 and not modifier else ""
+            event = {"key": key, "windowsVirtualKeyCode": code, "modifiers": _MODIFIERS[modifier]}
+            self._call("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
+            self._call("Input.dispatchKeyEvent", type="keyUp", **event)
+
+    def click_at(self, x: float, y: float) -> None:
+        """Click with the mouse on a point of the window."""
+        for kind in ("mousePressed", "mouseReleased"):
+            self._call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+
+    def turn_wheel(self, x: float, y: float, pixels: int) -> None:
+        """Turn the wheel of the mouse over a point of the window; downwards if ``pixels`` is positive."""
+        self._call("Input.dispatchMouseEvent", type="mouseWheel", x=x, y=y, deltaX=0, deltaY=pixels)
 
     def type(self, text: str) -> None:
         """Insert text where the focus is, as a user does by typing or pasting."""

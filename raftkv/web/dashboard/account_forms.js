@@ -3,7 +3,7 @@
 import { DEFAULT_NAMESPACE } from "./address.js";
 import { readAccounts } from "./api.js";
 import { useAction, useRepeated } from "./live.js";
-import { Dialog, Failure } from "./widgets.js";
+import { DECIMAL, Dialog, Failure, WHOLE } from "./widgets.js";
 import { html, useState } from "./vendor/preact.js";
 
 const RANGE_FORMS = { prefix: "with a prefix", key: "one key", start: "from start to end" };
@@ -15,8 +15,11 @@ const Field = ({ label, value, set, ...more }) => html`
   <label>${label} <input autocomplete="off" autocapitalize="none" spellcheck=${false} ...${more} value=${value ?? ""} onInput=${({ target }) => set(target.value)} /></label>
 `;
 
-const Limit = ({ set, ...more }) =>
-  html`<${Field} type="number" min="1" placeholder="no limit" ...${more} set=${(text) => set(text ? Number(text) : null)} />`;
+/** Shows the text as it is typed, since "2." or "0000" on the way to another number must not be rewritten. */
+function Limit({ value, set, ...more }) {
+  const [typed, setTyped] = useState(value);
+  return html`<${Field} placeholder="no limit" ...${WHOLE} ...${more} value=${typed} set=${(text) => (setTyped(text), set(text ? Number(text) : null))} />`;
+}
 
 const Select = ({ label, options, value, set }) => html`
   <label>
@@ -47,7 +50,7 @@ export function UserFields({ field }) {
   return html`
     <${Failure} error=${error} />
     <${Checks} label="Roles" names=${roles.map(({ name }) => name)} ...${field("roles")} />
-    <${Limit} label="Requests per second" ...${field("requests_per_second")} />
+    <${Limit} label="Requests per second" ...${DECIMAL} ...${field("requests_per_second")} />
     ${field("name").value !== "anonymous" &&
     html`
       <${Field}
@@ -111,7 +114,7 @@ export const NamespaceFields = ({ field }) => html`
   <${Limit} label="Maximum bytes of lock names" ...${field("max_lock_bytes")} />
   <${Limit} label="Maximum number of watches on a node" ...${field("max_watches")} />
   <${Limit} label="Maximum number of scanned keys in a transaction" ...${field("max_scan_keys")} />
-  <${Limit} label="Requests per second" ...${field("requests_per_second")} />
+  <${Limit} label="Requests per second" ...${DECIMAL} ...${field("requests_per_second")} />
   <${Limit} label="Written bytes per second" ...${field("write_bytes_per_second")} />
 `;
 

@@ -195,7 +195,7 @@ function Audit({ revision }) {
     <form class="fields filters" onSubmit=${submit}>
       <label>Keys that start with <input id="search" name="prefix" autocapitalize="none" /></label>
       <label>User <input name="user" autocapitalize="none" /></label>
-      <label>From revision <input name="from_revision" type="number" min="0" defaultValue=${first} /></label>
+      <label>From revision <input name="from_revision" inputmode="numeric" pattern="[0-9]*" defaultValue=${first} /></label>
       <button id="refresh">Show</button>
     </form>
     <${AuditEntries} key=${query} query=${query} />

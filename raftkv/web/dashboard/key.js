@@ -6,7 +6,7 @@ import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
 import { useRepeated } from "./live.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
-import { ask, Failure, Message, say, Text } from "./widgets.js";
+import { ask, DECIMAL, Failure, Message, say, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 const SHOWN_CHARACTERS = 20_000;
@@ -125,7 +125,16 @@ function KeyForm({ name, record, base, onDone, children }) {
         ${record.lease > 0 && html`<label><input type="radio" name="expiry" checked=${expiry === "keep"} onChange=${() => setExpiry("keep")} /> with lease ${record.lease}, as before</label>`}
         <label><input type="radio" name="expiry" checked=${expiry === "never"} onChange=${() => setExpiry("never")} /> never</label>
         <label><input type="radio" name="expiry" checked=${expiry === "after"} onChange=${() => setExpiry("after")} /> after</label>
-        <input type="number" min="1" step="any" aria-label="Seconds until it expires" value=${ttl} onFocus=${() => setExpiry("after")} onInput=${(event) => setTtl(event.target.value)} />
+        <input
+          id="seconds"
+          aria-label="Seconds until it expires"
+          autocomplete="off"
+          ...${DECIMAL}
+          pattern=${expiry === "after" ? DECIMAL.pattern : ".*"}
+          required=${expiry === "after"}
+          value=${ttl}
+          onInput=${(event) => (setTtl(event.target.value), setExpiry("after"))}
+        />
         seconds
       </fieldset>
       <${Failure} error=${error} />

@@ -26,6 +26,15 @@ export const Text = ({ value, marked: [start, end] = [] }) => html`
   </bdi>
 `;
 
+// The attributes of a text field for a positive number. With `type="number"`, the wheel and the arrows would change the
+// number, and letters would be dropped: "30d" would be 30.
+export const DECIMAL = {
+  inputmode: "decimal",
+  pattern: String.raw`(?=[0.]*[1-9])\d*\.?\d+(e[+\-]?\d{1,2})?`,
+  title: "A number above 0 without a unit, such as 90 or 2.5",
+};
+export const WHOLE = { inputmode: "numeric", pattern: String.raw`0*[1-9]\d*(e\d)?`, title: "A whole number above 0 without a unit, such as 50000" };
+
 export const Message = ({ kind = "error", children }) =>
   html`<div class="message ${kind}" role=${kind === "error" ? "alert" : "status"}>${children}</div>`;
 
