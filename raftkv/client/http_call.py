@@ -39,6 +39,7 @@ _ATTEMPTS: Final = 3  # that have to fit into a short call
 _RESPONSE_TIMES: Final = 3
 _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving average
 _BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its node no time to respond
+_WAITED_SECONDS: Final = 0.5  # unless cancelled calls have waited this long in all, as after a queue of their caller
 _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
 _IN_NAMESPACES: Final = tuple(
     f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
@@ -126,6 +127,7 @@ class Core:
         """Note a response, and the leader that its headers contain."""
         if headers.get("x-raft-leader") != "":  # a node without a leader answers stale reads, but holds other calls
             self.route.unanswered_since.pop(address, None)
+            self.route.cancelled_waits.pop(address, None)
         if "x-raft-leader" not in headers or headers.get("x-raft-term") == "":
             return  # the response of a proxy, or to a client that is not logged in
         self.route.node_ids[address] = headers.get("x-raft-node")
@@ -306,8 +308,15 @@ class HTTPCall(Generic[T]):
 
     def cancelled(self, now: float) -> None:
         """Handle an attempt that its caller has cancelled. A wait for a lock says nothing about the node."""
-        if not self._operation.wait_seconds and now - self._began >= _BRIEF_SECONDS:
-            self._core.route.cancelled(self.address, now)
+        if self._operation.wait_seconds:
+            return
+        route = self._core.route
+        since = route.unanswered_since.get(self.address, now)
+        waited, counted_until = route.cancelled_waits.get(self.address, (0.0, since))
+        waited += now - max(self._began, counted_until)  # calls that overlap count once
+        route.cancelled_waits[self.address] = waited, now
+        if now - self._began >= _BRIEF_SECONDS or waited >= _WAITED_SECONDS:
+            route.cancelled(self.address, now)
 
     def too_late(self) -> RequestTimeout:
         """Return the error for a call whose deadline passed before it was admitted."""

@@ -100,6 +100,7 @@ class Route:
     :ivar warn: called with a message if the given addresses report several histories.
     :ivar late_handshakes: with which a new call over HTTP begins, up to the time ``late_until``.
     :ivar unanswered_since: by address, when the first HTTP request after its last response was sent.
+    :ivar cancelled_waits: by address, how long cancelled calls have waited since then, and when the last one ended.
     """
 
     refusal_seconds = 0.0  #: for how long all addresses have to refuse a certificate before a call ends
@@ -120,6 +121,7 @@ class Route:
         self.late_handshakes = LateHandshakes()
         self.late_until = 0.0
         self.unanswered_since: dict[str, float] = {}
+        self.cancelled_waits: dict[str, tuple[float, float]] = {}
         self.node_ids: dict[str, str | None] = {}  #: by address; a given name and an advertised one can share a node
         self.warn: Callable[[str], None] = lambda _: None
         self._history_source = ""  # the address that has introduced it

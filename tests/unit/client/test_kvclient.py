@@ -482,12 +482,16 @@ class BoundTests(ClientTestCase):
     def test_waiting_counts(self) -> None:
         """A call that does not get its turn within the time fails, and was not applied."""
         self.client = self.make(max_connections=1, timeout=2.0, attempt_timeout=2.0)
-        first, second = self.client.set("k", "v"), self.client.set("k", "v")
-        self.clock.advance(1.9)
+        first, second = self.client.set("k", "v"), self.client.set("k", "v", timeout=0.5)
+        third = self.client.set("k", "v")
+        self.clock.advance(0.375)
         self.assertNoResult(second)
-        self.clock.advance(0.1)
-        self.assertEqual(self.error_of(first, errors.RequestTimeout).outcome, "unknown")
+        self.clock.advance(0.125)
         self.assertEqual(self.error_of(second, errors.RequestTimeout).outcome, "not_applied")
+        self.assertNoResult(third)
+        self.clock.advance(1.5)
+        self.assertEqual(self.error_of(first, errors.RequestTimeout).outcome, "unknown")
+        self.assertEqual(self.error_of(third, errors.RequestTimeout).outcome, "not_applied")
         self.assertEqual(len(self.treq.sent), 1)
 
     def test_window(self) -> None:

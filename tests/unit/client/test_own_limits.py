@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
-from twisted.internet import defer
+import asyncio
+import signal
+import threading
 
+from twisted.internet import defer
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.client import aio, http_call, retry, sync
+from tests.support.running_time import use_running_time
+from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.fakes import A, B, C, FakeResponse
 from tests.unit.client.flavour_drivers import awaited
+from tests.unit.client.interrupting import Interrupt, interrupt
 from tests.unit.client.leader_views import ALIAS, GRANTED, WRITTEN, ChecksTestCase, view
 
 
@@ -90,6 +99,40 @@ class OwnLimitTests(ChecksTestCase):
             self.start().addTimeout(0.03, self.clock)
             self.clock.pump([0.03, 2])
         self.assertEqual(self.nodes(), [A, A, A])
+
+    def test_limit_spent_in_a_queue(self):
+        """Updates of one key leave a silent leader after a second, although each has only a moment for its request."""
+        for _ in range(36):
+            self.start(self.client.update("k", lambda _: "v")).addTimeout(0.5, self.clock)
+            self.wait(1 / 32)
+        self.assertEqual(self.nodes()[:18], [*[A] * 17, B])
+
+    def test_brief_calls_add_up(self):
+        """Brief cancellations count after their calls have waited for half a second in all."""
+        for _ in range(17):
+            self.give_up(1, 1 / 32)
+            self.clock.advance(2)
+        self.assertEqual(self.nodes(), [*[A] * 16, B])
+
+    def test_brief_calls_side_by_side(self):
+        """Calls that are cancelled together count once."""
+        for _ in range(3):
+            for _ in range(20):
+                self.start().addTimeout(1 / 32, self.clock)
+            self.clock.pump([1 / 32, 2])
+        self.assertEqual(set(self.nodes()), {A})
+
+    def test_brief_calls_after_a_response(self):
+        """Waits before the last response do not count, even if their calls are cancelled after it."""
+        self.give_up(1)
+        earlier = self.start()
+        self.wait(0.25)
+        self.respond()
+        earlier.cancel()
+        for _ in range(16):
+            self.give_up(1, 1 / 32)
+            self.clock.advance(2)
+        self.assertEqual(set(self.nodes()), {A})
 
     def test_next_address_responds(self):
         """After its first response, the next address has a whole second too."""
@@ -194,3 +237,45 @@ class OwnLimitTests(ChecksTestCase):
         """A watch stays if its node had no leader at first, but has reported progress since."""
         self.poll_watch(view("", 1), 2)
         self.assertEqual(self.nodes(), [A] * 4)
+
+
+class OtherFlavourTests(SynchronousTestCase):
+    """Cancellations that, unlike Twisted's, are no ``Exception``. Here the first one counts, so that no test waits."""
+
+    def setUp(self):
+        use_running_time(self)
+        self.patch(retry, "_SILENT_SECONDS", 0)
+        self.patch(http_call, "_BRIEF_SECONDS", 0)
+        self.cluster = FakeCluster()
+        self.addCleanup(self.cluster.close)
+
+    def cancel_on_arrival(self, cancel):
+        """Let the first node go silent when it gets the read of ``first``, and cancel that call."""
+
+        def arrived(request):
+            self.cluster.silence(0)
+            cancel()
+
+        self.cluster.before["GET /v1/kv/first"] = arrived
+
+    def test_asyncio(self):
+        """The call after a cancelled task goes to the next address."""
+
+        async def run():
+            async with aio.KVClient(*self.cluster.addresses) as client:
+                first = asyncio.ensure_future(client.get("first"))
+                self.cancel_on_arrival(lambda: first.get_loop().call_soon_threadsafe(first.cancel))
+                await asyncio.wait([first])
+                await client.get("second")
+
+        asyncio.run(run())
+        self.assertEqual([seen.node for seen in self.cluster.seen], [0, 1])
+
+    def test_blocking(self):
+        """The call after one that a signal handler has ended goes to the next address."""
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: interrupt()))
+        self.cancel_on_arrival(lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1))
+        with sync.KVClient(*self.cluster.addresses) as client:
+            self.assertRaises(Interrupt, client.get, "first")
+            client.get("second")
+        self.assertEqual([seen.node for seen in self.cluster.seen], [0, 1])
