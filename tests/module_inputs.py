@@ -21,7 +21,7 @@ _CODE = ("tests", "benchmarks")
 #: Inputs of the tests whose code has their name in a string.
 _NAMED = (
     *("docs", "conf", "deploy", "newsfragments", ".github", ".ci"),
-    *("README.md", "NEWS.rst", "CONTRIBUTING.md", "SECURITY.md", "Makefile", ".dockerignore"),
+    *("README.md", "NEWS.rst", "CONTRIBUTING.md", "RELEASING.md", "SECURITY.md", "Makefile", ".dockerignore"),
 )
 _GENERATED = re.compile(r"__pycache__|_build|build|dist|dropin\.cache|.*\.egg-info|_trial_temp.*")
 _DOTTED = re.compile(r"\btests(?:\.\w+)+|\bbenchmarks\b")

@@ -1,4 +1,4 @@
-# Publishes the version of a tag. CONTRIBUTING.md lists what the owner must set up first.
+# Publishes the version of a tag. RELEASING.md lists what the owner must set up first.
 name: Release
 on:
   push:
