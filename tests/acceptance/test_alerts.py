@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -13,10 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest import SkipTest
 
-from twisted.trial.unittest import SynchronousTestCase
-
 from tests.functional.processes import RAFTKV, Node, free_port
-from tests.functional.prometheus import FILES, PrometheusTestCase
+from tests.functional.prometheus import PrometheusTestCase
 from tests.functional.smalldisk import SmallDisk
 
 MINUTE_SECONDS = 3
@@ -30,15 +27,6 @@ def fdatasync(descriptor, sync=os.fdatasync):
     sync(descriptor)
 os.fdatasync = fdatasync
 """
-
-
-class CoverageTests(SynchronousTestCase):
-    """The tests of this module."""
-
-    def test_all_rules(self) -> None:
-        """Each rule is expected to fire in a test."""
-        for name in re.findall(r"alert: Raftkv(\w+)", (FILES / "alerts.yml").read_text()):
-            self.assertRegex(Path(__file__).read_text(), rf'self\.expect\(.*"{name}"')
 
 
 class AlertTests(PrometheusTestCase):

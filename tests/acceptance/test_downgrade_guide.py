@@ -8,23 +8,14 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from raftkv.client import sync
-from raftkv.config import SETTINGS
 from tests.functional.cluster_test_case import metrics_of
 from tests.functional.load import Load
 from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, section
 from tests.functional.processes import ROOT, Node, free_port
 from tests.support.released.catalogue import COMMITS, identifier, releases_from
+from tests.support.released.new_settings import NEW_SETTINGS, settings_unknown_to
 from tests.support.released.programs import released_program
 from tests.unit.discovery.source_servers import NameServer
-
-NEW_SETTINGS = {
-    "discovery.replaceMembers": True,
-    "discovery.voters": 3,
-    "encryption.readableKeyNames": True,
-    "limits.maxHTTPWatchers": 100,
-    "limits.maxMemoryBytes": "4GiB",
-    "limits.slowRequest": "2s",
-}
 
 
 def members(node: Node) -> list[dict]:
@@ -42,18 +33,13 @@ def steps_back_to(version: str) -> list[str]:
 class DowngradeGuideTests(OperatorTestCase):
     timeout = 1200
 
-    def test_new_settings(self) -> None:
-        """The other tests use every setting that a release lacks, so its guide has to name them all."""
-        for revision in releases_from("0.3.0"):
-            lacking = set(NEW_SETTINGS) if revision == "0.3.0" else set()
-            known = Path(released_program(revision), "raftkv/config/settings_table.py").read_text()
-            self.assertEqual({each.key for each in SETTINGS if f'"{each.key}"' not in known}, lacking)
-
     async def go_back_unchanged(self, version: str) -> None:
         """The cluster keeps its level, its settings, its encrypted engines, its backups and its newer clients."""
         async with self.going_back(version, level=7) as nodes:
             await self.type("raftkv feature-level 7 -a node1.example", "raftkv snapshot save backup -a node1.example")
             for step in steps_back_to(version):
+                for node in nodes:
+                    node.configure(**{key: None for key in settings_unknown_to(version) if f"`{key}`" in step})
                 await self.type(*commands_in(step))
             released = Path(released_program(version), "raftkv/__init__.py").read_text()
             for node in nodes:
@@ -159,6 +145,9 @@ class DowngradeGuideTests(OperatorTestCase):
         (self.folder / "raftkv").symlink_to(ROOT)
         build = re.sub(r"-w raftkv-\S+", f"-w raftkv-{version}", commands_in(section("Releases"))[1])
         await self.type(re.sub(r"@[\w.]+", f"@{COMMITS[version]}", build))
+        # A way back begins at the next release, so the settings of later ones are already gone.
+        gone = {key for later in releases_from(version)[1:2] for key in settings_unknown_to(later)}
+        self.new_settings = {key: value for key, value in NEW_SETTINGS.items() if key not in gone}
         nodes = await (self.start_with_standbys() if has_standbys else self.start_with_former_member())
         load = Load(nodes, writers=2, pause_seconds=0.1, token=self.add_tenant(nodes))
         try:
@@ -182,7 +171,7 @@ class DowngradeGuideTests(OperatorTestCase):
             place = {"peers": peers, "foundingNeedsAllPeers": True} if name in peers else {}
             node = self.make_node(name, engine=engine, electionTimeout=2, heartbeatInterval=0.2, **place)
             keys = str(self.folder / name / "raftkv.keys")
-            node.configure(**NEW_SETTINGS, **{"discovery.source": names.source, "encryption.keyFile": keys})
+            node.configure(**self.new_settings, **{"discovery.source": names.source, "encryption.keyFile": keys})
 
     async def start_with_former_member(self) -> list[Node]:
         """Start four nodes, and let discovery drop ``node0``; return the others."""

@@ -24,8 +24,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from twisted.trial.unittest import SynchronousTestCase
-
 from tests.acceptance import full_node_cases as cases
 from tests.acceptance.full_node_cases import KV, WATCH, Case, Data, expect
 from tests.acceptance.port_connections import Connection, Refused, connect
@@ -89,13 +87,6 @@ def ask(node: Node, operation: str, request: Any) -> Any:
                 if not re.search(passing, repr(error)) or time.monotonic() > give_up:
                     raise Refused(f"{operation} {request}: {error!r}") from None
         time.sleep(0.2)
-
-
-class TableTests(SynchronousTestCase):
-    def test_every_operation(self) -> None:
-        """Each route and each call has a request, so a new one cannot be forgotten."""
-        listed = (*cases.WATCHES, *cases.READS, *cases.BACKUPS, *cases.SMALL, *cases.DELETES, *cases.FLOODS)
-        self.assertEqual(cases.operations() ^ {case.operation for case in listed}, set())
 
 
 class FullReaderTests(SupervisedTestCase):

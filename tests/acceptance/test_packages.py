@@ -17,9 +17,6 @@ from raftkv import __version__
 from tests.functional.processes import ROOT, FunctionalTestCase, free_port
 
 LINK = re.compile(r"\]\((?!https?:)([^)]*)\)")
-BY_NAME = re.compile(
-    r"(?:\binstall|\badd)(?: +-\S+)* +['\"]?raftkv(?:-client)?(?:\[|==|['\"`]|$)|`raftkv(?:-client)?\[", re.M
-)
 # Its container is a process. It shows the order of the calls, and nothing about Docker.
 DOCKER = """#!/bin/sh
 cd "$(dirname "$0")"
@@ -217,13 +214,6 @@ class PublicationTests(FunctionalTestCase):
         self.assertRegex((self.folder / "calls").read_text(), r"^build\nrun\n(exec\n){2,}logs\nrm\n$")
         docker.write_text("#!/bin/sh\nexit 7\n")
         self.step("image", "raftkv:local", status=7, **variables)
-
-    def test_no_installation_by_name(self) -> None:
-        """No page installs a distribution by its name, which anyone can take until the owner has published."""
-        pages = [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("deploy/*/README.md")]
-        self.assertEqual([(page.name, found) for page in pages for found in BY_NAME.findall(page.read_text())], [])
-        for text in ("$ pip install raftkv\n", "`uv add raftkv-client`", "needs `raftkv-client[twisted]`"):
-            self.assertRegex(text, BY_NAME)
 
 
 class OldCloneTests(FunctionalTestCase):

@@ -2,27 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 import time
 
-from twisted.trial.unittest import SynchronousTestCase
-
 from tests.functional.load import Load
-from tests.functional.operator_shell import OperatorTestCase, commands_in, release_notes, release_table, section
+from tests.functional.operator_shell import OperatorTestCase, commands_in, section
 from tests.functional.processes import ROOT, free_port, sleep
-from tests.support.released.catalogue import COMMITS, NEWEST_RELEASE
+from tests.support.released.catalogue import NEWEST_RELEASE
 from tests.support.released.programs import released_program
-
-
-class ReleaseTableTests(SynchronousTestCase):
-    def test_commits(self) -> None:
-        """The table has the commits that the tests run, and the commands build its first two rows."""
-        rows = release_table()
-        early, *later = COMMITS.items()
-        self.assertEqual([row for row in later if row not in rows], [])
-        self.assertIn(early[1], release_notes("Going back to 0.1.0"))
-        self.assertEqual(re.findall(r"-w raftkv-(\S+) .*@([\w.]+)", section("Releases")), rows[:2])
 
 
 class RollingTests(OperatorTestCase):

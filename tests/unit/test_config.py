@@ -165,14 +165,19 @@ class TableTests(SynchronousTestCase):
         """Every field of the dataclasses can be set, once, and nothing else can."""
         fields = sorted(entry.name for owner in (NodeConfig, Limits) for entry in dataclasses.fields(owner))
         others = ["limits", "warnings", "guessed_http_addr", "states_history_bytes"]
-        self.assertEqual(sorted([*(setting.field for setting in SETTINGS), *others]), fields)
+        self.assertCountEqual(
+            [*(setting.field for setting in SETTINGS), *others],
+            fields,
+            "each field in raftkv/config/node_config.py needs one Setting in raftkv/config/settings_table.py",
+        )
 
     def test_every_setting_is_documented(self) -> None:
         """Every setting has a description, and fields with units have them in their names."""
         for setting in SETTINGS:
-            self.assertTrue(setting.doc.endswith("."), setting.key)
+            place = f"{setting.key} in raftkv/config/settings_table.py"
+            self.assertTrue(setting.doc.endswith("."), f"end the description of {place} with a full stop")
             if setting.unit:
-                self.assertTrue(setting.field.endswith(f"_{setting.unit}"), setting.key)
+                self.assertTrue(setting.field.endswith(f"_{setting.unit}"), f"end the field of {place} with its unit")
 
 
 class MistakeTests(SynchronousTestCase):

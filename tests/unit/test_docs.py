@@ -14,17 +14,22 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.alarms import ALARMS
 from raftkv.config import SETTINGS, Limits, load_config
+from raftkv.web.metric_descriptions import METRICS
 
 ROOT = Path(__file__).resolve().parents[2]
+CONTRIBUTOR_PAGES = [ROOT / "CONTRIBUTING.md", ROOT / "RELEASING.md", ROOT / "tests" / "README.md"]
 PAGES = [
     ROOT / "README.md",
-    ROOT / "CONTRIBUTING.md",
+    *CONTRIBUTOR_PAGES,
     ROOT / "SECURITY.md",
     ROOT / "benchmarks" / "README.md",
     *ROOT.glob("docs/*.md"),
     *ROOT.glob("docs/decisions/*.md"),
     *ROOT.glob("tests/tools/*/*.md"),
 ]
+BY_NAME = re.compile(
+    r"(?:\binstall|\badd)(?: +-\S+)* +['\"]?raftkv(?:-client)?(?:\[|==|['\"`]|$)|`raftkv(?:-client)?\[", re.M
+)
 
 
 def prose(page: Path) -> str:
@@ -85,15 +90,15 @@ class ManualTests(SynchronousTestCase):
     """The pages of the manual."""
 
     def test_tables(self) -> None:
-        """The pages have every setting, alarm, metric and example as in the source; update them with ``python
-        docs/tables.py``."""
+        """The pages have every setting, alarm, metric and example as in the source."""
         writer = tables()
         for name in writer.PAGES:
-            self.assertEqual((ROOT / "docs" / name).read_text(), writer.updated(name))
+            if (ROOT / "docs" / name).read_text() != writer.updated(name):
+                self.fail(f"docs/{name} is out of date; run .venv/bin/python docs/tables.py")
         self.assertIn((ROOT / "docs/examples/counters.py").read_text(), writer.updated("examples.md"))
         page = (ROOT / "docs" / "configuration.md").read_text()
         for setting in SETTINGS:
-            self.assertIn(f"| `{setting.key}` |", page)
+            self.assertTrue(f"| `{setting.key}` |" in page, f"docs/tables.py must write a row for {setting.key}")
 
     def test_plain_markdown(self) -> None:
         """No page has a link without text, or a directive, role or label that only Sphinx understands."""
@@ -107,15 +112,16 @@ class ManualTests(SynchronousTestCase):
             for name, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", prose(page)):
                 target = page.parent / name if name else page
                 if not target.exists() or (anchor and anchor not in anchors(target)):
-                    broken.append(f"{page.name}: {name}#{anchor}")
-        self.assertEqual(broken, [])
+                    broken.append(f"{page.relative_to(ROOT)}: {name}#{anchor}")
+        self.assertEqual(broken, [], "correct these links, each in the page before its colon")
 
     def test_indexes(self) -> None:
         """The index of each folder lists all of its pages, or leaves them to its page on the internals."""
         for index in (ROOT / "docs").rglob("index.md"):
             listed = "".join(page.read_text() for page in (index, *index.parent.glob("internals.md")))
             for page in {*index.parent.glob("*.md"), *index.parent.glob("*.rst")} - {index}:
-                self.assertIn(f"]({page.name})", listed.replace("../NEWS.rst", "news.rst"))
+                if f"]({page.name})" not in listed.replace("../NEWS.rst", "news.rst"):
+                    self.fail(f"add a link to {page.name} to {index.relative_to(ROOT)}")
 
     def test_pages_that_files_name(self) -> None:
         """Messages, alarms, docstrings and the files for deployments name only pages and headings that exist."""
@@ -127,8 +133,9 @@ class ManualTests(SynchronousTestCase):
             titles += [(name, title) for title in re.findall(r"'([^'\n]+)' in the manual", text)]
         self.assertIn(("conf/node1.yaml", "configuration.md"), links)
         self.assertIn(("raftkv/offline/local_founding.py", "Two histories"), titles)
-        self.assertEqual([(name, link) for name, link in links if not leads_to_page(link)], [])
-        self.assertEqual([(name, title) for name, title in titles if title not in headings], [])
+        remedy = "correct the page or heading that each of these files, or alarms of raftkv/alarms.py, names"
+        self.assertEqual([(name, link) for name, link in links if not leads_to_page(link)], [], remedy)
+        self.assertEqual([(name, title) for name, title in titles if title not in headings], [], remedy)
 
     def test_named_settings(self) -> None:
         """The settings that the pages name exist."""
@@ -136,7 +143,9 @@ class ManualTests(SynchronousTestCase):
         sections = "|".join({key.partition(".")[0] for key in keys if "." in key})
         for page in ROOT.glob("docs/*.md"):
             named = set(re.findall(rf"`((?:{sections})\.\w+)[`:]", prose(page)))
-            self.assertEqual(named - keys - {"tls.crt", "tls.key"}, set(), page.name)
+            self.assertEqual(
+                named - keys - {"tls.crt", "tls.key"}, set(), f"correct these settings in docs/{page.name}"
+            )
 
     def test_every_limit_is_kept(self) -> None:
         """Each limit is used somewhere in the package."""
@@ -144,20 +153,22 @@ class ManualTests(SynchronousTestCase):
             path.read_text() for path in (ROOT / "raftkv").rglob("*.py") if "config" not in path.relative_to(ROOT).parts
         )
         for entry in dataclasses.fields(Limits):
-            self.assertRegex(source, rf"limits\.(max_)?{entry.name.removeprefix('max_')}\b")
+            if not re.search(rf"limits\.(max_)?{entry.name.removeprefix('max_')}\b", source):
+                self.fail(f"no code reads limits.{entry.name}; use it, or remove it from raftkv/config/node_config.py")
 
     def test_log_fields(self) -> None:
         """The log events have the fields that CONTRIBUTING.md lists, and no others."""
         section = (ROOT / "CONTRIBUTING.md").read_text().partition("### Fields of log events")[2].partition("\n## ")[0]
         listed = {name for row in re.findall(r"^\| (`.*?) \|", section, re.M) for name in re.findall(r"`(\w+)`", row)}
         used = set().union(*(log_fields(path) for path in (ROOT / "raftkv").rglob("*.py")))
-        self.assertEqual(listed, used | {"suppressed"})  # which RateLimitedLog adds to the format
+        used.add("suppressed")  # which RateLimitedLog adds to the format
+        self.assertEqual(listed, used, "use a field of 'Fields of log events' in CONTRIBUTING.md, or change that table")
 
     def test_paths_exist(self) -> None:
         """Files and folders of the source that the manual names exist, but for the built manual."""
         pages = [
             ROOT / "README.md",
-            ROOT / "CONTRIBUTING.md",
+            *CONTRIBUTOR_PAGES,
             *(ROOT / "docs").glob("*.*"),
             *(ROOT / "docs").glob("*/*.md"),
         ]
@@ -165,19 +176,36 @@ class ManualTests(SynchronousTestCase):
             for path in re.findall(
                 r"`((?:raftkv|tests|benchmarks|conf|deploy|docs|twisted)/[\w./-]+)`", page.read_text()
             ):
-                self.assertTrue((ROOT / path).exists() or path == "docs/_build", f"{page.name}: {path}")
+                if not (ROOT / path).exists() and path != "docs/_build":
+                    self.fail(f"{path} does not exist; correct it in {page.relative_to(ROOT)}")
 
     def test_every_bug_has_a_test(self) -> None:
         """The page of known failures has each number once, in order, and a test names each."""
         numbers = re.findall(r"^\| B([0-9]+) \|", (ROOT / "docs" / "bugs.md").read_text(), re.MULTILINE)
-        self.assertEqual(numbers, sorted({*numbers, *map(str, range(1, 73))}, key=int))
+        self.assertEqual(numbers, sorted({*numbers, *map(str, range(1, 73))}, key=int), "sort docs/bugs.md")
         tests = "".join(
             path.read_text()
             for path in (ROOT / "tests").rglob("*")
             if path.suffix in (".py", ".txt") and "mutants" not in path.relative_to(ROOT).parts
         )
         named = set(re.findall(r"(?<!field-)\bB([0-9]{1,3})\b", tests))
-        self.assertEqual(set(numbers) - named, set())
+        self.assertEqual(set(numbers) - named, set(), "name each of these rows of docs/bugs.md in a test's docstring")
+
+    def test_no_installation_by_name(self) -> None:
+        """No page installs a distribution by its name, which anyone can take until the owner has published."""
+        pages = [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("deploy/*/README.md")]
+        found = [(page.name, command) for page in pages for command in BY_NAME.findall(page.read_text())]
+        self.assertEqual(found, [], "let these pages install from a checkout or a wheel")
+        for text in ("$ pip install raftkv\n", "`uv add raftkv-client`", "needs `raftkv-client[twisted]`"):
+            self.assertRegex(text, BY_NAME)
+
+    def test_metrics_of_alerts(self) -> None:
+        """The alert rules use only metrics that exist."""
+        path = "deploy/prometheus/alerts.yml"
+        used = {
+            name.removesuffix("_bucket") for name in re.findall(r"\b(?:raftkv|process)_\w+", (ROOT / path).read_text())
+        }
+        self.assertEqual(used - set(METRICS), set(), f"correct {path}, or add to raftkv/web/metric_descriptions.py")
 
 
 class ExampleTests(SynchronousTestCase):

@@ -33,9 +33,9 @@ class InvariantTests(SynchronousTestCase):
         sources = "".join(path.read_text() for path in (ROOT / "raftkv" / "simulation").rglob("*.py"))
         known = set(_RULES.findall(sources))
         named = {rule for row in self.rows() for rule in re.findall(r"`([^`]+)`", row[2])}
-        self.assertEqual(set(), named - known, "no such checker")
+        self.assertEqual(set(), named - known, "no such checker; correct docs/invariants.md")
         # These are not invariants of Raft: an error in a log, and an impossible response.
-        self.assertEqual(set(), known - named - {"logged failure", "session"}, "not on the page")
+        self.assertEqual(set(), known - named - {"logged failure", "session"}, "add these rules to docs/invariants.md")
 
     def test_tests_exist(self) -> None:
         """Each test is defined in the file that the page names."""
@@ -44,5 +44,6 @@ class InvariantTests(SynchronousTestCase):
             self.assertTrue(named, row)
             for name in named:
                 file, _, test = name.partition("::")
-                self.assertTrue((TESTS / file).is_file(), name)
-                self.assertIn(f"def {test}(" if test else "", (TESTS / file).read_text(), name)
+                remedy = f"{name} does not exist; correct docs/invariants.md"
+                self.assertTrue((TESTS / file).is_file(), remedy)
+                self.assertTrue(not test or f"def {test}(" in (TESTS / file).read_text(), remedy)

@@ -177,16 +177,17 @@ class LayeringTests(SynchronousTestCase):
 
     def test_parts(self) -> None:
         """Each part of the package imports only the parts that the table allows."""
+        table = "PARTS in tests/unit/test_layering.py"
         for path in modules(PACKAGE):
             here = part_of(path)
             if here in self.TOP:
                 continue
-            self.assertIn(here, self.PARTS, f"{path}: add this part to the table")
+            self.assertIn(here, self.PARTS, f"add {here} to {table}")
             used = {name.split(".")[1] for name in imported_by(path) if name.startswith("raftkv.")}
             self.assertEqual(
                 used - self.PARTS[here] - {here},
                 set(),
-                f"the table does not allow {path.relative_to(PACKAGE)} to import these",
+                f"{path.relative_to(PACKAGE)} must not import these, unless you add them to {table}",
             )
 
     def test_layers_of_the_manual(self) -> None:
@@ -198,14 +199,20 @@ class LayeringTests(SynchronousTestCase):
         depth = {
             name: number for number, layer in enumerate(layers) for name in re.findall(r"  ?(\w+)(?= [ |])", layer)
         }
-        self.assertEqual({*self.PARTS, *self.TOP} - {"__init__", *depth}, set())
+        self.assertEqual(
+            {*self.PARTS, *self.TOP} - {"__init__", *depth},
+            set(),
+            "add these parts to the diagram in docs/architecture.md",
+        )
         upward = {
             (part, used)
             for part, allowed in self.PARTS.items()
             for used in allowed & depth.keys()
             if depth[used] < depth[part]
         }
-        self.assertEqual(upward, {("interfaces", "raft")})
+        self.assertEqual(
+            upward, {("interfaces", "raft")}, "a part may import only lower layers of docs/architecture.md"
+        )
 
     def test_commands_are_vocabulary(self) -> None:
         """Clients and servers use the formats of commands and results, and not the state machine."""
@@ -260,7 +267,7 @@ class LayeringTests(SynchronousTestCase):
         remaining = {name: set(below) & set(self.PARTS) for name, below in self.PARTS.items()}
         while remaining:
             lowest = {name for name, below in remaining.items() if not below & set(remaining)}
-            self.assertTrue(lowest, f"a cycle among {sorted(remaining)}")
+            self.assertTrue(lowest, f"PARTS in tests/unit/test_layering.py has a cycle among {sorted(remaining)}")
             for name in lowest:
                 del remaining[name]
 

@@ -38,8 +38,9 @@ class CatalogueTests(SynchronousTestCase):
     def test_stay_in_their_part(self) -> None:
         """A mutant whose text is gone does not change similar text elsewhere, such as in the simulator's model."""
         for mutant in MUTANTS:
-            for edit in mutant.edits:
-                self.assertEqual(edit.find(ROOT).split("/")[1], edit.file.split("/")[1], mutant.name)
+            parts = {file.split("/")[1] for file in mutant.mutated(ROOT)}
+            if parts != {edit.file.split("/")[1] for edit in mutant.edits}:
+                self.fail(f"adapt {mutant.name} in {mutant.definition()}: its text is only found in {parts}")
 
     def test_change_something(self) -> None:
         """No mutant leaves its file as it was, and no two do the same."""
@@ -60,7 +61,8 @@ class CatalogueTests(SynchronousTestCase):
         for mutant in MUTANTS:
             for name in (*mutant.hints, *SUITES[mutant.part]):
                 path = ROOT / name.replace(".", "/")
-                self.assertTrue(path.is_dir() or path.with_suffix(".py").is_file(), f"{mutant.name}: {name}")
+                if not path.is_dir() and not path.with_suffix(".py").is_file():
+                    self.fail(f"{name} does not exist; correct the hints in {mutant.definition()}, or SUITES beside it")
 
 
 class MutantTests(SynchronousTestCase):
@@ -92,6 +94,12 @@ class MutantTests(SynchronousTestCase):
             error = self.assertRaises(StaleMutant, MUTANT.apply, self.root)
             self.assertIn("example", str(error))
             self.assertEqual(self.source.read_text(), source)
+
+    def test_stale_names_its_file(self) -> None:
+        """The error names the file in which the mutant has to be adapted."""
+        (mutant,) = (each for each in MUTANTS if each.name == "log-not-synced")
+        error = self.assertRaises(StaleMutant, mutant.mutated, self.root)
+        self.assertIn("adapt log-not-synced in tests/tools/mutants/durability.py", str(error))
 
 
 class MemoryTests(SynchronousTestCase):

@@ -26,7 +26,9 @@ class ClientDistributionTests(SynchronousTestCase):
         source = "".join(path.read_text() for path in paths if "native" not in path.parts)
         imported = set(re.findall(r"from raftkv\.(\w+) import", source))
         modules = {name for name in imported if (ROOT / "raftkv" / f"{name}.py").exists()}
-        self.assertEqual(modules - set(re.findall(r"\w+", shipped)), set())
+        self.assertEqual(
+            modules - set(re.findall(r"\w+", shipped)), set(), "add these to deploy/raftkv-client/setup.py"
+        )
 
 
 class PackagingTests(SynchronousTestCase):
@@ -96,7 +98,9 @@ class PackagingTests(SynchronousTestCase):
         settings.read(ROOT / "setup.cfg")
         groups = (settings["options"]["install_requires"], *settings["options.extras_require"].values())
         for wanted in map(Requirement, " ".join(groups).split()):
-            self.assertIn(pinned[canonicalize_name(wanted.name)], wanted.specifier, f"{wanted}: run make upgrade")
+            self.assertIn(
+                pinned.get(canonicalize_name(wanted.name), "0"), wanted.specifier, f"{wanted}: run make upgrade"
+            )
 
     def test_import_from_an_archive(self) -> None:
         """The package can be imported from a ZIP file, as that of ``zipapp``."""

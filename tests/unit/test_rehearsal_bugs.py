@@ -456,4 +456,8 @@ class PlantedBugTests(SynchronousTestCase):
             and getattr(node.func, "attr", "") in ("fault", "late", "unserved")
             and isinstance(node.args[0], ast.Constant)
         }
-        self.assertEqual(kinds - {text for _, text, _ in CASES}, {"the rehearsal cannot continue"})
+        self.assertEqual(
+            kinds - {text for _, text, _ in CASES},
+            {"the rehearsal cannot continue"},
+            "each kind of fault needs a case in CASES of tests/unit/test_rehearsal_bugs.py",
+        )

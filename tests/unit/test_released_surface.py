@@ -19,6 +19,8 @@ from tests.support.released.names import (
     signature_of,
 )
 
+REMEDY = "restore these in raftkv/: programs rely on each line of tests/support/released/names.txt"
+
 
 @cache
 def members_of(cls: type) -> dict[str, Any]:
@@ -51,12 +53,12 @@ class ReleasedSurfaceTests(SynchronousTestCase):
         """Every documented name is there, and takes the arguments that it took."""
         lines = sorted(released_names("python"))
         self.assertGreater(len(lines), 2500)
-        self.assertEqual([f"{line}: {fault}" for line in lines for fault in faults_of(line)], [])
+        self.assertEqual([f"{line}: {fault}" for line in lines for fault in faults_of(line)], [], REMEDY)
 
     def test_command(self) -> None:
         """Every command is there with its options."""
         self.assertIn("command raftkv snapshot restore --config", released_names("command"))
-        self.assertEqual(released_names("command") - set(command_names(main)), set())
+        self.assertEqual(released_names("command") - set(command_names(main)), set(), REMEDY)
 
     def test_faults(self) -> None:
         """A missing class or method is reported, and so are changed arguments of a method."""

@@ -96,6 +96,14 @@ class VerdictTests(SynchronousTestCase):
 class TierTests(SynchronousTestCase):
     """The division of the tests into tiers."""
 
+    def assert_exists(self, name: str, listed_in: str) -> None:
+        remedy = f"there is no test {name}; correct it in {listed_in}"
+        try:
+            found = TestLoader().findByName(name)
+        except AttributeError as error:
+            raise self.failureException(remedy) from error
+        self.assertTrue(found.countTestCases(), remedy)
+
     def test_nothing_is_left_out(self) -> None:
         """Each test is in exactly one tier of ``make test``, ``make long`` or ``make acceptance``."""
         names = [".".join(path.relative_to(TESTS.parent).with_suffix("").parts) for path in TESTS.rglob("test_*.py")]
@@ -111,12 +119,12 @@ class TierTests(SynchronousTestCase):
         for name in long_names():
             self.assertNotRegex(name, r"^tests\.(acceptance|functional|seeds)\.")
         for name in (*long_names(), *QUICK["functional"], *QUICK["seeds"]):
-            self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
+            self.assert_exists(name, "tests/long_tests.txt or tests/tiers.py")
 
     def test_release_names(self) -> None:
         """Each test that ``make long`` leaves out exists, and ``make acceptance`` or ``make planted`` runs it once."""
         for name in release_tests.ALL:
-            self.assertTrue(TestLoader().findByName(name).countTestCases(), name)
+            self.assert_exists(name, "tests/release_tests.py")
         paths = [path for path in TESTS.glob("acceptance/test_*.py") if "tests.release_tests" in path.read_text()]
         loaded = TestLoader().loadByNames(
             ["tests.tools.planted_bugs", *(f"tests.acceptance.{path.stem}" for path in paths)]

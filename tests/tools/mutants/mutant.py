@@ -71,6 +71,11 @@ class Mutant:
         """The part of the package that it changes, such as ``raft``."""
         return self.edits[0].file.split("/")[1]
 
+    def definition(self) -> str:
+        """Return the path of the file that defines it, or of the mutants' folder if its name is computed."""
+        files = (path.name for path in Path(__file__).parent.glob("*.py") if f'"{self.name}"' in path.read_text())
+        return f"tests/tools/mutants/{next(files, '')}"
+
     def mutated(self, root: Path) -> dict[str, str]:
         """Return the changed source of each file that changes.
 
@@ -82,7 +87,7 @@ class Mutant:
             try:
                 file = edit.find(root)
             except StaleMutant as stale:
-                raise StaleMutant(f"{self.name}: {stale}") from None
+                raise StaleMutant(f"adapt {self.name} in {self.definition()} to the new source; {stale}") from None
             source = sources.get(file) or (root / file).read_text()
             sources[file] = source.replace(edit.old, edit.new)
         return sources

@@ -39,12 +39,18 @@ class RouteTableTests(ServedClusterTestCase):
                 for each in (verb.decode(), "HEAD")[: 1 + (verb == b"GET")]:
                     yield route.template, f"{each} {path}", body, method
 
+    def test_public_routes(self) -> None:
+        """B69: only the listed routes are public."""
+        public = {template for template, _, _, method in self.requests() if method.right == "public"}
+        self.assertEqual(
+            public, PUBLIC, "give the route a right, or add it to PUBLIC in tests/unit/access/test_route_rights.py"
+        )
+
     def test_b69_routes(self) -> None:
         """B69: all routes but the public ones refuse clients without credentials, and users without roles."""
         nobody = self.user("nobody")
         self.revoke("nobody")
         self.control("PUT /v1/namespaces/other", {})
-        self.assertEqual({template for template, _, _, method in self.requests() if method.right == "public"}, PUBLIC)
         for template, line, body, method in self.requests():
             if method.right == "etcd":
                 self.assertNotIn(b'"header"', self.ask(line, body=body).body, line)

@@ -268,7 +268,7 @@ class ShownTests(SynchronousTestCase):
         self.assertIn("raftkv POST /set takes 1.50 times the CPU time of PUT /v1/kv/.", console.export_text())
 
     def test_published(self) -> None:
-        """The pages have the figures of the JSON file; ``make bench BENCH="--skip '' --update"`` writes them again."""
+        """The pages have the figures of the JSON file."""
         sessions = read_sessions(ROOT / "docs" / "performance.json")
         pages = {
             "README.md": report.summary,
@@ -276,7 +276,8 @@ class ShownTests(SynchronousTestCase):
             "benchmarks/README.md": report.details,
         }
         for name, figures in pages.items():
-            self.assertIn(f"-->\n\n{figures(sessions)}\n<!--", (ROOT / name).read_text(), name)
+            if f"-->\n\n{figures(sessions)}\n<!--" not in (ROOT / name).read_text():
+                self.fail(f"""{name} is out of date; run make bench BENCH="--skip '' --update" to write its figures""")
 
     def test_ratio_within_its_range(self) -> None:
         """The range includes the ratio of the printed figures, which their rounding can put outside all rounds."""
@@ -320,7 +321,11 @@ class WorksTests(SynchronousTestCase):
     def test_short_table(self) -> None:
         """The manual's tables have at most 22 rows, all of which ``make bench`` measures."""
         measured = {(work.name, each.figure) for work in BRIEF for each in work.measures}
-        self.assertEqual({row[:2] for row in PAGE_ROWS} - measured, set())
+        self.assertEqual(
+            {row[:2] for row in PAGE_ROWS} - measured,
+            set(),
+            "correct these in PAGE_ROWS of tests/unit/benchmarks/test_results.py",
+        )
         self.assertLessEqual(len(PAGE_ROWS), 22)
 
     def test_chosen(self) -> None:

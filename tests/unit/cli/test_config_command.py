@@ -56,7 +56,11 @@ class ConfigCommandTests(SynchronousTestCase):
         """The help of ``reload`` names each setting that a reload applies, or its section."""
         words = CliRunner().invoke(main, ["reload", "--help"]).output.replace(",", " ").split()
         keys = [each.key for each in SETTINGS if each.is_reloadable]
-        self.assertEqual([key for key in keys if key not in words and key.partition(".")[0] + ".*" not in words], [])
+        self.assertEqual(
+            [key for key in keys if key not in words and key.partition(".")[0] + ".*" not in words],
+            [],
+            "name these in the docstring of reload, in raftkv/cli/config_command.py",
+        )
 
     def test_named_files(self) -> None:
         """Each file that a start would refuse is a warning with the line of its setting."""

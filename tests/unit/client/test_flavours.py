@@ -48,9 +48,11 @@ class FlavourTests(SynchronousTestCase):
         clients = [(flavour.KVClient, Calls) for flavour in (raftkv.client, raftkv.client.aio, raftkv.client.sync)]
         for client, calls in [*clients, (raftkv.client.NativeClient, KeyCalls)]:
             for name in [name for name in dir(calls) if name[0] != "_"]:
+                remedy = f"list {name} of {calls.__name__} in {client.__module__.replace('.', '/')}.py"
+                self.assertTrue(hasattr(client, name), remedy)
                 listed, method = getattr(client, name), getattr(calls, name)
-                self.assertEqual(listed.__doc__, method.__doc__, name)
-                self.assertEqual(signature(listed).parameters, signature(method).parameters, name)
+                self.assertEqual(listed.__doc__, method.__doc__, remedy)
+                self.assertEqual(signature(listed).parameters, signature(method).parameters, remedy)
 
     def test_return_types(self) -> None:
         """The documentation of a method shows what its flavour returns."""

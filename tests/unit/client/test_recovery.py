@@ -52,7 +52,11 @@ class RemedyTests(SynchronousTestCase):
             for kind in vars(module).values()
             if isinstance(kind, type) and issubclass(kind, errors.RaftKVError)
         }
-        self.assertEqual(found - {errors.RaftKVError}, set(REMEDIES))
+        self.assertEqual(
+            found - {errors.RaftKVError},
+            set(REMEDIES),
+            "each error needs one place in _SORTED of raftkv/client/remedies.py",
+        )
 
     def test_other_classes(self) -> None:
         """A program's subclass counts as its base class, and any other exception is the program's."""

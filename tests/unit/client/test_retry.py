@@ -241,7 +241,7 @@ class AnswerTests(SynchronousTestCase):
             found = error_of(Answer(status=400, headers={}, body=json.dumps(told).encode()), is_write=True)
             if not isinstance(found, unseen) and not exported & set(type(found).__mro__):
                 missing.append(type(found).__name__)
-        self.assertEqual(missing, [])
+        self.assertEqual(missing, [], "export these in raftkv/client/__init__.py")
 
     def interpret(self, operation: Operation[Any], status: int, body: object, **headers: str) -> Any:
         content = body if isinstance(body, bytes) else json.dumps(body).encode()

@@ -79,7 +79,11 @@ class CompletenessTests(SynchronousTestCase):
     def test_fields(self) -> None:
         """Each row has the fields of its constructor."""
         lengths = {code: len(each.places) + 1 for code, each in ROWS.items()}
-        self.assertEqual({command[0]: len(command) for command in LONGEST}, lengths)
+        self.assertEqual(
+            {command[0]: len(command) for command in LONGEST},
+            lengths,
+            "each row needs an example with all its fields in LONGEST of tests/unit/kvstore/test_command_table.py",
+        )
 
 
 class ReaderTests(SynchronousTestCase):

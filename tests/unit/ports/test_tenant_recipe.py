@@ -131,7 +131,10 @@ class RecipeTests(PathsTestCase):
         rows = re.findall(r"(?m)^\| (?:the )?(.*?) \| Without ", table)
         self.assertEqual(len(rows), 4)
         for row in rows:
-            self.assertTrue(hasattr(self, f"test_{row.lower().replace(' ', '_')}"), row)
+            self.assertTrue(
+                hasattr(self, f"test_{row.lower().replace(' ', '_')}"),
+                f"add a test for the {row} to tests/unit/ports/test_tenant_recipe.py",
+            )
 
     def test_memory(self):
         """Small keys are refused early, and all that the limits allow fits into 70 % of the stated memory."""

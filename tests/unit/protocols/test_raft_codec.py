@@ -116,7 +116,11 @@ class PinnedBytesTests(SynchronousTestCase):
         """Every Raft message can be encoded."""
         covered = {type(message).__name__ for message, _ in PINNED} | {InstallSnapshot.__name__}
         # By name: a dataclass with slots leaves the class that it replaced among the subclasses.
-        self.assertEqual(covered, {cls.__name__ for cls in Message.__subclasses__()})
+        self.assertEqual(
+            covered,
+            {cls.__name__ for cls in Message.__subclasses__()},
+            "each message needs an example in PINNED of tests/unit/protocols/test_raft_codec.py",
+        )
 
 
 numbers = st.integers(0, 2**63 - 1)

@@ -72,7 +72,11 @@ class NeedsRoomTests(SynchronousTestCase):
             if name in ("PUT", "DELETE", "DELETE_RANGE", "TXN", "INCREMENT", "COMPACT", "GRANT", "KEEPALIVE")
             or name in ("REVOKE", "EXPIRE", "EXPIRE_SESSIONS", "LOCK", "UNLOCK")
         }
-        self.assertEqual({command[0] for command in (*FRUGAL, *WASTEFUL)}, codes)
+        self.assertEqual(
+            {command[0] for command in (*FRUGAL, *WASTEFUL)},
+            codes,
+            "each command needs an example in FRUGAL or WASTEFUL of tests/unit/server/test_full_disk_writes.py",
+        )
 
 
 class LeaderTests(ProposalsTestCase):

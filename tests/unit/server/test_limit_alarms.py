@@ -129,8 +129,16 @@ class ListTests(SynchronousTestCase):
     def test_every_limit(self):
         """Each setting is in one of the lists, and each alarm has its advice."""
         lasting = {field for limit in LASTING.values() for field in limit.settings}
-        self.assertEqual(sorted([*lasting, *" ".join(PASSING.values()).split()]), sorted(LIMIT_KEYS))
-        self.assertEqual({limit.alarm for limit in LASTING.values()} - {alarm.name for alarm in ALARMS}, set())
+        self.assertCountEqual(
+            [*lasting, *" ".join(PASSING.values()).split()],
+            list(LIMIT_KEYS),
+            "each limit belongs in LASTING or PASSING of tests/unit/server/test_limit_alarms.py, once",
+        )
+        self.assertEqual(
+            {limit.alarm for limit in LASTING.values()} - {alarm.name for alarm in ALARMS},
+            set(),
+            "add these alarms to raftkv/alarms.py",
+        )
 
 
 class LimitTestCase(ServedClusterTestCase):

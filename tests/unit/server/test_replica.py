@@ -279,7 +279,11 @@ class StatusTests(ReplicaTestCase):
         """Each counter comes from one part, and has a row in the table of metrics, without which it is not exported."""
         names = [name for part in self.replica._parts.with_counters for name in part.counters()]
         self.assertEqual(sorted(names), sorted(self.replica.counters()))
-        self.assertEqual(set(names) - {metric.key for metric in METRICS.values()}, set())
+        self.assertEqual(
+            set(names) - {metric.key for metric in METRICS.values()},
+            set(),
+            "add these counters to raftkv/web/metric_descriptions.py",
+        )
         self.assertLessEqual({"proposed_entries", "read_barriers", "leases", "watchers", "states_lent"}, set(names))
 
     def test_cluster(self) -> None:

@@ -95,4 +95,4 @@ class FileTests(ApiTestCase):
         """The dashboard explains every alarm with the text of the manual."""
         text = self.ask_file("alarms.js").body.decode()
         for alarm in ALARMS:
-            self.assertIn(alarm.meaning, text)
+            self.assertTrue(alarm.meaning in text, f"raftkv/web/dashboard_routes.py must serve {alarm.name}")

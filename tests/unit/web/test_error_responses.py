@@ -29,7 +29,11 @@ class TableTests(SynchronousTestCase):
         modules = ("raftkv.errors", "raftkv.web.http.error_responses")
         ours = [found for found in subclasses(RaftKVError) if found.__module__ in modules]
         self.assertGreater(len(ours), 15)
-        self.assertEqual([found.__name__ for found in ours if found.code not in STATUS_CODES], [])
+        self.assertEqual(
+            [found.__name__ for found in ours if found.code not in STATUS_CODES],
+            [],
+            "add their codes to STATUS_CODES in raftkv/web/http/error_responses.py",
+        )
 
     def test_only_a_write_has_an_unknown_outcome(self) -> None:
         """A read fails with not_applied, whatever the error says of writes."""
@@ -58,7 +62,11 @@ class SettingNameTests(SynchronousTestCase):
     def test_names(self) -> None:
         """Each limit has the name that users set it by."""
         self.assertEqual(LIMIT_KEYS["max_key_bytes"], "limits.maxKeyBytes")
-        self.assertEqual(LIMIT_KEYS.keys(), {field.name for field in dataclasses.fields(Limits)})
+        self.assertEqual(
+            set(LIMIT_KEYS),
+            {field.name for field in dataclasses.fields(Limits)},
+            "each field of Limits needs a Setting in raftkv/config/settings_table.py",
+        )
 
 
 class StoreErrorTests(ApiTestCase):

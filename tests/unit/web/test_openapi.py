@@ -12,6 +12,7 @@ from raftkv.web.route_details import DETAILS
 from tests.unit.web.api_test_case import ApiTestCase
 
 _METHODS_WITH_DOCUMENTS = ("post", "put")
+SCHEMA_REMEDY = "give the schema in raftkv/web/api_schemas.py the fields that the route accepts"
 
 
 class OpenApiTests(ApiTestCase):
@@ -36,7 +37,11 @@ class OpenApiTests(ApiTestCase):
             "/livez",
             "/readyz",
         }
-        self.assertEqual(set(self.document["paths"]), templates - of_etcd)
+        self.assertEqual(
+            set(self.document["paths"]),
+            templates - of_etcd,
+            "raftkv/web/openapi.py must describe each route, except those of etcd",
+        )
         for path, methods in self.document["paths"].items():
             for method, operation in methods.items():
                 self.assertTrue(operation["responses"]["200"]["content"], f"{method} {path}")
@@ -45,12 +50,17 @@ class OpenApiTests(ApiTestCase):
         """Each text for authors of clients is the description of a route."""
         for route, details in DETAILS.items():
             method, path = route.split()
-            self.assertEqual(self.document["paths"][path][method.lower()]["description"], details)
+            operation = self.document["paths"].get(path, {}).get(method.lower(), {})
+            self.assertEqual(operation.get("description"), details, f"correct {route} in raftkv/web/route_details.py")
 
     def test_references(self) -> None:
         """Every schema that is referred to exists, and each one is used."""
         referred = set(re.findall(r'"#/components/schemas/(\w+)"', json.dumps(self.document)))
-        self.assertEqual(referred, set(self.document["components"]["schemas"]))
+        self.assertEqual(
+            referred,
+            set(self.document["components"]["schemas"]),
+            "raftkv/web/api_schemas.py must have exactly the schemas that routes and other schemas name",
+        )
 
     def test_fields(self) -> None:
         """The schema of each request has exactly the fields that the route accepts."""
@@ -63,7 +73,7 @@ class OpenApiTests(ApiTestCase):
                 target = re.sub(r"\{\w+\}", "1", path) + ("?token=1" if method == "put" and "elections" in path else "")
                 refused = self.ask(method.upper(), target, body=b'{"unknown": 1}').error["message"]
                 known = set(refused.partition("known here: ")[2].split(", "))
-                self.assertEqual((path, self.fields(body["schema"])), (path, known))
+                self.assertEqual((path, self.fields(body["schema"])), (path, known), SCHEMA_REMEDY)
 
     def test_operations_of_transactions(self) -> None:
         """The schemas of comparisons and operations have exactly the fields that a transaction accepts."""
@@ -76,5 +86,7 @@ class OpenApiTests(ApiTestCase):
             body = json.dumps({branch: [{"op": name, "unknown": 1}]}).encode()
             refused = self.ask("POST", "/v1/txn", body=body).error["message"]
             self.assertEqual(
-                (name, set(each["properties"])), (name, set(refused.partition("known here: ")[2].split(", ")))
+                (name, set(each["properties"])),
+                (name, set(refused.partition("known here: ")[2].split(", "))),
+                SCHEMA_REMEDY,
             )
