@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -315,8 +316,10 @@ def ls(
 
     With --json, each line is an object with the fields of the HTTP API; a folder has only "folder".
     """
-    below = folder if prefix or not folder else f"{folder.rstrip('/')}/"
+    below = folder if prefix or not folder else f"{folder.removesuffix('/')}/"
     with calls.client() as client:
+        if "\\" in folder and folder.endswith("/"):
+            below = folder = _printed_folder(client, folder, revision)
         if count:
             number = client.count(prefix=below, revision=revision)
             calls.show({"count": number}, str(number))
@@ -338,6 +341,21 @@ def ls(
                 click.echo(
                     f"There are no keys below '{below}', but some begin with '{folder}': add --prefix.", err=True
                 )
+
+
+def _printed_folder(client: KVClient, text: str, revision: int | None) -> str:
+    """Return the folder that ``ls`` prints as a text with escapes; the text itself if it is a folder, or none is."""
+    from raftkv.errors import Forbidden
+
+    if client.page(prefix=text, limit=1, keys_only=True, revision=revision).records:
+        return text
+    found = text.partition("\\")[0]
+    with suppress(Forbidden):  # the user may read only below the text
+        while found != text and one_line(found) != text:
+            pages = client.pages(prefix=found, delimiter="/", keys_only=True, revision=revision)
+            found = next((each for page in pages for each in page.folders if text.startswith(one_line(each))), text)
+        return found
+    return text
 
 
 class _Listing:
