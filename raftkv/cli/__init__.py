@@ -12,13 +12,15 @@ import importlib
 import io
 import os
 import sys
+from contextlib import nullcontext
 from itertools import takewhile
 from typing import Any
 
 import click
 
 from raftkv import __version__
-from raftkv.cli.failures import JSONFailure, failure_of, refuse_on_windows
+from raftkv.cli.failures import AS_JSON, JSONFailure, failure_of, refuse_on_windows
+from raftkv.cli.printing import cleanup_at_sigterm
 from raftkv.node_urls import variables_for_tests
 
 #: By section of the help and by name: the module of a command, and its summary.
@@ -76,7 +78,6 @@ COMMANDS = {
 _BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in section.items()}
 #: They work on a node's files, or manage processes.
 NOT_ON_WINDOWS = {"bench", "certs", "cluster", "config", "doctor", "keys", "recover", "run", "snapshot", "wal"}
-_AS_JSON = f"{__name__}.as_json"  # a key of the context's ``meta``
 #: Commands that people guess, or know from other stores, with ours.
 _GUESSES = {
     "put": "set",
@@ -111,7 +112,9 @@ class LazyCommands(click.Group):
         """Run a command as the program of this process."""
         gc.set_threshold(_YOUNG_CONTAINERS)
         atexit.register(gc.freeze)  # or Python would search all modules for garbage before it exits
-        return self.main(*args, windows_expand_args=False, **kwargs)  # "*" and "~" in keys and values are text
+        # Linux drops a signal for the first process of a container, unless that has a handler.
+        with cleanup_at_sigterm(["SIGTERM"]) if os.getpid() == 1 else nullcontext():
+            return self.main(*args, windows_expand_args=False, **kwargs)  # "*" and "~" in keys and values are text
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in alphabetical order."""
@@ -154,7 +157,7 @@ class LazyCommands(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Note whether the command has the option ``--json``, also if its arguments turn out to be invalid."""
-        ctx.meta[_AS_JSON] = "--json" in takewhile(lambda argument: argument != "--", args)
+        ctx.meta[AS_JSON] = "--json" in takewhile(lambda argument: argument != "--", args)
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:
@@ -180,7 +183,7 @@ class LazyCommands(click.Group):
                 shown = click.ClickException("the command has run out of memory; is its input the right file?")
             else:
                 raise
-            if ctx.meta[_AS_JSON]:
+            if ctx.meta[AS_JSON]:
                 shown = JSONFailure(shown)
             raise shown from None
 

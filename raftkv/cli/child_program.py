@@ -81,6 +81,22 @@ def caught_signals(*more: int) -> Iterator[list[int]]:
             signal.signal(number, handler)
 
 
+@contextmanager
+def postponed_sigterm() -> Iterator[None]:
+    """In the first process of a container, whose end kills all others, handle SIGTERM only after a block."""
+    if os.getpid() != 1 or not callable(handler := signal.getsignal(signal.SIGTERM)):
+        yield
+        return
+    caught: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _: caught.append(number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, handler)
+    if caught:
+        signal.raise_signal(signal.SIGTERM)
+
+
 def run_while(
     may_run: Callable[[], bool],
     program: Sequence[str],

@@ -382,6 +382,10 @@ def cluster_command(function: Callable[Concatenate[ClusterCalls, P], None]) -> C
 
 
 def _parse_lock(context: click.Context, parameter: click.Parameter, given: str | None) -> Fence | None:
+    if given == "" and not context.resilient_parsing:  # click takes an empty variable for None
+        from raftkv.cli.client_warnings import warn_of_argument
+
+        warn_of_argument("--lock is empty, so no lock protects this write; omit the option if that is intended")
     if not given:
         return None
     from raftkv.client.environment import parse_fence

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from raftkv.errors import RaftKVError
 
 CONDITION_STATUS = 3  #: exit status if the condition of a write does not hold, or a lock is not free
+AS_JSON = "raftkv.cli.as_json"  #: key in the ``meta`` of click's context: whether the command has ``--json``
 _ADVICE = {
     "unauthenticated": "run 'raftkv login' with the same addresses, or set RAFTKV_TOKEN",
     "tls_required": "for your own CA, give its certificate with --ca or in RAFTKV_CA",

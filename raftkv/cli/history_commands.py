@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.child_program import check_program, exit_status, starting
+from raftkv.cli.child_program import check_program, exit_status, postponed_sigterm, starting
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure
@@ -71,7 +71,8 @@ def watch(
     ):
         for event in islice(events, limit):
             if program:
-                _run(program, event, calls.variables())
+                with postponed_sigterm():
+                    _run(program, event, calls.variables())
             else:
                 record = _fields(event.record) or {**fields_of_key(event.key), "mod_revision": event.revision}
                 _show(calls, {"type": event.type, "kv": record, "prev_kv": _fields(event.previous)})

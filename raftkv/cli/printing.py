@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import IO, TYPE_CHECKING, Any
 
@@ -142,14 +142,14 @@ def progress_bar(what: str, *, in_bytes: bool = False) -> Iterator[Callable[[int
 
 
 @contextmanager
-def cleanup_at_sigterm() -> Iterator[None]:
-    """Let SIGTERM and SIGHUP end the program by an exception, so that its incomplete files are removed."""
+def cleanup_at_sigterm(names: Collection[str] = ("SIGTERM", "SIGHUP")) -> Iterator[None]:
+    """Let these signals end the program by an exception, so that its incomplete files are removed."""
     import signal
     import threading
 
     with ExitStack() as stack:
         for number in signal.Signals if threading.current_thread() is threading.main_thread() else ():
-            if number.name in ("SIGTERM", "SIGHUP") and signal.getsignal(number) == signal.SIG_DFL:
+            if number.name in names and signal.getsignal(number) == signal.SIG_DFL:
                 signal.signal(number, lambda received, frame: sys.exit(128 + received))
                 stack.callback(signal.signal, number, signal.SIG_DFL)
         yield

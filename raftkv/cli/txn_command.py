@@ -12,6 +12,7 @@ import click
 
 from raftkv.cli.argument_parsing import check_text, read_standard_input
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
+from raftkv.cli.client_warnings import warn_of_argument
 from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import one_line, value_of
 from raftkv.client import Fence
@@ -181,6 +182,8 @@ def _operation(text: str) -> dict[str, Any]:
         case ["get", key], [] | ["--prefix"]:
             return {"op": "range", "prefix": key} if options else {"op": "get", "key": key}
         case ["delete" | "del", key], [] | ["--prefix"]:
+            if options and not key:  # such as an unset variable of a script
+                warn_of_argument("the prefix of a delete is empty, so that operation deletes all keys")
             return {"op": "delete", "prefix" if options else "key": key}
     raise ValueError("is not an operation, such as set KEY 'A VALUE', get KEY or delete KEY --prefix")
 
