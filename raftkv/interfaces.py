@@ -502,6 +502,9 @@ class IKeyValue(Interface):
     def is_replaying_accounts() -> bool:
         """Return whether the node has started with data of feature level 2 that it has not applied yet."""
 
+    def may_compare_accounts() -> bool:
+        """Return whether the cluster has the feature level for a condition on a user or role, or may raise it."""
+
     def report_token_uses(last_uses: Callable[[], Mapping[str, float]]) -> None:
         """Let the leader ask ``last_uses`` when each token was last used here: Unix time in milliseconds, by id."""
 

@@ -18,15 +18,25 @@ from raftkv.access.credentials import new_token
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.passwords import PasswordChecks
 from raftkv.access.token_renewals import end_of_etcd_login
-from raftkv.errors import BadRequest, Conflict, NoLeader, NotFound, OutcomeUnknown, RaftKVError, Unauthenticated
+from raftkv.errors import (
+    BadRequest,
+    Conflict,
+    LevelNotSupported,
+    NoLeader,
+    NotFound,
+    OutcomeUnknown,
+    RaftKVError,
+    Unauthenticated,
+)
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, account_documents
+from raftkv.kvstore.account_commands import CHANGED_MEANWHILE
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, Token, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
 from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ETCD_NAMESPACE_LEVEL, TENANCY_LEVEL
 from raftkv.kvstore.namespaces import ETCD_NAMESPACE
-from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
+from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from raftkv.reading.turn_budget import TurnBudget
 
@@ -68,8 +78,11 @@ class AccountManagement:
         return self._document(kind, name)
 
     async def put(self, access: Access, kind: AccountKind, name: str, document: Mapping[str, Any]) -> Document:
-        """Create or change one of them, and return it."""
-        fields = dict(document)
+        """Create or change one of them, and return it.
+
+        :param document: for a user or role, it may have the condition ``replaces``.
+        """
+        fields = {field: value for field, value in document.items() if field != "replaces"}
         if kind == "user" and "password" in fields:
             password = fields.pop("password")
             if type(password) is not str or "password_hash" in fields:
@@ -89,14 +102,40 @@ class AccountManagement:
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
             await self._check_closing(access, plaintext=False)
+        replaced = await self._replaced(access, kind, name, document["replaces"]) if "replaces" in document else None
         if kind == "user" and "disabled" in fields and not fields["disabled"]:
             await self._end_etcd_logins(access, name)
-        await self.change(access, command, f"set the {kind} {name}")
-        confirmed: Deferred[RaftKVError | None] = Deferred()
-        self._local.confirm(confirmed.callback)
-        if (error := await confirmed) is not None:
+        await self._change_if_unchanged(access, command, replaced, f"set the {kind} {name}")
+        if (error := await self._confirmed()) is not None:
             raise OutcomeUnknown(f"the {kind} was set, but cannot be read back: {error}")
         return self._document(kind, name)
+
+    async def _replaced(self, access: Access, kind: AccountKind, name: str, replaces: object) -> AccessRole | User:
+        """Return the present user or role, if it has the values of ``replaces``."""
+        if (error := await self._confirmed()) is not None:  # the client may have read them from another node
+            raise error
+        accounts = self.accounts_for(access)
+        row = accounts.user(name) if kind == "user" else accounts.role(name)
+        if row is None:
+            raise NotFound(f"there is no {kind} {name[:80]!r}")
+        if not account_documents.has_values(row, replaces):
+            raise Conflict(CHANGED_MEANWHILE)
+        return row
+
+    async def _change_if_unchanged(
+        self, access: Access, command: Command, replaced: AccessRole | User | None, what: str
+    ) -> None:
+        """Apply a command, with a condition if the cluster has the feature level for that or may raise it."""
+        if replaced is not None and self._local.key_value.may_compare_accounts():
+            with suppress(LevelNotSupported):  # nothing was written; the leader may not know a stopped member's level
+                await self.change(access, account_commands.if_unchanged(command, replaced), what)
+                return
+        await self.change(access, command, what)
+
+    def _confirmed(self) -> Deferred[RaftKVError | None]:
+        confirmed: Deferred[RaftKVError | None] = Deferred()
+        self._local.confirm(confirmed.callback)
+        return confirmed
 
     async def _end_etcd_logins(self, access: Access, name: str) -> None:
         """Revoke the etcd logins of a disabled user before it is enabled: they would work again, perhaps for ever."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import random
+import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
 from typing import Any
 from urllib.parse import quote
 
@@ -12,7 +15,7 @@ from raftkv.cli.argument_parsing import Duration, check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.errors import NotFound
+from raftkv.errors import BadRequest, Conflict, NotFound
 
 Document = dict[str, Any]
 
@@ -32,6 +35,8 @@ _QUOTAS = {
     "watches": "watches on each node",
 }
 _WRITE_LIMITS = ("max_scan_keys", "write_bytes_per_second")
+_COMPARED = {"user": ("roles",), "role": ("grants", "cluster")}
+_MAX_PAUSE_SECONDS = 0.1  # after a conflict, so that parallel commands do not collide again
 
 _name = click.argument("name", callback=check_text)
 _rate = click.option("--requests-per-second", type=click.IntRange(0), metavar="N", help="Rate limit; 0 for none.")
@@ -107,6 +112,33 @@ def _require_new(calls: ClusterCalls, kind: str, name: str) -> None:
 
 def _put(calls: ClusterCalls, kind: str, name: str, fields: Mapping[str, Any]) -> None:
     _show(calls, kind, [calls.request("PUT", account_path(kind, name), _given(fields))])
+
+
+def _change(calls: ClusterCalls, kind: str, name: str, fields_for: Callable[[Document], Document]) -> None:
+    """Change a user or role, and begin again if another client changes its roles or rights first.
+
+    :param fields_for: returns the fields to set, given the present document.
+    """
+    deadline = None
+    while True:
+        old = calls.request("GET", account_path(kind, name))
+        fields = fields_for(old)
+        deadline = deadline or time.monotonic() + calls.timeout_seconds  # after the prompt for a password
+        try:
+            return _put(calls, kind, name, {**fields, "replaces": {field: old[field] for field in _COMPARED[kind]}})
+        except BadRequest as error:
+            if "unknown field 'replaces'" not in str(error):
+                raise
+            return _put(calls, kind, name, fields)  # a node of 0.8.1 or earlier
+        except Conflict as error:
+            from raftkv.kvstore.account_commands import CHANGED_MEANWHILE
+
+            if str(error) != CHANGED_MEANWHILE:
+                raise
+        if time.monotonic() > deadline:
+            message = f"other clients kept changing the {kind} {name!r}, so this change was not made"
+            raise Failure(message, "conflict", advice="repeat it, or give it a longer --timeout")
+        time.sleep(random.uniform(0, _MAX_PAUSE_SECONDS))
 
 
 def _remove(calls: ClusterCalls, kind: str, name: str, **query: str | None) -> None:
@@ -193,16 +225,21 @@ def set_user(
     **fields: Any,
 ) -> None:
     """Change a user. Fields without an option are kept."""
-    roles = calls.request("GET", account_path("user", name))["roles"]
-    if added or removed:
-        if fields["roles"] is not None:
-            raise click.UsageError("Give either --role, or --add-role and --remove-role.")
-        if missing := sorted(set(removed or ()) - set(roles)):
-            raise Failure(f"{name} does not have the role {missing[0]!r}", "not_found")
-        fields["roles"] = sorted({*roles, *(added or ())} - set(removed or ()))
-    if password is not None:
-        fields |= {"password": read_password(is_new=True)} if password else {"password_hash": ""}
-    _put(calls, "user", name, fields)
+    new_password = cache(partial(read_password, is_new=True))
+
+    def fields_for(old: Document) -> Document:
+        changed = dict(fields)
+        if added or removed:
+            if fields["roles"] is not None:
+                raise click.UsageError("Give either --role, or --add-role and --remove-role.")
+            if missing := sorted(set(removed or ()) - set(old["roles"])):
+                raise Failure(f"{name} does not have the role {missing[0]!r}", "not_found")
+            changed["roles"] = sorted({*old["roles"], *(added or ())} - set(removed or ()))
+        if password is not None:
+            changed |= {"password": new_password()} if password else {"password_hash": ""}
+        return changed
+
+    _change(calls, "user", name, fields_for)
 
 
 @user.command("hash")
@@ -264,7 +301,7 @@ def add_role(calls: ClusterCalls, /, name: str, **rights: Any) -> None:
 @cluster_command
 def set_role(calls: ClusterCalls, /, name: str, **rights: Any) -> None:
     """Change a role. Its grants for other prefixes and keys are kept; --grant none:app/ removes one."""
-    _put(calls, "role", name, _changed_role(calls, calls.request("GET", account_path("role", name)), **rights))
+    _change(calls, "role", name, partial(_changed_role, calls, **rights))
 
 
 def _changed_role(

@@ -19,8 +19,14 @@ from raftkv.etcd.auth_service import ROOT, administer, find_role, find_user
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, result_of
 from raftkv.etcd.etcd_permissions import grant_of, grant_range
 from raftkv.interfaces import Command
-from raftkv.kvstore.account_changes import CHANGED_MEANWHILE
-from raftkv.kvstore.account_commands import if_unchanged, remove_role, remove_user, set_role, set_user
+from raftkv.kvstore.account_commands import (
+    CHANGED_MEANWHILE,
+    if_unchanged,
+    remove_role,
+    remove_user,
+    set_role,
+    set_user,
+)
 from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Accounts, User
 from raftkv.kvstore.rights import ADMIN_ROLE, BUILT_IN_ROLES, READ, WRITE, AccessRole, Grant
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.account_commands import condition_of
+from raftkv.kvstore.account_commands import CHANGED_MEANWHILE, condition_of
 from raftkv.kvstore.accounts import LAST_CHANGE, OPEN_ANONYMOUS, Accounts, Token, User, role_of, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
@@ -29,7 +29,6 @@ MAX_TOKENS: Final = 10_000  #: of one user
 _LOGINS_ENDED_AT_ONCE: Final = 100  # the oldest ones, if a user has too many tokens
 FREED_REVISION: Final = "freed_revision"  #: counter: from this revision on, the history has no removed namespace
 _LAST_NAMESPACE: Final = "last_namespace"
-CHANGED_MEANWHILE: Final = "the user or role was changed by another request"
 
 _Fields = tuple[tuple[str, Any], ...]
 

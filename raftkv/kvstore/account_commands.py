@@ -24,6 +24,8 @@ from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, 
 MAX_LIST_LENGTH: Final = 1000  #: grants of a role; roles and certificates of a user
 MAX_GRANT_BYTES: Final = 256 * 1024  #: of the bounds of all grants of a role
 MAX_TEXT_LENGTH: Final = 256  #: of a note, a password hash, and a name in a certificate
+#: The reason of the conflict if the condition of :func:`if_unchanged` does not hold. Clients compare it, so it stays.
+CHANGED_MEANWHILE: Final = "the user or role was changed by another request"
 _LATEST_MS: Final = 253_402_300_799_000  # the end of the year 9999; later times cannot be shown
 
 #: Of a user or role. etcd's users are often common names of certificates. Left out are the characters that would make

@@ -75,6 +75,19 @@ def user_command(name: str, document: Any, *, may_be_tenant: bool = False) -> Co
     return set_user(name, **{key: _USER_DEFAULTS[key] if each is None else each for key, each in fields.items()})
 
 
+def has_values(row: AccessRole | User, replaces: Any) -> bool:
+    """Return whether a role has the rights, or a user the roles, that the field ``replaces`` of a request names."""
+    try:
+        if isinstance(row, User):
+            roles = _fields(replaces, ("roles",), (), "").get("roles", list(row.roles))
+            return _list(roles, "roles") == list(row.roles)
+        present = role_document(row)
+        expected = present | _fields(replaces, ("grants", "cluster"), (), "")
+        return role_command(row.name, expected) == role_command(row.name, present)
+    except BadRequest as error:
+        raise BadRequest(f"replaces: {error}") from None
+
+
 def namespace_command(
     name: str, document: Any, *, may_have_shares: bool = False, may_limit_writes: bool = False
 ) -> Command:

@@ -42,7 +42,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.kvstore.commands import error_of_result, set_feature_level
-from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ENCRYPTION_LEVEL
+from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ENCRYPTION_LEVEL, TENANCY_LEVEL
 from raftkv.membership import LearnerPromoter, MemberDirectory, Membership, RemovalWatch
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.history_identity import HistoryIdentity
@@ -121,6 +121,7 @@ class NodeParts:
     keyring: NodeKeyring
     proposals: Proposals
     initial_accounts: InitialAccounts
+    may_raise_for_accounts: Callable[[], bool]  # the feature level, for a condition on a user or role
     reads: Reads
     lock_waiters: LockWaiters
     watches: Watches
@@ -365,6 +366,9 @@ class Replica(Service):
 
     def awaits_accounts(self) -> bool:
         return self._parts.initial_accounts.refusal() is not None
+
+    def may_compare_accounts(self) -> bool:
+        return self._parts.may_raise_for_accounts() or self.state_machine.store.feature_level >= TENANCY_LEVEL
 
     def is_replaying_accounts(self) -> bool:
         # A new leader may have replaced the end of the log by fewer entries.

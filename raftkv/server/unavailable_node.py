@@ -146,6 +146,9 @@ class UnavailableNode:
     def awaits_accounts(self) -> bool:
         return False
 
+    def may_compare_accounts(self) -> bool:
+        return False
+
     def is_replaying_accounts(self) -> bool:
         return self._may_have_accounts
 

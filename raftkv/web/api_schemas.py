@@ -326,10 +326,17 @@ def account_requests() -> dict[str, Schema]:
     ttl = {"type": "number", "minimum": 1, "maximum": MAX_TOKEN_SECONDS}
     name, text = _either(ACCOUNT_NAME), _either(_TEXT)
     right = {"enum": [*RANGE_RIGHTS, *CLUSTER_RIGHTS]}
+    rule = "the values that were read. If the account has others, the status is 409; if it does not exist, 404"
+    replaces = {
+        kind: {"replaces": {**_request({field: fields[kind][field] for field in compared}), "description": rule}}
+        for kind, compared in (("User", ["roles"]), ("Role", ["grants", "cluster"]))
+    }
     return {
         "Login": _request({"cookie": _FLAG}, {"user": _TEXT, "password": secret}),
-        "SetUser": _request({**fields["User"], "password": password, "password_hash": _either(secret)}),
-        "SetRole": _request(fields["Role"]),
+        "SetUser": _request(
+            {**fields["User"], "password": password, "password_hash": _either(secret), **replaces["User"]}
+        ),
+        "SetRole": _request({**fields["Role"], **replaces["Role"]}),
         "SetNamespace": _request(fields["Namespace"]),
         "AddToken": _request({"user": name, "roles": _either(_list(ACCOUNT_NAME)), "ttl": _either(ttl), "note": text}),
         "CheckRight": _request(

@@ -5,6 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+_REPLACES: Final = """\
+To change an account without undoing another client's change, read it, and send its `roles`, or its `grants` and
+`cluster`, in `replaces`. After 409, read it again. `{}` only requires that it exists. In an upgraded cluster below
+feature level 4, two simultaneous requests can both succeed.
+"""
+
 #: What holds for all routes, in CommonMark.
 GENERAL: Final = """\
 A replicated, linearizable key-value store. Every node serves this API. `/ns/NAME` before a path selects a namespace.
@@ -143,7 +149,8 @@ The metrics count a complete download as a saved backup. A client that checks it
     "POST /v1/auth/tokens": """\
 `roles` is a subset of the user's. Without `ttl`, the token does not expire, even if the token in use does.
 """,
-    "PUT /v1/auth/users/{name}": "Omitted fields are kept.",
+    "PUT /v1/auth/users/{name}": f"Omitted fields are kept.\n\n{_REPLACES}",
+    "PUT /v1/auth/roles/{name}": _REPLACES,
     "POST /v1/auth/close": """\
 `plaintext` closes the cluster although members accept plain text. Any client of their RPC or Raft port can then act as
 a member.

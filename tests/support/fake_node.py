@@ -210,6 +210,9 @@ class FakeNode:
     def on_accounts_changed(self, listener: Callable[[], None]) -> None:
         """Do nothing: this node never has accounts."""
 
+    def may_compare_accounts(self) -> bool:
+        return True
+
     def awaits_accounts(self) -> bool:
         return False
 

@@ -1,4 +1,4 @@
-"""Violations of the rules for the labels of locks."""
+"""Violations of the rules for the labels of locks, and for the conditions on accounts that raise the level like them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from tests.tools.mutants.mutant import Edit, Mutant
 LEVELS = "raftkv/server/requests/level_changes.py"
 NEW_CLUSTER = "raftkv/server/state/new_cluster.py"
 TESTS = ("tests.unit.server.test_lock_labels",)
+ACCOUNT_TESTS = ("tests.unit.access.test_account_conditions",)
 
 MUTANTS = (
     Mutant(
@@ -29,5 +30,21 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(NEW_CLUSTER, "store.feature_level >= self._level or store.former_level(0) or ", ""),),
         hints=TESTS,
+    ),
+    Mutant(
+        name="account-condition-raises-any-level",
+        rule="The condition of a change of accounts does not raise the feature level of an upgraded cluster.",
+        reference="our design",
+        edits=(Edit("raftkv/server/node.py", "lambda: allows_conditions and ", "lambda: "),),
+        hints=ACCOUNT_TESTS,
+    ),
+    Mutant(
+        name="account-condition-only-on-the-node",
+        rule="The store compares the roles or rights that a change replaces.",
+        reference="our design",
+        edits=(
+            Edit("raftkv/access/account_management.py", "account_commands.if_unchanged(command, replaced)", "command"),
+        ),
+        hints=ACCOUNT_TESTS,
     ),
 )

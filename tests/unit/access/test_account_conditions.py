@@ -1,0 +1,158 @@
+"""The field ``replaces``, with which a change of a user or role does not undo another one."""
+
+from __future__ import annotations
+
+from random import Random
+
+from raftkv.kvstore.account_commands import MAX_GRANT_BYTES, MAX_LIST_LENGTH
+from raftkv.persistence.data_directory import NEW_FILE
+from raftkv.persistence.file_access import write_note
+from tests.support.served_cluster import CONTROL, ServedClusterTestCase
+
+ROLE, USER = "/v1/auth/roles/app", "/v1/auth/users/bob"
+
+
+def with_grant(role, prefix):
+    """Return the body that adds a grant to the document of a role."""
+    rights = {"grants": role["grants"], "cluster": role["cluster"]}
+    return {**rights, "grants": [*role["grants"], {"prefix": prefix, "rights": ["read"]}], "replaces": rights}
+
+
+class ConditionTestCase(ServedClusterTestCase):
+    is_closed = False
+
+    def setUp(self):
+        super().setUp()
+        self.role = self.control(f"PUT {ROLE}", {"cluster": ["monitor"]})
+        self.bob = self.control(f"PUT {USER}", {"roles": ["admin"]})
+
+    def level(self):
+        return max(node.replica.state().feature_level for node in self.nodes.values())
+
+    def simultaneous_grants(self):
+        """Add a grant through each node at once, and return the statuses."""
+        sent = [
+            self.begin(f"PUT {ROLE}", body=with_grant(self.role, name), peer=CONTROL, node=node)
+            for name, node in self.nodes.items()
+        ]
+        return sorted(self.finish(each).status for each in sent)
+
+    def restart_all(self):
+        for name in [*self.nodes]:
+            self.cluster.crash(name, power_loss=True)
+        self.cluster.start_all()
+        self.wait_ready()
+        self.leader = self.nodes[self.cluster.leader()]
+
+
+class NewClusterTests(ConditionTestCase):
+    """This program has bootstrapped the cluster."""
+
+    def test_simultaneous(self):
+        """Of three changes that have read the same rights, one succeeds; the first condition raises the level."""
+        self.restart_all()
+        self.assertEqual(self.level(), 2)
+        self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
+        self.assertEqual(len(self.control(f"GET {ROLE}")["grants"]), 1)
+        self.assertEqual(self.level(), 4)
+
+    def test_other_values(self):
+        """A condition that does not hold changes nothing, not even the level."""
+        for path, replaces in (
+            (USER, {"roles": []}),
+            (ROLE, {"cluster": []}),
+            (ROLE, {"grants": [{"key": "k", "rights": ["read"]}]}),
+        ):
+            self.assertEqual(self.control(f"PUT {path}", {"replaces": replaces}, 409)["error"]["code"], "conflict")
+        self.assertEqual(self.control(f"GET {ROLE}"), self.role)
+        self.assertEqual(self.level(), 2)
+
+    def test_other_fields(self):
+        """A change of a user's other fields is no conflict, and stays."""
+        self.control(f"PUT {USER}", {"requests_per_second": 0.5})
+        changed = self.control(f"PUT {USER}", {"roles": ["app"], "replaces": {"roles": ["admin"]}})
+        self.assertEqual(changed, {**self.bob, "roles": ["app"], "requests_per_second": 0.5})
+
+    def test_removed(self):
+        """A change does not bring back an account that is removed before it, or while it is on its way."""
+        for path in (USER, ROLE):
+            removal = self.begin(f"DELETE {path}", peer=CONTROL, node=self.leader)
+            change = self.begin(f"PUT {path}", body={"replaces": {}}, peer=CONTROL)
+            self.assertEqual(self.finish(removal).status, 200)
+            self.assertIn(self.finish(change).status, (404, 409))
+            self.control(f"PUT {path}", {"replaces": {}}, 404)
+            self.control(f"GET {path}", status=404)
+
+    def test_malformed(self):
+        """A malformed condition is refused, and so is one for a namespace."""
+        for path, replaces in (
+            (USER, None),
+            (USER, {"roles": "admin"}),
+            (USER, {"disabled": False}),
+            (ROLE, []),
+            (ROLE, {"grants": [7]}),
+            ("/v1/namespaces/default", {}),
+        ):
+            self.assertIn("replaces", self.control(f"PUT {path}", {"replaces": replaces}, 400)["error"]["message"])
+
+    def test_largest_role(self):
+        """The largest role can be changed with a condition, also if its bounds are not UTF-8."""
+        width = MAX_GRANT_BYTES // MAX_LIST_LENGTH // 2 - 12
+        grants = [{"prefix": f"{n:0{width}}", "rights": ["read", "write", "lock"]} for n in range(MAX_LIST_LENGTH - 2)]
+        role = self.control(f"PUT {ROLE}", {"grants": [*grants, {"prefix_base64": "/w8=", "rights": ["read"]}]})
+        self.assertEqual(self.control(f"PUT {ROLE}", with_grant(role, "new/"))["grants"][:-1], role["grants"])
+
+    def test_lowered_level(self):
+        """After an operator has lowered the level, a condition does not raise it again."""
+        role = self.control(f"PUT {ROLE}", with_grant(self.role, "a"))
+        self.control("POST /v1/cluster/feature-level", {"level": 2})
+        self.control(f"PUT {ROLE}", with_grant(role, "b"))
+        self.assertEqual(self.level(), 2)
+
+    def test_stopped_member(self):
+        """A change succeeds although the leader has not heard of a member's level since its start."""
+        for name in [*self.nodes]:
+            self.cluster.crash(name, power_loss=True)
+        for name in ("n1", "n2"):
+            self.cluster.start(name)
+        self.wait(lambda: self.nodes["n1"].replica.is_ready()[0])
+        self.expect(200, f"PUT {ROLE}", body=with_grant(self.role, "a"), peer=CONTROL, node=self.nodes["n1"])
+
+    def test_faults(self):
+        """While leaders crash at any step of simultaneous changes, each acknowledged grant stays."""
+        random, acknowledged = Random(1), set()
+        for number in range(12):
+            role, sent = self.control(f"GET {ROLE}"), {}
+            for name, node in self.nodes.items():
+                prefix = f"{number}/{name}"
+                sent[prefix] = self.begin(f"PUT {ROLE}", body=with_grant(role, prefix), peer=CONTROL, node=node)
+            self.advance(random.uniform(0, 0.03))
+            self.cluster.crash(crashed := self.cluster.leader(), power_loss=True)
+            self.advance(3)
+            self.cluster.start(crashed)
+            self.wait_ready()
+            self.leader = self.nodes[self.cluster.leader()]
+            acknowledged |= {prefix for prefix, each in sent.items() if each.value()[9:12] == b"200"}
+        self.assertGreater(len(acknowledged), 3)
+        self.assertLessEqual(acknowledged, {grant["prefix"] for grant in self.control(f"GET {ROLE}")["grants"]})
+
+
+class UpgradedClusterTests(ConditionTestCase):
+    """The data directories are those of release 0.8.1."""
+
+    def setUp(self):
+        super().setUp()
+        for node in self.cluster.nodes.values():
+            write_note(node.disk, NEW_FILE, {})
+        self.restart_all()
+
+    def test_level_stays(self):
+        """A condition raises no level, and the receiving node still compares it."""
+        self.control(f"PUT {ROLE}", with_grant(self.role, "a"))
+        self.control(f"PUT {ROLE}", with_grant(self.role, "b"), 409)
+        self.assertEqual(self.level(), 2)
+
+    def test_at_level_4(self):
+        """Once another feature has raised the level, the store compares."""
+        self.control("POST /v1/locks/a", {"label": "on"})
+        self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
