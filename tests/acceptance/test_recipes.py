@@ -16,6 +16,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from raftkv.client import Delete, Put
 from tests.acceptance.example_programs import Site
 from tests.acceptance.shop_account import ShopTestCase
 from tests.functional.processes import ROOT, TWISTD, environment
@@ -66,10 +67,15 @@ class Caller(subprocess.Popen):
         assert error in output.splitlines()[-1], output
 
 
-def next_working(callers: list[Caller]) -> Caller:
-    """Wait until exactly one of the callers has reached ``step()``, and remove it from the list."""
+def next_printing(callers: list[Caller]) -> Caller:
+    """Wait until exactly one of the callers has output, and remove it from the list."""
     (ready,), _, _ = select.select([each.stdout for each in callers], [], [], 120)
-    caller = callers.pop([each.stdout for each in callers].index(ready))
+    return callers.pop([each.stdout for each in callers].index(ready))
+
+
+def next_working(callers: list[Caller]) -> Caller:
+    """Likewise, for a caller that has reached ``step()``."""
+    caller = next_printing(callers)
     assert caller.result() == "working"
     return caller
 
@@ -164,6 +170,34 @@ class RecipeTests(ShopTestCase):
         self.wait_until(lambda: (info := election.info()).leader and not info.candidates, "the third to lead", 120)
         self.assertEqual(select.select([callers[0].stdout], [], [], 3)[0], [])
         self.assertIn('"error": "ZeroDivisionError"', self.client.get("shop/report.last-run"))
+
+    def test_run_id(self) -> None:
+        """A run that is repeated in a later period reads the same id, and the next run reads another one."""
+        (read,) = re.findall(r"when the job starts: `(.*?)`", (ROOT / "docs/locks.md").read_text())
+        job = f"client.election('shop/hourly').every(1, lambda leadership: print(repr({read})) or input())"
+        callers = self.start("import threading", f"with {job}: threading.Event().wait()")
+        first = next_printing(callers)
+        run_id = first.result()
+        first.kill()
+        second = next_printing(callers)
+        self.assertEqual(second.result(), run_id)
+        self.assertGreater(float(second.ask("")), float(run_id) + 2)
+
+    def test_key_file(self) -> None:
+        """The file is there at the start. A failed reload is repeated, and no change is lost during a reload."""
+        path = self.folder / "backends.json"
+        reload_command = ["sh", "-c", f"cat {path}; echo; read status; exit $status"]
+        self.client.set("shop/backends/a", "1")
+        caller = self.start()[0]
+        self.assertEqual(caller.ask(f"follow(client, 'shop/backends/', {str(path)!r}, {reload_command})"), {"a": "1"})
+        self.assertEqual(caller.ask("1"), {"a": "1"})
+        self.client.transaction(success=[Delete("shop/backends/a"), Put("shop/backends/b", '"\n')])
+        self.assertEqual(caller.ask("0"), {"b": '"\n'})
+        caller.send("0")
+        self.assertEqual(select.select([caller.stdout], [], [], 7)[0], [])
+        self.client.delete("shop/backends/b")
+        self.assertEqual(caller.result(), {})
+        caller.send("0")
 
     def test_shop_service(self) -> None:
         """Under twistd, the service registers, runs its job once with the settings, and cleans up at its stop."""
