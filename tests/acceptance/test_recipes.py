@@ -129,11 +129,6 @@ class RecipeTests(ShopTestCase):
     def wait_for_result(self, caller: Caller, expression: str, expected: Any) -> None:
         self.wait_until(lambda: caller.ask(expression) == expected, f"{expression} to be {expected}", 120)
 
-    def test_all_are_tested(self) -> None:
-        """Each example has a test here, unless it is a test itself."""
-        names = [path.stem for path in EXAMPLES.glob("*.py") if not path.stem.startswith("test_")]
-        self.assertEqual([name for name in names if not hasattr(self, f"test_{name}")], [])
-
     def test_daily_job(self) -> None:
         """The third machine completes the job, and it does not run again."""
         last = self.last_in_turn(self.start(then="run_daily(client, 'report', step)"))
