@@ -1,10 +1,11 @@
-"""Violations of the rules for the labels of locks, and for the conditions on accounts that raise the level like them."""
+"""Violations of the rules for the labels of locks, and for conditions on accounts, which raise the level alike."""
 
 from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
 LEVELS = "raftkv/server/requests/level_changes.py"
+MANAGEMENT = "raftkv/access/account_management.py"
 NEW_CLUSTER = "raftkv/server/state/new_cluster.py"
 TESTS = ("tests.unit.server.test_lock_labels",)
 ACCOUNT_TESTS = ("tests.unit.access.test_account_conditions",)
@@ -42,9 +43,7 @@ MUTANTS = (
         name="account-condition-only-on-the-node",
         rule="The store compares the roles or rights that a change replaces.",
         reference="our design",
-        edits=(
-            Edit("raftkv/access/account_management.py", "account_commands.if_unchanged(command, replaced)", "command"),
-        ),
+        edits=(Edit(MANAGEMENT, "account_commands.if_unchanged(command, replaced)", "command"),),
         hints=ACCOUNT_TESTS,
     ),
 )
