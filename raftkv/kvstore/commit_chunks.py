@@ -62,6 +62,7 @@ class OverlayRecords(Records):
     """Records in an overlay. Usage is counted from the start, since counting it later would read the whole base."""
 
     __slots__ = ("overlay",)
+    are_in_memory = False
 
     def __init__(self, leases: Leases) -> None:
         super().__init__(leases)

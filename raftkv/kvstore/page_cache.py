@@ -132,6 +132,7 @@ class PageCache:
                 revision=revision if records.is_open or revision < records.revision else 0,
                 max_bytes=min(max_bytes, PAGE_BYTES),
                 max_looks=PAGE_LOOKS,
+                keys_only=encoding.keys_only,
             )
             page = encoding.page(found.items, found.next)
             is_kept = known is not None and revision > 0 and page.size_bytes <= 2 * PAGE_BYTES

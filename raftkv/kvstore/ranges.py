@@ -72,14 +72,17 @@ def page(
     reverse: bool = False,
     max_bytes: int | None = None,
     max_looks: int | None = None,
+    keys_only: bool = False,
 ) -> RangePage:
     """Return the first ``limit`` records of a range, or fewer if keys and values reach ``max_bytes``.
 
     :param max_looks: the largest number of keys to check, whether they existed at the revision or not; ``None`` for no
         limit. Large records that are read from the disk count as several.
+    :param keys_only: the caller ignores the values, so they count only if an engine has to read them.
     """
+    counts_values = not (keys_only and records.are_in_memory)
     if not revision:
-        return _current_page(records, start, end, min(limit, max_looks or limit), reverse, max_bytes)
+        return _current_page(records, start, end, min(limit, max_looks or limit), reverse, max_bytes, counts_values)
     found: list[tuple[bytes, Record]] = []
     size_bytes = 0
     last, is_over, past = b"", _meter(records, max_looks), PastStates(records.history, revision)
@@ -93,7 +96,7 @@ def page(
             if type(record[0]) is not bytes:
                 record = records.with_value(key, record)
             found.append((key, record))
-            size_bytes += len(key) + len(record[0])
+            size_bytes += len(key) + (len(record[0]) if counts_values else 0)
         last = key
     return RangePage(found, [], None)
 
@@ -107,7 +110,13 @@ def _meter(records: Records, max_looks: int | None) -> Callable[[], bool] | None
 
 
 def _current_page(
-    records: Records, start: bytes, end: bytes | None, limit: int, reverse: bool, bytes_left: int | None
+    records: Records,
+    start: bytes,
+    end: bytes | None,
+    limit: int,
+    reverse: bool,
+    bytes_left: int | None,
+    counts_values: bool,
 ) -> RangePage:
     """Return a page of the current state. For speed, built-in functions do the work for each record."""
     found: list[Item] = []
@@ -115,7 +124,8 @@ def _current_page(
         before = len(found)
         for keys, values in records.portions(run[: limit - before]):
             if bytes_left is not None:
-                sizes = list(map(add, map(len, keys), map(len, map(itemgetter(0), values))))
+                lengths = map(len, keys)
+                sizes = list(map(add, lengths, map(len, map(itemgetter(0), values))) if counts_values else lengths)
                 if (size_bytes := sum(sizes)) >= bytes_left:
                     del keys[bisect_left(list(accumulate(sizes, initial=0)), bytes_left) :]
                 bytes_left -= size_bytes
@@ -199,13 +209,15 @@ def folder_page(
     reverse: bool = False,
     max_bytes: int | None = None,
     max_looks: int | None = None,
+    keys_only: bool = False,
 ) -> RangePage:
     """Return the first ``limit`` records and folders of a range, one level below a prefix.
 
     A folder is returned once, and costs one lookup, however many keys it has.
 
-    :param max_bytes: as for :func:`page`, including folders; likewise ``max_looks``.
+    :param max_bytes: as for :func:`page`, including folders; likewise ``max_looks`` and ``keys_only``.
     """
+    counts_values = not (keys_only and records.are_in_memory)
     found: list[tuple[bytes, Record]] = []
     folders: list[bytes] = []
     low, high = start, end
@@ -222,7 +234,7 @@ def folder_page(
             folder = _folder_of(key, prefix, delimiter)
             if len(found) + len(folders) >= limit or (max_bytes is not None and size_bytes >= max_bytes):
                 return RangePage(found, folders, key + _AFTER if reverse else key)
-            size_bytes += len(folder or key) + (0 if folder else value_bytes(record))
+            size_bytes += len(folder or key) + (value_bytes(record) if counts_values and not folder else 0)
             if folder is not None:
                 folders.append(folder)
                 break

@@ -76,6 +76,7 @@ class Records:
         *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved", "_usage"),
         *("_open_blocks", "_open_growth", "tombstones", "history", "large_bytes", "open_slots", "revision", "weight"),
     )
+    are_in_memory = True  #: whether no value has to be read from an engine
 
     def __init__(self, leases: Leases) -> None:
         """Start without records.

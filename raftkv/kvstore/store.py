@@ -272,6 +272,7 @@ class Store:
         delimiter: bytes = b"",
         max_bytes: int | None = None,
         max_looks: int | None = None,
+        keys_only: bool = False,
     ) -> RangePage:
         """Return the first records of a range, in about a microsecond for each.
 
@@ -283,6 +284,7 @@ class Store:
         :param delimiter: return keys with this delimiter after ``prefix`` as one folder; ``b""`` for no folders.
         :param max_bytes: end the page when keys, values and folders have this size.
         :param max_looks: end the page, even if it is empty, after checking so many keys.
+        :param keys_only: values that are in memory do not count for ``max_bytes``.
         :raises Compacted: the revision was compacted; likewise :exc:`FutureRevision`.
         """
         revision = self._revision_to_read(revision)
@@ -298,6 +300,7 @@ class Store:
                 reverse=reverse,
                 max_bytes=max_bytes,
                 max_looks=max_looks,
+                keys_only=keys_only,
             )
         return ranges.page(
             self._records,
@@ -308,6 +311,7 @@ class Store:
             reverse=reverse,
             max_bytes=max_bytes,
             max_looks=max_looks,
+            keys_only=keys_only,
         )
 
     def encoded_page(

@@ -129,6 +129,7 @@ class RangeSteps:
             delimiter=request.delimiter,
             max_bytes=max_bytes,
             max_looks=STEP_LOOKS,
+            keys_only=request.keys_only,
         )
         if page.next is not None:
             state.will_continue(self.revision)
