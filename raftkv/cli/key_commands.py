@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 _CONSISTENCIES = ("linearizable", "lease", "stale")
 _PAGE_SIZE = 1000
+_VALUES_PAGE_SIZE = 500  # of get --prefix; a pipe has to take so many lines in a minute
 _SMALL_PART_SIZE = 50  # a delete of so few keys does not wait for a slow voter
 _LONG = "{:>10}  {:>7}  {:>6}  "
 
@@ -66,7 +67,7 @@ def get(
         if max_stale is not None:
             raise click.UsageError("--max-stale is for one KEY.")
         with calls.client() as client:
-            pages = client.pages(prefix=key, revision=revision, consistency=consistency)
+            pages = client._sized_pages(_VALUES_PAGE_SIZE, prefix=key, revision=revision, consistency=consistency)
             _Listing(as_json=calls.as_json, values=True).show(pages)
         return
     value = _read(calls, key, revision, consistency, max_stale)
@@ -325,13 +326,14 @@ def ls(
             calls.show({"count": number}, str(number))
             return
         listing = _Listing(as_json=calls.as_json, long=long, values=values, reverse=reverse)
-        pages = client.pages(
+        pages = client._sized_pages(
+            min(limit or _PAGE_SIZE, _PAGE_SIZE),
+            grows=recursive and not limit,
             prefix=below,
             delimiter=None if recursive else "/",
             keys_only=not values,
             reverse=reverse,
             revision=revision,
-            page_size=min(limit or _PAGE_SIZE, _PAGE_SIZE),
         )
         listing.show(pages, limit)
         if listing.is_empty and below != folder:

@@ -28,7 +28,7 @@ from raftkv.client.programs.bulk_program import (
 )
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.engine import Engine
-from raftkv.client.programs.iteration import ItemIteration
+from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
 from raftkv.client.programs.semaphore_program import SemaphoreProgram, read_semaphore
@@ -321,10 +321,10 @@ class Calls(KeyCalls):
 
         :param timeout: seconds for each request; ``None``: the client's.
         """
-        return ItemIteration(
-            lambda token: self._engine.call(operations.locks(page_limit(page_size), token), timeout_seconds=timeout),
-            lambda page: page.locks,
+        pages = PageIteration(
+            lambda token: self._engine.call(operations.locks(page_limit(page_size), token), timeout_seconds=timeout)
         )
+        return ItemIteration(pages, lambda page: page.locks)
 
     async def unlock(self, name: str | bytes, *, token: int | None = None, timeout: float | None = None) -> Unlocked:
         """Release a lock.

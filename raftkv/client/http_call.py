@@ -13,7 +13,7 @@ from random import Random, SystemRandom
 from typing import Final, Generic, TypeVar
 
 from raftkv.client.addresses import leader_address, parse_addresses, split_namespace, url_of_socket
-from raftkv.client.answers import Answer
+from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute
 from raftkv.client.operations import Operation
@@ -33,9 +33,8 @@ WAIT_HEADER: Final = "X-Raft-Wait"
 WAIT_REQUEST, WAIT_CHECK = "request", "check"
 #: Likewise for the pool: the limit of a TLS handshake as a multiple of ``connect_timeout``, unless that is 1.
 HANDSHAKE_HEADER: Final = "X-Raft-Handshake"
-_ATTEMPTS: Final = 3  # that have to fit into a short call
-# Such an attempt lasts at least this many times the usual response time of writes; on a slow network none would succeed
-# otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
+# A short call's attempt lasts at least this many times the usual response time of writes; on a slow network none would
+# succeed otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
 _RESPONSE_TIMES: Final = 3
 _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving average
 _BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its node no time to respond
@@ -163,12 +162,12 @@ class Core:
         :param now: the time, on a monotonic clock that is used for the whole call.
         :param timeout_seconds: for the whole call; ``None``: the client's, plus the operation's own wait.
         """
-        attempt_seconds = self.policy.attempt_timeout_seconds + operation.wait_seconds
         if timeout_seconds is None:
+            attempt_seconds = self.policy.attempt_timeout_seconds + operation.wait_seconds
             timeout_seconds = self.policy.timeout_seconds + operation.wait_seconds
         else:
             least_seconds = _RESPONSE_TIMES * (self.answer_seconds or 0.0)
-            attempt_seconds = min(attempt_seconds, max(timeout_seconds / _ATTEMPTS, least_seconds))
+            attempt_seconds = self.policy.attempt_seconds(timeout_seconds, least_seconds)
         return HTTPCall(self, operation, timeout_seconds, attempt_seconds, now)
 
 
@@ -304,7 +303,24 @@ class HTTPCall(Generic[T]):
         """Handle an attempt that timed out."""
         outcome: Outcome = "unknown" if self._operation.is_write else "not_applied"
         error = RequestTimeout("no response in time", outcome)
+        self._shorten()
         return self._retries.failed(now, error, maybe_received=True, answered=False)
+
+    def too_large(self, now: float, reason: str) -> RetryAfter | GiveUp:
+        """Handle a response above the client's limit. Each node would send the same one for a read."""
+        if self._operation.is_write:
+            return self.broke(now, reason, maybe_received=True)
+        message = f"{self._operation.description}: {reason}"
+        if self._shorten():
+            return RetryAfter(0.0, message)
+        advice = f"to stay below {MAX_ANSWER_BYTES // 2**20} MiB, read fewer records with limit or page_size"
+        return GiveUp(RequestTimeout(f"{message}; {advice}", "not_applied"))
+
+    def _shorten(self) -> bool:
+        """Let further attempts ask for less; return whether the operation allows that."""
+        if target := self._operation.short_target:
+            self._operation = replace(self._operation, target=target, short_target="")
+        return bool(target)
 
     def cancelled(self, now: float) -> None:
         """Handle an attempt that its caller has cancelled. A wait for a lock says nothing about the node."""

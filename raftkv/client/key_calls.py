@@ -32,7 +32,8 @@ from raftkv.client.programs.bulk_program import (
     lines_of_pages,
     parts_of_lines,
 )
-from raftkv.client.programs.iteration import ItemIteration, PageIteration
+from raftkv.client.programs.iteration import ItemIteration, Iteration, PageIteration
+from raftkv.client.programs.sized_pages import SizedPages
 from raftkv.client.programs.update_queues import IS_NESTED, Change, UpdateQueues, call_marked
 from raftkv.client.requests import Compare, Transaction, TransactionOperation
 from raftkv.client.results import (
@@ -112,6 +113,7 @@ class Encoder(Protocol):
         reverse: bool,
         keys_only: bool,
         delimiter: bytes | None,
+        may_shrink: bool,
     ) -> Request[Page]: ...
     def count(self, edges: Edges, reading: Reading) -> Request[int]: ...
     def delete_range(self, edges: Edges, fence: CheckedFence) -> Request[DeletedRange]: ...
@@ -406,8 +408,8 @@ class KeyCalls:
 
         :param progress: as for :meth:`put_many`; the other parameters are those of :meth:`range`.
         """
-        read_page = partial(self.page, prefix=prefix, start=start, end=end, revision=revision, timeout=timeout)
-        return lines_of_pages(read_page, self._runtime, progress)
+        read_page = partial(self._page, prefix=prefix, start=start, end=end, revision=revision, timeout=timeout)
+        return lines_of_pages(read_page, self._runtime, partial(self._attempt_seconds, timeout), progress)
 
     def import_lines(
         self,
@@ -473,7 +475,7 @@ class KeyCalls:
         reverse: bool = False,
         revision: int | None = None,
         consistency: Consistency = "linearizable",
-        page_size: int = 500,
+        page_size: int | None = None,
         timeout: float | None = None,
     ) -> ItemIteration[Record]:
         """Iterate over the records of a range in key order, all at the same revision.
@@ -482,24 +484,13 @@ class KeyCalls:
             omitted). Without any of the three: all keys.
         :param reverse: from the last key to the first.
         :param revision: read the range as of this revision.
-        :param page_size: records per request.
+        :param page_size: records per request; ``None``: up to 4,000, and fewer if they are large.
         :param timeout: seconds for each request; ``None``: the client's.
         :raises raftkv.errors.Compacted: (while iterating) the revision of the first page was compacted.
         """
-        return ItemIteration(
-            lambda token: self.page(
-                prefix=prefix,
-                start=start,
-                end=end,
-                limit=page_size,
-                continue_from=token,
-                reverse=reverse,
-                revision=revision,
-                consistency=consistency,
-                timeout=timeout,
-            ),
-            lambda page: page.records,
-        )
+        options: dict[str, Any] = {"prefix": prefix, "start": start, "end": end, "reverse": reverse}
+        pages = self._pages_of(page_size, 500, revision=revision, consistency=consistency, timeout=timeout, **options)
+        return ItemIteration(pages, lambda page: page.records)
 
     def keys(
         self,
@@ -510,25 +501,26 @@ class KeyCalls:
         reverse: bool = False,
         revision: int | None = None,
         consistency: Consistency = "linearizable",
-        page_size: int = 1000,
+        page_size: int | None = None,
         timeout: float | None = None,
     ) -> ItemIteration[str]:
         """Iterate over the keys of a range, without their values. The parameters are those of :meth:`range`."""
-        return ItemIteration(
-            lambda token: self.page(
-                prefix=prefix,
-                start=start,
-                end=end,
-                limit=page_size,
-                continue_from=token,
-                reverse=reverse,
-                keys_only=True,
-                revision=revision,
-                consistency=consistency,
-                timeout=timeout,
-            ),
-            lambda page: page.keys,
-        )
+        options: dict[str, Any] = {"prefix": prefix, "start": start, "end": end, "reverse": reverse, "keys_only": True}
+        pages = self._pages_of(page_size, 1000, revision=revision, consistency=consistency, timeout=timeout, **options)
+        return ItemIteration(pages, lambda page: page.keys)
+
+    def _pages_of(self, page_size: int | None, usual: int, **options: Any) -> Iteration[Page]:
+        return self._sized_pages(usual, **options) if page_size is None else self.pages(page_size=page_size, **options)
+
+    def _sized_pages(
+        self, usual: int, *, grows: bool = True, timeout: float | None = None, **options: Any
+    ) -> Iteration[Page]:
+        """Iterate over a range in pages of any size, given the options of :meth:`pages`."""
+        read, attempt_seconds = partial(self._page, timeout=timeout, **options), partial(self._attempt_seconds, timeout)
+        return SizedPages(read, lambda: self._runtime().now(), attempt_seconds, usual=usual, grows=grows)
+
+    def _attempt_seconds(self, timeout: float | None) -> float:
+        return self._retrying()[0].attempt_seconds(timeout)
 
     def pages(
         self,
@@ -586,6 +578,39 @@ class KeyCalls:
         :param limit: the maximum number of keys and folders; ``None``: no limit.
         :param continue_from: ``next`` of the previous page. Only ``limit`` may differ from the previous call.
         """
+        return self._page(
+            limit,
+            continue_from,
+            prefix=prefix,
+            start=start,
+            end=end,
+            reverse=reverse,
+            keys_only=keys_only,
+            delimiter=delimiter,
+            revision=revision,
+            consistency=consistency,
+            max_stale=max_stale,
+            timeout=timeout,
+            may_shrink=False,
+        )
+
+    def _page(
+        self,
+        limit: int | None,
+        continue_from: str | None,
+        *,
+        prefix: str | bytes | None = None,
+        start: str | bytes | None = None,
+        end: str | bytes | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        delimiter: str | None = None,
+        revision: int | None = None,
+        consistency: Consistency = "linearizable",
+        max_stale: float | None = None,
+        timeout: float | None = None,
+        may_shrink: bool = True,
+    ) -> Awaitable[Page]:
         return self._encoder.page(
             range_edges(prefix, start, end),
             checked_reading(consistency, max_stale, revision),
@@ -594,6 +619,7 @@ class KeyCalls:
             reverse=reverse,
             keys_only=keys_only,
             delimiter=None if delimiter is None else key_bytes(delimiter, "delimiter"),
+            may_shrink=may_shrink,
         ).send(self._sender, timeout)
 
     def count(
@@ -675,10 +701,10 @@ class KeyCalls:
 
         :param timeout: seconds for each request; ``None``: the client's.
         """
-        return ItemIteration(
-            lambda token: self._encoder.leases(page_limit(page_size), token).send(self._sender, timeout),
-            lambda page: page.leases,
+        pages = PageIteration(
+            lambda token: self._encoder.leases(page_limit(page_size), token).send(self._sender, timeout)
         )
+        return ItemIteration(pages, lambda page: page.leases)
 
 
 def page_limit(page_size: int | None) -> int:

@@ -50,6 +50,7 @@ AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it fail
 _UNPROVEN_SECONDS: Final = 30.0  # likewise for an advertised address that has never worked, as behind a tunnel
 _SILENT_SECONDS: Final = 1.0  # without a response, after which a cancellation counts as a failure of the address
 NOT_VERIFIED: Final = "the server at this advertised address did not show that it belongs to the cluster"
+_ATTEMPTS: Final = 3  # that have to fit into a short call
 _MAX_HANDSHAKE_DOUBLINGS: Final = 3
 _LATE_SECONDS: Final = 10.0  # after a late handshake, new calls get its limit; more than the back-off between calls
 
@@ -321,6 +322,12 @@ class RetryPolicy:
                 f"timeout: found {self.timeout_seconds!r}, expected at most {MAX_TIMEOUT_SECONDS:g} seconds (servers "
                 "forget a client's writes after an hour)"
             )
+
+    def attempt_seconds(self, timeout_seconds: float | None, least_seconds: float = 0.0) -> float:
+        """Return the limit of an attempt, given the call's own limit, if any, and the least that it may shrink to."""
+        if timeout_seconds is None:
+            return self.attempt_timeout_seconds
+        return min(self.attempt_timeout_seconds, max(timeout_seconds / _ATTEMPTS, least_seconds))
 
     def extended(self, attempt_seconds: float, handshake_factor: float) -> float:
         """Return the limit of an attempt with a longer handshake, so that its request has as much time as usual."""

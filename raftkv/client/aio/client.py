@@ -87,7 +87,7 @@ class _Iterator(Generic[T]):
 
     async def __anext__(self) -> T:
         program: Iteration[T] = self._use()
-        return await hooked(self, "next", program.take)()
+        return program.at_hand.popleft() if program.at_hand else await hooked(self, "next", program.take)()
 
 
 class Items(Handle[Iteration[T]], _Iterator[T]):

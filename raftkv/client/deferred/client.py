@@ -91,7 +91,7 @@ class _Iterator(Generic[T]):
 
     async def _next(self) -> T:
         program: Iteration[T] = self._use()
-        return await hooked(self, "next", program.take)()
+        return program.at_hand.popleft() if program.at_hand else await hooked(self, "next", program.take)()
 
 
 class Items(Handle[Iteration[T]], _Iterator[T]):

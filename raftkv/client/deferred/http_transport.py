@@ -23,7 +23,7 @@ from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.deferred.reactor_pipes import Dialer
 from raftkv.client.deferred.treq_agent import ParsedResponseDone, PooledTreq
 from raftkv.client.http_connections import Connections
-from raftkv.client.runtime import ExchangeFailed
+from raftkv.client.runtime import ExchangeFailed, ResponseTooLarge
 from raftkv.tls import ClientTls
 
 _HELD_BYTES: Final = 256 * 1024  # buffered by a stream before it pauses its connection
@@ -133,7 +133,7 @@ class _Collector(TwistedProtocol):
             self._parts.append(data)
         elif not self._finished:
             self._hang_up()
-            self.done.errback(ExchangeFailed("the response is too large", maybe_received=True))
+            self.done.errback(ResponseTooLarge())
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._finished:

@@ -200,8 +200,12 @@ def page(
     reverse: bool,
     keys_only: bool,
     delimiter: bytes | None,
+    may_shrink: bool,
 ) -> Request[Page]:
-    """Read a page. A response holds a part of it; the next parts are read at the revision of the first."""
+    """Read a page. A response holds a part of it; the next parts are read at the revision of the first.
+
+    :param may_shrink: whether the first part is enough.
+    """
     arguments = {
         **edges,
         "reverse": reverse,
@@ -221,7 +225,7 @@ def page(
             token = part.next
             if left is not None:
                 left -= len(part.records) + len(part.folders)
-            if token is None or (left is not None and left <= 0):
+            if token is None or may_shrink or (left is not None and left <= 0):
                 return part if len(parts) == 1 else _joined(parts)
 
     return Request(lambda dispatcher, timeout: Deferred.fromCoroutine(read_parts(dispatcher, timeout)))

@@ -22,6 +22,7 @@ from raftkv.client.operations.operation import (
     read_keys,
     read_query,
     read_record,
+    read_records,
     read_staleness,
     seconds_text,
     value_fields,
@@ -187,19 +188,25 @@ def page(
     reverse: bool = False,
     keys_only: bool = False,
     delimiter: bytes | None = None,
+    may_shrink: bool = False,
 ) -> Operation[Page]:
-    """Read a page of a range."""
-    query: Query = list(edges.items())
-    if limit is not None:
-        query.append(("limit", str(limit)))
-    if continue_from is not None:
-        query.append(("continue", continue_from))
+    """Read a page of a range.
+
+    :param may_shrink: whether one record is enough if the page is too large.
+    """
+    query: Query = [] if continue_from is None else [("continue", continue_from)]
     query += [(name, "true") for name, given in (("reverse", reverse), ("keys_only", keys_only)) if given]
     if delimiter is not None:
         query.append(("delimiter", delimiter))
+
+    def target(size: int | None) -> str:
+        limited: Query = [] if size is None else [("limit", str(size))]
+        return "/v1/kv" + query_string([*edges.items(), *limited, *query, *read_query(reading)])
+
     return Operation(
         method="GET",
-        target="/v1/kv" + query_string(query + read_query(reading)),
+        target=target(limit),
+        short_target=target(1) if may_shrink and limit != 1 else "",
         headers=_JSON_ONLY,
         read=lambda answer: read_page(fields_of(answer), with_values=not keys_only),
         prefer_leader=reading.consistency != "stale",
@@ -234,7 +241,7 @@ def delete_range(edges: Edges, fence: CheckedFence) -> Operation[DeletedRange]:
 def read_page(body: Fields, *, with_values: bool = True) -> Page:
     """Read a page, from a response or from the results of a transaction."""
     return Page(
-        records=tuple(read_record(record, with_value=with_values) for record in body.objects("kvs")),
+        records=read_records(body, "kvs", with_values=with_values),
         folders=read_keys(body, "folders"),
         count=body.integer("count"),
         next=body.text("continue") if body.has("continue") else None,

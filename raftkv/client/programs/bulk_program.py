@@ -15,6 +15,7 @@ import orjson
 from raftkv.client.model import Page
 from raftkv.client.operations.operation import value_fields
 from raftkv.client.programs.iteration import ItemIteration
+from raftkv.client.programs.sized_pages import ReadPage, SizedPages
 from raftkv.client.results import Record, key_bytes
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import Pair
@@ -29,9 +30,8 @@ _PUTS_PER_PART: Final = 128  # the default of limits.maxTransactionOperations
 _BYTES_PER_PART: Final = 512 * 1024
 _READS_PER_PART: Final = 500
 _PARTS_IN_FLIGHT: Final = 16
-_SMALLEST_PAGE: Final = 8  # records of an export; so many of the largest values fit into a response
-_LARGEST_PAGE: Final = 2000
-_BYTES_PER_PAGE: Final = 2 * 1024 * 1024
+_SHORT_PAGE: Final = 8  # records of an export, at its start and after a time-out
+_USUAL_PAGE: Final = 2000
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "create_revision", "mod_revision", "version", "lease"}
 )
@@ -247,29 +247,26 @@ def _line_of(record: Record) -> str:
 
 
 def lines_of_pages(
-    read_page: Callable[..., Awaitable[Page]], runtime: Callable[[], Runtime], progress: OnProgress | None
+    read_page: ReadPage,
+    runtime: Callable[[], Runtime],
+    attempt_seconds: Callable[[], float],
+    progress: OnProgress | None,
 ) -> ItemIteration[str]:
-    """Return the records of a range as JSON lines. Each page is sized by the values of the previous one.
-
-    :param read_page: given ``limit`` and ``continue_from``.
-    """
+    """Return the records of a range as JSON lines."""
     done = 0
-    limit = _SMALLEST_PAGE
 
-    async def ask(token: str | None) -> Page:
-        nonlocal done, limit
+    async def read(limit: int, token: str | None) -> Page:
+        nonlocal done
         try:
-            page = await read_page(limit=limit, continue_from=token)
+            page = await read_page(limit, token)
         except RequestTimeout:
-            if limit == _SMALLEST_PAGE:
+            if limit <= _SHORT_PAGE:
                 raise
-            limit = _SMALLEST_PAGE  # the values may be much larger than those before
-            page = await read_page(limit=limit, continue_from=token)
-        size_bytes = 1 + sum([len(record.value) for record in page.records])
-        limit = max(_SMALLEST_PAGE, min(_LARGEST_PAGE, limit * _BYTES_PER_PAGE // size_bytes))
+            page = await read_page(_SHORT_PAGE, token)  # the nodes may lack the memory for more
         if progress is not None:
             await runtime().interruptible(partial(progress, done + len(page.records), page.count), Flag())
         done += len(page.records)
         return page
 
-    return ItemIteration(ask, lambda page: map(_line_of, page.records))
+    pages = SizedPages(read, lambda: runtime().now(), attempt_seconds, usual=_USUAL_PAGE, first=_SHORT_PAGE)
+    return ItemIteration(pages, lambda page: map(_line_of, page.records))

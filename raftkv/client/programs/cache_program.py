@@ -24,10 +24,11 @@ from types import TracebackType
 from typing import Final, TypeVar
 
 from raftkv.client import operations
-from raftkv.client.model import Event
+from raftkv.client.model import Event, Page
 from raftkv.client.process import Process, this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.recovery import Recovery, Start
+from raftkv.client.programs.sized_pages import SizedPages
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.record_mapping import CacheSnapshot, text_key
 from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes, key_bytes, value_bytes
@@ -428,24 +429,27 @@ class CacheProgram:
         self, reading: Reading, stop: Flag, deadline: float = math.inf, authorization: str = ""
     ) -> tuple[dict[str, Record], int]:
         """Read the whole range at one revision; return its records and that revision."""
-        records: dict[str, Record] = {}
-        token: str | None = None
-        while True:
+        engine, edges = self._engine, {"prefix": encode_key(self.prefix)}
+
+        def read_page(limit: int, token: str | None) -> Awaitable[Page]:
             timeout = self._timeout
             if deadline != math.inf:
-                timeout = min(deadline - self._engine.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
+                timeout = min(deadline - engine.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
                 if timeout <= 0:
                     raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
-            read = operations.page(
-                {"prefix": encode_key(self.prefix)}, reading, limit=_PAGE_RECORDS, continue_from=token
-            )
+            read = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=True)
             if authorization:
                 read = replace(read, headers={**read.headers, "Authorization": authorization}, is_login=True)
-            page = await self._engine.call(read, timeout_seconds=timeout, stop=stop)
-            records.update((record.key, record) for record in page.records)
-            token = page.next
-            if token is None:
-                return records, page.revision
+            return engine.call(read, timeout_seconds=timeout, stop=stop)
+
+        attempt_seconds = partial(engine.core.policy.attempt_seconds, self._timeout)
+        pages = SizedPages(read_page, engine.runtime.now, attempt_seconds, usual=_PAGE_RECORDS)
+        records: dict[str, Record] = {}
+        with suppress(StopAsyncIteration):
+            while True:
+                page = await pages.take()
+                records.update({record.key: record for record in page.records})
+        return records, page.revision
 
     async def _fill(self, stop: Flag, start: Start | None = None) -> None:
         """Read the whole range through the leader, and begin to watch it after that."""

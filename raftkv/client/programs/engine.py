@@ -27,7 +27,7 @@ from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import Backoff, GiveUp, RetryAfter, check_timeout
-from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, Stream, spawn
+from raftkv.client.runtime import ExchangeFailed, Flag, ResponseTooLarge, Runtime, Stopped, Stream, spawn
 from raftkv.errors import RaftKVError, RequestTimeout, Unauthenticated
 
 T = TypeVar("T")
@@ -432,6 +432,8 @@ class Engine:
         now = self._parts.runtime.now()
         if broken.timed_out and broken.maybe_received:
             return call.timed_out(now)
+        if isinstance(broken, ResponseTooLarge) and broken.maybe_received:
+            return call.too_large(now, str(broken))
         if broken.is_refusal:
             return call.refused(now, str(broken))
         return call.broke(now, str(broken), maybe_received=broken.maybe_received)

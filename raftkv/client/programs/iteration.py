@@ -70,13 +70,12 @@ class PageIteration(Iteration[P]):
 class ItemIteration(Iteration[T]):
     """Returns the items of pages.
 
-    :param ask: as for :class:`PageIteration`.
     :param items: returns the items of one page.
     """
 
-    def __init__(self, ask: Callable[[str | None], Awaitable[Any]], items: Callable[[Any], Iterable[T]]) -> None:
+    def __init__(self, pages: Iteration[P], items: Callable[[P], Iterable[T]]) -> None:
         super().__init__()
-        self._pages: PageIteration[Any] = PageIteration(ask)
+        self._pages: Iteration[Any] = pages
         self._items = items
 
     async def fill(self) -> None:

@@ -20,7 +20,7 @@ from raftkv.client import operations
 from raftkv.client.model import LockInfo, Page, SemaphoreInfo, TransactionResult
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.grants import see_through
-from raftkv.client.programs.iteration import ItemIteration
+from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL, LeaseKeeper
 from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
@@ -45,10 +45,10 @@ async def read_semaphore(engine: Engine, name: str, timeout: float | None) -> Se
     """Read the state of a semaphore. A caller that joins or leaves during the call may be missing."""
     prefix = name + QUEUE_SUFFIX
     page = await engine.call(operations.page({"prefix": prefix.encode()}), timeout_seconds=timeout)
-    listed: ItemIteration[LockInfo] = ItemIteration(
-        lambda token: engine.call(operations.locks(_LOCKS_PER_PAGE, token, prefix), timeout_seconds=timeout),
-        lambda each: each.locks,
+    pages = PageIteration(
+        lambda token: engine.call(operations.locks(_LOCKS_PER_PAGE, token, prefix), timeout_seconds=timeout)
     )
+    listed: ItemIteration[LockInfo] = ItemIteration(pages, lambda each: each.locks)
     locks = {}
     with suppress(StopAsyncIteration):
         while True:

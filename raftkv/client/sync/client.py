@@ -103,7 +103,8 @@ class _Iterator(Generic[T]):
 
     def __next__(self) -> T:
         program: Iteration[T] = self._use()
-        return take(self._engine, program.at_hand, _hooked(self, "next", program.fill))
+        fill = program.fill if program.at_hand else _hooked(self, "next", program.fill)
+        return take(self._engine, program.at_hand, fill)
 
 
 class Items(Handle[Iteration[T]], _Iterator[T]):
@@ -343,6 +344,7 @@ class KVClient(ClientHandle):
     settings.__doc__ = Calls.settings.__doc__  # returns() cannot carry the type of the model
 
     range = returns(Items[Record], Calls.range)
+    _sized_pages = returns(Pages, Calls._sized_pages)  # for the commands
     keys = returns(Items[str], Calls.keys)
     pages = returns(Pages, Calls.pages)
     page = blocking(Calls.page)

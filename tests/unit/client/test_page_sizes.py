@@ -1,0 +1,257 @@
+"""The sizes of pages that the user has left open, and the decoding of their records."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import FrozenInstanceError
+from itertools import pairwise
+from typing import Any
+from urllib.parse import parse_qsl
+
+from twisted.internet.defer import Deferred
+
+from raftkv import errors
+from raftkv.client import Record, UnexpectedAnswer
+from raftkv.client.deferred.http_transport import HTTPTransport
+from raftkv.client.http_connections import Connections
+from raftkv.kvstore import commands
+from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS
+from tests.unit.client.fakes import Sent
+from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+from tests.unit.client.http_case import ClientTestCase
+from tests.unit.client.native_cases import NativeTestCase
+
+NUMBERS = {"create_revision": 1, "mod_revision": 2, "version": 3}
+LARGEST = b"x" * 1536 * 1024
+
+
+async def listed(items: Any) -> list[Any]:
+    return [item async for item in items]
+
+
+class LinkTests(ClientTestCase):
+    """A node with a range of values, at the end of a link with a delay and a rate.
+
+    :ivar asked: the time and the limit of each request for a page.
+    """
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.sizes = [0] * 16_000
+        self.delay_seconds, self.bytes_per_second = 0.0, float("inf")
+        self.asked: list[tuple[float, int]] = []
+
+    @property
+    def limits(self) -> list[int]:
+        return [limit for _, limit in self.asked]
+
+    def serve(self, sent: Sent) -> None:
+        query = dict(parse_qsl(sent.url.partition("?")[2]))
+        first, limit = int(query.get("continue", 0)), int(query["limit"])
+        sizes = self.sizes[first : first + limit]
+        self.asked.append((self.clock.seconds(), limit))
+        self.clock.advance(min(self.delay_seconds + sum(sizes) / self.bytes_per_second, 4))
+        if not sent.cancelled:
+            kvs = [{"key": str(number), "value": "x" * size, **NUMBERS} for number, size in enumerate(sizes, first)]
+            token = str(first + limit) if first + limit < len(self.sizes) else None
+            sent.answer(200, {"kvs": kvs, "count": len(self.sizes), "continue": token, "revision": 2}, X_Raft_Leader="")
+
+    def result(self, call: Deferred[Any]) -> Any:
+        while not call.called:
+            self.assertLess(len(self.asked), len(self.treq.sent), "the call waits, but not for a response")
+            self.serve(self.treq.sent[len(self.asked)])
+        return self.successResultOf(call)
+
+    def read(self, items: Any, seconds_for: Callable[[int], float] = lambda _: 0) -> None:
+        """Take all items, and spend some time on each; check that each key comes once and in order."""
+
+        async def loop() -> list[str]:
+            keys: list[str] = []
+            async for item in items:
+                if seconds := seconds_for(len(keys)):
+                    self.clock.advance(seconds)
+                keys.append(item.key if isinstance(item, Record) else item.split('"')[3] if "{" in item else item)
+            return keys
+
+        self.assertEqual(self.result(Deferred.fromCoroutine(loop())), list(map(str, range(len(self.sizes)))))
+
+    def test_range_grows(self) -> None:
+        """Pages of small records double, up to 4,000."""
+        self.read(self.client.range())
+        self.assertEqual(self.limits, [500, 1000, 2000, 4000, 4000, 4000, 4000])
+
+    def test_keys_grow(self) -> None:
+        """So do pages of keys."""
+        self.sizes = [0] * 7000
+        self.read(self.client.keys())
+        self.assertEqual(self.limits, [1000, 2000, 4000])
+
+    def test_cache_grows(self) -> None:
+        """So do the pages of a cache."""
+        self.sizes = [0] * 7000
+        cache = self.client.cache("")
+        starting = cache.start()
+        for _ in range(3):
+            self.serve(self.treq.last)
+        self.treq.last.refuse(403, "forbidden")  # the ID of the cluster
+        self.successResultOf(starting)
+        self.assertEqual(self.limits, [1000, 2000, 4000])
+        self.assertEqual(len(cache), 7000)
+
+    def test_export_grows(self) -> None:
+        """An export begins with a few records."""
+        self.sizes = [0] * 100
+        self.read(self.client.export_lines())
+        self.assertEqual(self.limits, [8, 16, 32, 64])
+
+    def test_bytes(self) -> None:
+        """Pages follow the size of the values, down to one record, and grow again by doubling."""
+        self.sizes = [1024**2] * 9 + [0] * 15
+        self.read(self.client.export_lines())
+        self.assertEqual(self.limits, [8, 1, 1, 2, 4, 8])
+
+    def test_given_size(self) -> None:
+        """A size that the user gives stays, and so does the default of ``pages``."""
+        self.sizes = [0] * 1200
+        self.read(self.client.range(page_size=600))
+        self.read(self.client.keys(page_size=400))
+        self.result(Deferred.fromCoroutine(listed(self.client.pages())))
+        self.assertEqual(self.limits, [600] * 2 + [400] * 3 + [500] * 3)
+
+    def test_thin_link(self) -> None:
+        """A page grows only if the previous one took at most a tenth of an attempt's limit."""
+        self.sizes = [0] * 1500
+        for self.delay_seconds, timeout, limits in (
+            (0.39, None, [500, 1000]),
+            (0.41, None, [500] * 3),
+            (0.09, 3, [500, 1000]),
+            (0.11, 3, [500] * 3),
+        ):
+            before = len(self.asked)
+            self.read(self.client.range(timeout=timeout))
+            self.assertEqual(self.limits[before:], limits)
+
+    def test_long_delay(self) -> None:
+        """Short pages return to the usual size on any link, since its delay would otherwise count for each few keys."""
+        self.sizes, self.delay_seconds = [0] * 6000, 0.5
+        self.read(self.client.export_lines())
+        self.assertEqual(self.limits[-4:], [512, 1024, 2000, 2000])
+
+    def test_late_page(self) -> None:
+        """If large values make a page miss its attempt's limit, the same call asks for one record."""
+        self.sizes, self.bytes_per_second = [0] * 500 + [1000] * 1000, 200_000
+        self.read(self.client.range())
+        self.assertEqual(self.asked[1:3], [(0, 1000), (4, 1)])
+
+    def test_late_page_of_given_size(self) -> None:
+        """A given size is repeated after a time-out."""
+        self.client.range(page_size=700).__anext__().addErrback(lambda failure: failure.trap(errors.RaftKVError))
+        self.clock.advance(4)
+        self.assertEqual([url.partition("?")[2] for url in self.treq.urls], ["limit=700"] * 2)
+
+    def test_outage(self) -> None:
+        """A shorter page does not extend the caller's limit."""
+        call = self.client.range().__anext__()
+        self.clock.pump([1] * 10)
+        self.error_of(call, errors.RequestTimeout)
+
+    def test_slow_reader(self) -> None:
+        """A loop that becomes slow within a long page sends its next request while the nodes keep the revision."""
+        self.read(self.client.range(), lambda number: 0.1 if 8000 <= number < 10_600 else 0)
+        self.assertEqual(self.limits[3], 4000)
+        self.assertLess(max(after - before for (before, _), (after, _) in pairwise(self.asked)), NEXT_PAGE_SECONDS)
+
+    def test_slow_reader_fetches_no_more_than_it_takes(self) -> None:
+        """Those requests do not fill the memory with the rest of the range."""
+        self.sizes = [0] * 11_000
+        self.read(self.client.range(), lambda number: 0.001 if number >= 3500 else 0)
+        self.assertEqual(self.limits, [500, 1000, 2000, 4000] + [500] * 7)
+
+
+class DecodingTests(ClientTestCase):
+    """A long page is decoded by columns, with the same results and errors as a short one."""
+
+    plain = ({"key": "a", "value": "ä", **NUMBERS},) * 9
+
+    def page(self, *kvs: object, **options: Any) -> Deferred[Any]:
+        call = self.client.page(**options)
+        self.treq.last.answer(200, {"kvs": kvs, "count": len(kvs), "continue": None, "revision": 2})
+        return call
+
+    def test_records(self) -> None:
+        """That includes leases, and binary keys and values."""
+        for fields in (
+            {"key": "b", "value": "", "lease": 7},
+            {"key": "b", "value": "", "lease": None},
+            {"key": "b", "value_base64": "/w=="},
+            {"key": "\\xff", "key_base64": "/w==", "value": "v"},
+        ):
+            for keys_only in (False, True):
+                special = {**fields, **NUMBERS}
+                short = self.successResultOf(self.page(self.plain[0], special, keys_only=keys_only)).records
+                long = self.successResultOf(self.page(*self.plain, special, keys_only=keys_only)).records
+                self.assertEqual(repr(long[-2:]), repr(short))
+                self.assertRaises(FrozenInstanceError, setattr, long[0], "key", "b")
+
+    def test_malformed(self) -> None:
+        """The error names the record."""
+        changes: Any = {"key": 1}, {"value": None}, {"value": []}, {"version": True}, {"lease": "1"}
+        changes += {"mod_revision": 1.5}, {"value_base64": "!"}, {"value_base64": []}, {"key_base64": {}}
+        for wrong in (None, [], "a", {}, *({**self.plain[0], **change} for change in changes)):
+            self.assertIn("kvs[9]", str(self.error_of(self.page(*self.plain, wrong), UnexpectedAnswer)))
+
+
+class LargeValueTests(FlavouredTestCase):
+    """Values of which two exceed the limit of a response, which is lowered here, after small ones."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        for transport in (Connections, HTTPTransport):
+            defaults = transport.__init__.__kwdefaults__
+            self.patch(transport.__init__, "__kwdefaults__", {**defaults, "max_answer_bytes": 3 * 1024**2})
+        self.items = {f"a{number}": b"" for number in range(7)} | {f"z{number}": LARGEST for number in range(3)}
+        for key, value in self.items.items():
+            self.cluster.apply(commands.put(key.encode(), value))
+        self.client = self.make()
+
+    def limits(self) -> list[str]:
+        return [seen.request.query["limit"] for seen in self.cluster.seen if seen.line == "GET /v1/kv"]
+
+    def test_range(self) -> None:
+        """The page that is too large is not repeated."""
+        self.assertTrue({record.key: record.value for record in self.all_of(self.client.range())} == self.items)
+        self.assertEqual(self.limits(), ["500", "1", "2", "4", "8", "1", "1", "1"])
+
+    def test_cache(self) -> None:
+        """A cache starts."""
+        cache = self.enter(self.client.cache(""))
+        self.assertTrue({key: cache.get_record(key).value for key in cache} == self.items)
+
+    def test_export(self) -> None:
+        """An export has all keys."""
+        self.assertEqual([json.loads(line)["key"] for line in self.all_of(self.client.export_lines())], [*self.items])
+
+    def test_given_size(self) -> None:
+        """A given size fails after one attempt, with the remedy."""
+        error = self.fails(errors.RequestTimeout, self.step(self.client.range(page_size=16)))
+        self.assertRegex(str(error), "the response is too large.*page_size")
+        self.assertEqual(self.limits(), ["16"])
+
+
+class NativeTests(NativeTestCase):
+    """The RPC port limits its responses itself."""
+
+    def test_large_values(self) -> None:
+        """A range holds one response at a time, so large values cannot fill the memory. A given size stays exact."""
+        for number in range(5):
+            self.node.write([commands.put(b"%d" % number, LARGEST)], lambda _: None)
+        records = self.client.range()
+        self.assertEqual(self.run_call(records.__anext__()).key, "0")
+        self.node.write([commands.put(b"5", b""), commands.compact(6)], lambda _: None)
+        self.error_of(records.__anext__(), errors.Compacted)  # so it had not read on
+        self.assertEqual(len(self.run_call(self.client.pages(page_size=4).__anext__()).records), 4)
+        self.assertEqual(len(self.run_call(Deferred.fromCoroutine(listed(self.client.range())))), 6)
+
+
+in_all_flavours(globals(), LargeValueTests)
