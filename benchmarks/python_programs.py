@@ -38,6 +38,7 @@ _WATCHED_KEYS: Final = 200
 _EVENTS: Final = {"3 KB": (3000, 2000), "100 bytes": (100, 4000)}  # the size of a value, and the number of events
 _SINGLE_EVENTS: Final = 40
 _PAUSE_SECONDS: Final = 0.002  # before a single event, so that the client is idle
+_RELEASE_SECONDS: Final = 0.5  # for a program to release its previous cache
 _IMPORTED_KEYS: Final = 10_000
 
 
@@ -115,6 +116,20 @@ def comparison_round(cluster: Cluster, client: str) -> dict[str, float]:
         small(program)
         large(program)  # aetcd's first large watch costs twice as much as later ones
         return {"large_event_us": large(program)[0], "small_event_us": small(program)[0], "errors": 0}
+
+
+def cache_round(cluster: Cluster, task: str, keys: int) -> dict[str, float]:
+    """Return the elapsed time for filling a cache with all keys, and the CPU time of the client and the nodes.
+
+    Each round has a new process, which has imported its modules and has filled one cache before.
+    """
+    with closing(Program(sys.executable, task, cluster.http_address(cluster.leader()))) as program:
+        program.ask(keys)
+        time.sleep(_RELEASE_SECONDS)
+        began, before = time.monotonic(), sum(server.cpu_seconds() for server in cluster.servers)
+        own = program.ask(keys)[0]
+        elapsed, after = time.monotonic() - began, sum(server.cpu_seconds() for server in cluster.servers)
+    return {"fill_seconds": elapsed, "fill_cpu_seconds": own + after - before, "errors": 0}
 
 
 def _write_dump(path: Path, keys: int) -> None:

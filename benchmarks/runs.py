@@ -282,6 +282,10 @@ def _python_watch(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, l
     return python_programs.comparison_round(cluster, "asyncio" if isinstance(peer, RaftKV) else work.etcd_client)
 
 
+def _python_cache(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths: Lengths) -> Figures:
+    return python_programs.cache_round(cluster, "cache" if isinstance(peer, RaftKV) else "aetcd-cache", work.keys)
+
+
 def _http(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant, lengths: Lengths) -> Figures:
     return generate(_http_load(cluster, work, contestant.interface, lengths), cluster)
 
@@ -440,6 +444,7 @@ _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Length
     "threads": _threads,
     "python_locks": _threads,
     "python_watch": _python_watch,
+    "python_cache": _python_cache,
     "http": _http,
     "grpc": _grpc,
     "mix": _mix,

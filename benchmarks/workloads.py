@@ -10,7 +10,7 @@ Better = Literal["higher", "lower"]
 Kind = Literal[
     "native", "threads", "python_locks", "http", "grpc", "watch", "failover", "footprint", "snapshot",
     "mix", "written", "kubernetes", "pages", "past_reads", "lock_cycles", "burst", "large-range", "overload",
-    "crowd", "python_watch",
+    "crowd", "python_watch", "python_cache",
 ]  # fmt: skip
 Operation = Literal["put", "get", "mixed", "cas", "grant", "keepalive", "watch"]
 
@@ -170,6 +170,20 @@ def _mix_works() -> Iterator[Workload]:
         measures=(
             Measure(figure="large_event_us", better="lower", label="3 KB"),
             Measure(figure="small_event_us", better="lower", label="100 bytes"),
+        ),
+    )
+    yield Workload(
+        name="python-cache",
+        title="Python: fill a cache with 100,000 keys",
+        kind="python_cache",
+        etcd_client="aetcd",
+        keys=100_000,
+        value_bytes=100,
+        preloaded=True,
+        weight=_MAJOR,
+        measures=(
+            Measure(figure="fill_seconds", better="lower", label="elapsed"),
+            Measure(figure="fill_cpu_seconds", better="lower", label="CPU time of client and nodes"),
         ),
     )
     yield replace(

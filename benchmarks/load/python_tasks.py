@@ -117,6 +117,43 @@ def _aetcd(address: str) -> None:
     asyncio.run(consume())
 
 
+def _cache(address: str) -> None:
+    """Respond with the CPU seconds for a cache of all keys, given their number."""
+    from raftkv.client.aio import KVClient
+
+    async def fill() -> None:
+        async with KVClient(f"http://{address}") as client:
+            for (keys,) in _requests():
+                began = time.process_time()
+                async with client.cache("") as cache:
+                    _respond_filled(len(cache), keys, began, "raftkv")
+
+    asyncio.run(fill())
+
+
+def _aetcd_cache(address: str) -> None:
+    """Likewise for a dict. aetcd reads a range in one response."""
+    import aetcd
+
+    host, _, port = address.rpartition(":")
+
+    async def fill() -> None:
+        async with aetcd.Client(host, int(port), options={"grpc.max_receive_message_length": -1}) as client:
+            for (keys,) in _requests():
+                began = time.process_time()
+                cache = {record.key: record for record in await client.get_all()}
+                _respond_filled(len(cache), keys, began, "aetcd")
+                del cache
+
+    asyncio.run(fill())
+
+
+def _respond_filled(found: int, keys: int, began: float, package: str) -> None:
+    if found != keys:
+        raise RuntimeError(f"the cache has {found} keys instead of {keys}")
+    _respond(time.process_time() - began, package)
+
+
 def _import(address: str) -> None:
     """Respond with the CPU seconds since the start of Python, so only the first request counts a whole command."""
     from raftkv.cli import main
@@ -143,6 +180,8 @@ _TASKS: Final[dict[str, Callable[[str], None]]] = {
     "asyncio": _asyncio,
     "Twisted": _twisted,
     "aetcd": _aetcd,
+    "cache": _cache,
+    "aetcd-cache": _aetcd_cache,
     "import": _import,
     "LocalCluster": _local_cluster,
 }

@@ -39,7 +39,7 @@ class Etcd:
     def refusal(self, work: Workload) -> str:
         """Return missing tools."""
         clients = (work.etcd_client, work.other_etcd_client)
-        for client in clients if work.kind in ("threads", "python_locks", "python_watch") else ():
+        for client in clients if work.kind in ("threads", "python_locks", "python_watch", "python_cache") else ():
             if client and find_spec(client) is None:
                 return f"no module {client}, its client in Python: pip install 'raftkv[bench,dev]'"
         if work.kind == "snapshot" and not self.program.with_name("etcdctl").exists():
