@@ -36,11 +36,15 @@ def embed_node(
 
     It reads its data directory and binds its ports at once, and serves when it is started.
 
+    The node cannot tell its memory from the application's. So it raises the alarm ``memory_nearly_full`` based on the
+    memory of the whole process, but refuses no writes unless ``limits.maxMemoryBytes`` is set.
+
     :param settings: the path of a configuration file, or its content as a mapping such as
         ``{"httpAddr": "127.0.0.1:0", "raft": {"nodeID": "n1", "dataDir": "data"}}``. In a mapping, port 0 stands for a
         free port.
-    :param on_failure: called with the error after the node has stopped itself because it could not continue safely. The
-        application decides whether it ends, continues without a node, or creates another one.
+    :param on_failure: called with the error after the node has stopped itself because it could not continue safely, as
+        after a failure of its disk. The application decides whether it ends, continues without a node, or creates
+        another one.
     :param reactor: ``None``: the global one.
     :raises raftkv.errors.ConfigurationError: a setting is wrong, or the data directory or a port cannot be used.
     :raises raftkv.errors.StorageError: the data cannot be read or trusted.

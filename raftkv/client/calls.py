@@ -111,7 +111,8 @@ class Calls(KeyCalls):
         """Watch a key, a prefix or a range; without any of them, all keys.
 
         Returns each event once and in order, and reconnects as needed. The watch ends when it is closed, or with an
-        error.
+        error. It fails if the cluster refuses it, as for a revoked token or role, and with ``Compacted`` after the
+        cluster was recovered from the loss of its majority.
 
         :param from_revision: the first revision to return; ``None``: events after the start of the watch.
         :param only: ``"put"`` or ``"delete"``: only events of this type.
@@ -158,15 +159,19 @@ class Calls(KeyCalls):
         It is a mapping from keys without the prefix to text values: ``cache("flags/")["dark"]`` is the value of
         ``flags/dark``.
 
+        During an outage or a refusal, as for a revoked token or role, the cache keeps its content, and afterwards it
+        catches up. It loads again after the cluster was recovered from the loss of its majority.
+
         :param prefix: the prefix; an empty one copies all keys.
         :param max_stale: the maximum age of the data in seconds, at least 0.3. If the cluster was not heard for longer,
             reads fail with :exc:`~raftkv.client.StaleCache`; ``None``: no limit.
         :param timeout: seconds for each request that fills it; ``None``: the client's.
         :param start_within: the longest wait of the start, in seconds. If no leader has filled the cache by then, or
             the client is refused, the cache starts with a node's stale copy, or else with ``fallback``. It catches up
-            in the background; see ``is_current``. ``None``: the start fails instead.
+            in the background; see ``is_current``. If the credentials are rejected, it logs the error and tries again.
+            ``None``: the start fails instead.
         :param fallback: values by keys without the prefix, for ``start_within``. The first copy from the cluster
-            replaces them all.
+            replaces them all, and ``on_change`` gets the differences.
         """
         return CacheProgram(
             self._engine, prefix, max_stale=max_stale, timeout=timeout, start_within=start_within, fallback=fallback
@@ -177,6 +182,35 @@ class Calls(KeyCalls):
 
         With the prefix ``shop/settings/``, ``current.page_size`` is the value of ``shop/settings/page_size``, or else
         the field's default. An invalid value, or another key with the prefix, is logged and ignored.
+
+        **Values.** The client tries to read a stored value in these ways, and takes the first result that fits:
+
+        1. JSON, such as ``50``, ``null`` or ``["de", "fr"]``.
+        2. Plain text. So ``hello`` equals ``"hello"``, and ``1.10`` stays as it is for a ``str``.
+        3. A boolean: ``true`` or ``false``, ``on`` or ``off``, ``yes`` or ``no``, ``1`` or ``0``, in any case.
+
+        If the value is a single line, its trailing newline is removed, so ``echo`` can supply it. To keep the newline,
+        store a JSON string that ends with one. Spaces are not removed, and a value that has several lines or is only a
+        newline stays as it is. A leading byte order mark is ignored. The store itself keeps all bytes.
+
+        **Invalid values.** After an invalid value, a running worker keeps the field's last value, and a new worker has
+        its default. If a transaction has an invalid value, a running worker takes none of its values, and a new worker
+        takes the valid ones. A forked worker inherits the last values of its parent.
+
+        A worker checks ignored values again after each change, so such a value takes effect as soon as a change to
+        another field makes it valid. If the worker has ignored a transaction because of one invalid value, the other
+        values take effect as soon as that value's key is written again. Deleting a key resets its field to the default,
+        even if the worker ignores the rest of that transaction. But if the default would fail a check that involves
+        other fields, the field keeps its value until that check passes.
+
+        **pydantic.** For a model, pydantic's rules apply: a field's alias is used as its key, and an ``int`` field
+        reads ``true`` as 1 unless the model is strict. For a ``dict`` or a nested model in a ``BaseSettings``,
+        pydantic-settings merges the stored value with that of the environment.
+
+        Each change builds a new instance. So each ``default_factory`` runs again, and a ``BaseSettings`` reads the
+        environment and ``.env`` again: an edit of that file applies with the next change. While ``.env`` is invalid,
+        changes to the settings do not take effect. A variable that matches no field makes the file invalid, unless the
+        class has ``extra="ignore"``.
 
         :param model: a dataclass, or a model of pydantic 2. Each field needs a default that is safe at any time. Its
             validators run in the client's thread or event loop, so they must not wait or use the client. For a
@@ -191,6 +225,9 @@ class Calls(KeyCalls):
 
     def lease(self, ttl: float, *, timeout: float | None = None) -> LeaseProgram:
         """Make a lease that is granted at the start of a ``with`` block, kept alive, and revoked at its end.
+
+        As with a :meth:`lock`, a grant or a revocation can take two more seconds to end if it is cancelled. So can a
+        grant that reaches its ``timeout``.
 
         :param ttl: seconds after which the lease ends if this program stops.
         :param timeout: seconds for the calls that grant and revoke it; ``None``: the client's.
@@ -212,12 +249,16 @@ class Calls(KeyCalls):
         for longer than ``ttl``, it is set again. A value that another program has set since is not replaced, and not
         deleted at the end. Without a block, call ``start()`` of the result, and later ``stop()``.
 
+        The registration also outlasts a revoked lease, a full cluster or quota, a revoked token or role, and a recovery
+        from the loss of the majority: it keeps the key, or sets it again.
+
         :param ttl: seconds after which the key is deleted if this program stops.
         :param timeout: seconds for each of the calls; ``None``: the client's.
         :param start_within: the longest wait of the start, in seconds. If the key is not set by then, or the client is
-            refused, the block begins, and the key is set in the background. After a failed attempt, another
-            program's value stays until it is deleted or expires. The end of the block waits only briefly for the
-            cluster, and does not fail. ``None``: both fail like a call.
+            refused, the block begins, and the key is set in the background. The first attempt overwrites an existing
+            key. If it fails, another program's value stays until it is deleted or expires, because a newer instance of
+            this program may have registered meanwhile. The end of the block waits only briefly for the cluster, and
+            does not fail. ``None``: both fail like a call.
         """
         return RegistrationProgram(self._engine, key, value, ttl=ttl, timeout=timeout, start_within=start_within)
 
@@ -256,6 +297,17 @@ class Calls(KeyCalls):
     ) -> LockProgram:
         """Make a lock that is acquired at the start of a ``with`` block, kept alive, and released at its end.
 
+        A held lock is ``lost`` if an operator releases it or revokes its lease, or if the cluster is recovered from the
+        loss of its majority. It is also lost if it cannot be renewed, as with a full cluster or quota, or a revoked
+        token or role. It can survive an outage longer than ``ttl``, unless it has been reported as lost. A wait for the
+        lock continues through a release, an outage and a recovery until ``wait`` ends, and fails if it is refused.
+
+        If an acquisition is cancelled or reaches its ``timeout``, it can take two more seconds to end, since the client
+        releases a lock that may have been granted meanwhile. A cancelled release can take as long.
+
+        If the lock is granted after a wait of half its ``ttl`` or more, the client renews it before the acquisition
+        returns. If the cluster fails at that moment, the acquisition can take up to ``ttl`` longer.
+
         :param ttl: seconds after which the lock is released if this program stops.
         :param wait: seconds to wait for the lock before :exc:`raftkv.errors.LockHeld` is raised; ``None``: no limit.
             Locks are granted in the order of the requests.
@@ -291,7 +343,9 @@ class Calls(KeyCalls):
         """Make a lock that several callers can hold at a time. The keywords are those of :meth:`lock`.
 
         Slots are granted in the order of the requests. The keys and locks below ``NAME.semaphore/`` are its queue.
-        The result stands for one slot, so each task or thread makes its own.
+        The result stands for one slot, so each task or thread makes its own. In a failure, a slot behaves like a lock.
+
+        :meth:`semaphore_info` and ``raftkv lock --list`` show the holders. To free a slot, revoke its holder's lease.
 
         :param limit: the maximum number of holders.
         :raises raftkv.client.SemaphoreFull: (when it is acquired) no slot became free within ``wait``.

@@ -232,7 +232,10 @@ class SettingsHandle(Handle[SettingsProgram[T]]):
 
     @property
     def current(self) -> T:
-        """The latest valid settings: the same object until they change. This sends no request."""
+        """The latest valid settings: the same object until they change. This sends no request.
+
+        It is read-only, so a mock has to patch it on ``type(settings)``. That affects other settings objects too.
+        """
         return self._program.read().current
 
     @property

@@ -27,7 +27,7 @@ def _true_with_warning(result: object, attribute: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page:
-    """One page of a range, at one revision.
+    """One page of a range, at one revision. It is truthy even if it is empty.
 
     :ivar records: in key order; with empty values if only keys were requested.
     :ivar folders: with a delimiter: the common prefixes of the keys that contain it, such as ``"users/"``.

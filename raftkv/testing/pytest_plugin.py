@@ -66,6 +66,26 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
 
     It is that of ``raftkv_cluster``, or with the option ``raftkv_session`` that of the whole run. With an indirect
     parameter, it is a new one with so many nodes.
+
+    A client with addresses in its code is not redirected, and pytest shows a warning for it. If that is intended, mark
+    the test with ``@pytest.mark.filterwarnings("ignore:.*does not use the tests' nodes")``.
+
+    All fixtures import Twisted's default reactor, so install any other one first.
+
+    Without ``raftkv_session``: if a test also uses a fixture with module or session scope, ``from_env()`` connects to
+    an empty node during that fixture's teardown. So do not share that fixture with tests of your real cluster.
+
+    With ``raftkv_session``:
+
+    - To simulate an outage, point ``RAFTKV_ADDRESSES`` at a closed loopback port other than the default ones.
+    - To point ``from_env()`` at a mock server, set its address with ``monkeypatch.setenv``. Such an address can also
+      lead to your real cluster, for instance if it comes from ``.env``.
+    - If you replace ``os.environ`` with another object, the addresses in that object are ignored.
+    - If your code loads the address of a stopped local cluster, do not start that cluster during the tests.
+    - If a wider-scoped fixture acquires locks in the background or in another process, its setup must wait until they
+      are held. Otherwise this fixture releases them.
+    - A ``run`` or ``lead`` that an import or a wider-scoped fixture has started keeps its leadership. A test that
+      campaigns in that election must resign by itself.
     """
     from raftkv.testing.pytest_redirection import SingleRedirection
 

@@ -275,7 +275,8 @@ class KVClient(ClientHandle):
 
     Calls raise a :class:`raftkv.errors.RaftKVError`, whose ``outcome`` says whether a write may have been applied. If a
     call is cancelled, its connection is closed; a write that was already sent may have been applied, or may still be.
-    A client can be used in one event loop after another, but not in two at the same time.
+    A client can be used in one event loop after another, but not in two at the same time. Its locks and leases end
+    with the loop.
 
     The parameters are those of :class:`raftkv.client.KVClient`, except ``reactor`` and ``treq_client``.
     """

@@ -440,6 +440,9 @@ class ElectionProgram:
 
         After the first result, a refusal that an operator can end counts as an outage. With ``max_outage=None``, the
         first result is awaited without a limit too, unless the credentials or rights are refused.
+
+        If an operator releases the leadership, the next leader follows. After the cluster was recovered from the loss
+        of its majority, the current leader follows.
         """
         return ObserveProgram(
             self._engine,

@@ -265,7 +265,7 @@ class Election(ElectionHandle):
 
         It also runs again, after a pause, if it raises an error that time or an operator can end, such as
         ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
-        the start.
+        the start. To stop it, let ``SystemExit`` or ``KeyboardInterrupt`` propagate out of ``work``.
 
         :param work: called with the leadership.
         :param value: the value to publish; ``None``: the name of this host.
@@ -288,7 +288,7 @@ class Election(ElectionHandle):
         should stop, the client logs that, resigns, and campaigns again after a pause.
 
         :param work: called with the leadership, in a thread of its own. It has to return when
-            :meth:`Leadership.wait_for_stop` returns true.
+            :meth:`Leadership.wait_for_stop` returns true. A stop waits for it without a limit.
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
@@ -303,9 +303,13 @@ class Election(ElectionHandle):
         first start. A job that raises is logged, and not repeated. If its process dies or its leadership ends, the next
         leader repeats it. The key with the election's name has the schedule's state, and ``NAME.last-run`` a report.
 
+        To end a long job early, check ``leadership.wait_for_stop(0)``, and call ``leadership.resign()`` before you
+        return. The next leader then repeats it.
+
         :param period: in seconds, at least 1. Periods count from 1970 in UTC.
         :param job: called with the leadership, in a thread of its own. A stop waits for it, and the run counts unless
-            the job resigns. Django's database connections of that thread are closed after each run.
+            the job resigns. Django's database connections of that thread are closed after each run; those of requests
+            and other threads stay open. So a cursor, a ``QuerySet.iterator()`` or a temporary table lasts for one run.
         :param at: the time of day, for a period of one day; in UTC unless it has a ``tzinfo``.
         """
         if inspect.iscoroutinefunction(job):
@@ -320,6 +324,9 @@ class KVClient(ClientHandle):
 
     Calls raise a :class:`raftkv.errors.RaftKVError`, whose ``outcome`` says whether a write may have been applied. Any
     number of threads may use a client at the same time. It has one thread of its own, which runs the calls.
+
+    To end a waiting call from another thread, use ``watch.close()`` or :meth:`close`. A signal handler may raise an
+    exception during any call, as Ctrl-C does; the call is then cancelled.
 
     The parameters are those of :class:`raftkv.client.KVClient`, except ``reactor`` and ``treq_client``.
     """
