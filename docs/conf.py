@@ -27,6 +27,7 @@ html_css_files = ["manual.css"]
 
 myst_heading_anchors = 3
 
+autodoc_mock_imports = ["pytest"]  # only its decorators are needed
 autodoc_member_order = "bysource"
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented"

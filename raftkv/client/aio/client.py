@@ -36,6 +36,7 @@ from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.reporting import write_to_logging
 from raftkv.client.results import Record
+from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
 
 P = ParamSpec("P")
 S = TypeVar("S", bound=Handle[Any])
@@ -203,6 +204,7 @@ class Election(ElectionHandle):
     info = coroutine(ElectionProgram.info)
     observe = returns(Leaders, ElectionProgram.observe)
 
+    @with_doc(LEAD)
     async def lead(
         self,
         work: Callable[[Leadership], Awaitable[T]],
@@ -228,6 +230,7 @@ class Election(ElectionHandle):
         program: LeadProgram[T] = self._lead(work, value, ttl=ttl, label=label, timeout=timeout)
         return await program.lead()
 
+    @with_doc(RUN)
     def run(
         self,
         work: Callable[[Leadership], Awaitable[object]],
@@ -251,6 +254,7 @@ class Election(ElectionHandle):
         _warn_if_plain(work, "run")
         return Candidate(self._engine, program)
 
+    @with_doc(EVERY)
     def every(
         self, period: float | timedelta, job: Callable[[Leadership], Awaitable[object]], *, at: time | None = None
     ) -> Candidate:
@@ -270,6 +274,7 @@ class Election(ElectionHandle):
         return Candidate(self._engine, program, "every")
 
 
+@with_doc(CLIENT)
 class KVClient(ClientHandle):
     """A client for asyncio. ``async with`` closes it.
 

@@ -45,6 +45,7 @@ from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.reactors import without_global
 from raftkv.client.results import Record
+from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
 from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
@@ -207,6 +208,7 @@ class Election(ElectionHandle):
     info = deferred(ElectionProgram.info)
     observe = returns(Leaders, ElectionProgram.observe)
 
+    @with_doc(LEAD)
     def lead(
         self,
         work: Callable[[Leadership], Awaitable[T]],
@@ -232,6 +234,7 @@ class Election(ElectionHandle):
         program: LeadProgram[T] = self._lead(work, value, ttl=ttl, label=label, timeout=timeout)
         return Deferred.fromCoroutine(self._engine.runtime.cancellable(program.lead))
 
+    @with_doc(RUN)
     def run(
         self,
         work: Callable[[Leadership], Awaitable[object]],
@@ -252,6 +255,7 @@ class Election(ElectionHandle):
         """
         return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
+    @with_doc(EVERY)
     def every(
         self, period: float | timedelta, job: Callable[[Leadership], object], *, at: time | None = None
     ) -> Candidate:
@@ -269,6 +273,7 @@ class Election(ElectionHandle):
         return Candidate(self._engine, self._run(self._periodic(period, job, at), None, "every"), "every")
 
 
+@with_doc(CLIENT)
 class KVClient(CallsHandle):
     """A client for Twisted. ``async with`` closes it.
 

@@ -36,6 +36,7 @@ from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, Ob
 from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.results import Record
+from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
 from raftkv.client.sync.runtime import BlockingRuntime, leave, run, take
 
 P = ParamSpec("P")
@@ -249,6 +250,7 @@ class Election(ElectionHandle):
     info = blocking(ElectionProgram.info)
     observe = returns(Leaders, ElectionProgram.observe)
 
+    @with_doc(LEAD)
     def lead(
         self,
         work: Callable[[Leadership], T],
@@ -273,6 +275,7 @@ class Election(ElectionHandle):
         """
         return run(self._engine, self._lead(work, value, ttl=ttl, label=label, timeout=timeout).lead)
 
+    @with_doc(RUN)
     def run(
         self,
         work: Callable[[Leadership], object],
@@ -294,6 +297,7 @@ class Election(ElectionHandle):
         """
         return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
+    @with_doc(EVERY)
     def every(
         self, period: float | timedelta, job: Callable[[Leadership], object], *, at: time | None = None
     ) -> Candidate:
@@ -319,6 +323,7 @@ class Election(ElectionHandle):
         return Candidate(engine, program, "every")
 
 
+@with_doc(CLIENT)
 class KVClient(ClientHandle):
     """A client whose methods block until they have the result. ``with`` closes it.
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
-from inspect import signature
+from inspect import getdoc, signature
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -14,6 +15,7 @@ import raftkv.client.aio
 import raftkv.client.sync
 from raftkv.client.calls import Calls
 from raftkv.client.key_calls import KeyCalls
+from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN
 
 # The blocking client first: it must not need an event loop either.
 WITHOUT_TWISTED = """
@@ -53,6 +55,14 @@ class FlavourTests(SynchronousTestCase):
                 listed, method = getattr(client, name), getattr(calls, name)
                 self.assertEqual(listed.__doc__, method.__doc__, remedy)
                 self.assertEqual(signature(listed).parameters, signature(method).parameters, remedy)
+
+    def test_shared_docs(self) -> None:
+        """In each flavour, a docstring has its own text and then the shared one, with the same indentation."""
+        for flavour in (raftkv.client, raftkv.client.aio, raftkv.client.sync):
+            election = flavour.Election
+            texts = {flavour.KVClient: CLIENT, election.lead: LEAD, election.run: RUN, election.every: EVERY}
+            for documented, text in texts.items():
+                self.assertRegex(getdoc(documented), rf"(?s)^\w[^\n]+\n\n\w.*\n\n{re.escape(text.strip())}$")
 
     def test_return_types(self) -> None:
         """The documentation of a method shows what its flavour returns."""
