@@ -17,6 +17,7 @@ def theme(request):
 
 
 def add_jobs(scheduler, leadership):
+    """Only gunicorn_hooks.py needs this, for its scheduler."""
     scheduler.add_job(lambda: client.increment("shop/ticks", lock=leadership), "interval", seconds=5)
 
 
