@@ -486,7 +486,8 @@ class KeyCalls:
         :param revision: read the range as of this revision.
         :param page_size: records per request; ``None``: up to 4,000, and fewer if they are large.
         :param timeout: seconds for each request; ``None``: the client's.
-        :raises raftkv.errors.Compacted: (while iterating) the revision of the first page was compacted.
+        :raises raftkv.errors.Compacted: (while iterating) the revision of the first page was compacted. That can happen
+            if the loop spends more than a minute on 500 records.
         """
         options: dict[str, Any] = {"prefix": prefix, "start": start, "end": end, "reverse": reverse}
         pages = self._pages_of(page_size, 500, revision=revision, consistency=consistency, timeout=timeout, **options)
