@@ -108,7 +108,10 @@ class EtcdGateway:
     @Operation("The version of etcd's API", right="public")
     def version(self, exchange: Exchange, parameters: Parameters) -> None:
         minor = minor_version(self._api.version)
-        exchange.answer(json_response({"etcdserver": self._api.version, "etcdcluster": minor, "storage": minor}))
+        versions = {"etcdserver": self._api.version, "etcdcluster": minor}
+        if int(minor.split(".")[1]) >= 6:  # some clients of older versions refuse an unknown field
+            versions["storage"] = minor
+        exchange.answer(json_response(versions))
 
     @_route_each_method
     @Operation("A call of etcd's API", right="etcd", body="json", checks_query=False, is_direct=True)

@@ -32,6 +32,13 @@ class GatewayTests(WatchApiTestCase):
             self.ask_json("GET", "/version"), {"etcdserver": "3.6.5", "etcdcluster": "3.6.0", "storage": "3.6.0"}
         )
 
+    def test_fields_of_version(self) -> None:
+        """The version of the storage appears from etcd 3.6 on; some clients of older versions refuse it."""
+        for version, has_storage in (("3.4.23", False), ("3.5.30", False), ("3.6.0", True), ("3.10.1", True)):
+            for server in self.servers:
+                server.api.etcd.version = version
+            self.assertEqual("storage" in self.ask_json("GET", "/version"), has_storage, version)
+
     def test_status(self) -> None:
         """The status has the version and the fields of etcd 3.6."""
         status = {"commit_index": 1, "applied_index": 1, "alarms": []}
