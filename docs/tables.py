@@ -106,10 +106,10 @@ def metric_table() -> str:
 
 def body_fields(document: str) -> list[str]:
     """Return the fields of a request's document, without their forms in Base64."""
-    schema = document_schemas(Limits()).get(document, {})
-    fields = {
-        name: field for each in schema.get("oneOf", [schema]) for name, field in each.get("properties", {}).items()
-    }
+    schemas = document_schemas(Limits())
+    schema = schemas.get(document, {})
+    variants = [schemas[each["$ref"].rpartition("/")[2]] for each in schema.get("oneOf", ())] or [schema]
+    fields = {name: field for each in variants for name, field in each.get("properties", {}).items()}
     return [name for name, field in fields.items() if not name.endswith("_base64") and not field.get("readOnly")]
 
 

@@ -1,6 +1,7 @@
 """JSON schemas of the documents and query parameters of the HTTP API, for its OpenAPI description.
 
 The functions that read the documents are in the modules ``*_routes``; tests check that both know the same fields.
+Each variant of a request has its own name, which code generators need.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from typing import Any, Final, get_args
 
 from raftkv.config import Limits
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
+from raftkv.errors import BY_CODE
 from raftkv.fault_tolerance import VoterState
 from raftkv.kvstore.account_commands import USER_OR_ROLE_NAME
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
@@ -24,16 +26,18 @@ Schema = dict[str, Any]
 _TEXT: Final[Schema] = {"type": "string"}
 _FLAG: Final[Schema] = {"type": "boolean"}
 _SECONDS: Final[Schema] = {"type": "number", "minimum": 0}
-_BASE64: Final[Schema] = {"type": "string", "contentEncoding": "base64", "pattern": "^([A-Za-z0-9+/]{4})*$"}
+_BASE64_PATTERN: Final = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$"
+_BASE64: Final[Schema] = {"type": "string", "contentEncoding": "base64", "pattern": _BASE64_PATTERN}
 _KEY_BASE64: Final[Schema] = {
     "type": "string",
     "contentEncoding": "base64",
     "description": "for a key that is not UTF-8",
 }
+INTEGER: Final[Schema] = {"type": "integer", "format": "int64"}  #: without the format, generators take 32 bits
 
 
 def _integer(lowest: int = 0, highest: int = LARGEST_INTEGER, **more: object) -> Schema:
-    return {"type": "integer", "minimum": lowest, "maximum": highest, **more}
+    return {**INTEGER, "minimum": lowest, "maximum": highest, **more}
 
 
 LISTED_LIMIT: Final[Schema] = _integer(1, MAX_LISTED, default=LISTED)  #: of ``limit`` in lists of leases and locks
@@ -64,7 +68,9 @@ def reference(name: str) -> Schema:
 
 def _response(required: Schema, optional: Schema | None = None) -> Schema:
     """Return the schema of a response, to which later versions may add fields."""
-    return {"type": "object", "properties": {**required, **(optional or {})}, "required": list(required)}
+    properties = {**required, **(optional or {})}
+    # Further fields are allowed by default, but a Go client refuses them unless the schema says so.
+    return {"type": "object", "properties": properties, "required": list(required), "additionalProperties": True}
 
 
 def _request(optional: Schema, required: Schema | None = None, *rules: Schema) -> Schema:
@@ -127,12 +133,17 @@ def _ttl(limits: Limits) -> Schema:
 
 def document_schemas(limits: Limits) -> dict[str, Schema]:
     """Return the schemas of all documents by name."""
+    accounts = account_requests()
+    # As a property, ``has_password`` would collide with the method that a Go client has for ``password``. The pattern
+    # has no type, since TypeScript would demand that of all other fields too.
+    del accounts["SetUser"]["properties"]["has_password"]
+    accounts["SetUser"]["patternProperties"] = {"^has_password$": {"description": "ignored"}}
     return {
         **_requests(limits),
         **_transaction_requests(limits),
         **_key_responses(),
         **_node_responses(),
-        **account_requests(),
+        **accounts,
         **_account_responses(),
     }
 
@@ -149,6 +160,7 @@ def _requests(limits: Limits) -> dict[str, Schema]:
     lock["label"] = {**_TEXT, "maxLength": MAX_LABEL_BYTES}
     member = {"id": MEMBER_ID, "raft_addr": _TEXT}
     details = {"rpc_addr": _TEXT, "http_addr": _TEXT, "role": {"enum": ["voter", "learner"]}}
+    changes = dict.fromkeys(("remove", "promote", "demote"), _list(MEMBER_ID))
     return {
         "SetKey": _request({**key, **value, "lease": lease, "ttl": ttl}, None, one_key, one_value, one_lease),
         "Increment": _request({**key, "by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": ttl}, None, one_key),
@@ -160,18 +172,10 @@ def _requests(limits: Limits) -> dict[str, Schema]:
         "AcquireLock": _request(lock, None, one_lease),
         "Campaign": _request({**value, **lock}, None, one_lease, {"not": {"required": ["value", "value_base64"]}}),
         "Proclaim": _request(value, None, one_value),
-        "ChangeMembers": {
-            "oneOf": [
-                _request({**details, "force": _FLAG}, member),
-                _request(
-                    {
-                        "add": _list(_request(details, member)),
-                        **dict.fromkeys(("remove", "promote", "demote"), _list(MEMBER_ID)),
-                        "force": _FLAG,
-                    }
-                ),
-            ]
-        },
+        "ChangeMembers": {"oneOf": [reference("AddMember"), reference("MemberChanges")]},
+        "AddMember": _request({**details, "force": _FLAG}, member),
+        "MemberChanges": _request({"add": _list(reference("NewMember")), **changes, "force": _FLAG}),
+        "NewMember": _request(details, member),
         "TransferLeadership": _request({"to": MEMBER_ID}),
         "LowerFeatureLevel": _request({}, {"level": _integer()}),
     }
@@ -213,14 +217,17 @@ def _transaction_requests(limits: Limits) -> dict[str, Schema]:
         ),
         "txn": _request(steps, {"op": {"const": "txn"}}),
     }
+    variants = {f"{name.title()}Operation": schema for name, schema in operations.items()}
     return {
         "Transaction": _request(steps),
         "Compare": _request(
-            {**key, **span, "value": {"type": ["string", "integer", "null"]}, "value_base64": _BASE64},
+            {**key, **span, "value": _either(reference("TextOrInteger")), "value_base64": _BASE64},
             {"target": {"enum": list(TARGETS)}, "op": {"enum": list(OPERATORS)}},
             key_or_range,
         ),
-        "Operation": {"oneOf": list(operations.values())},
+        "TextOrInteger": {"anyOf": [_TEXT, INTEGER]},
+        "Operation": {"oneOf": [reference(name) for name in variants]},
+        **variants,
     }
 
 
@@ -234,19 +241,27 @@ def _key_responses() -> dict[str, Schema]:
     lease_times = {"lease": lease, "ttl": _SECONDS}
     lock = {"name": _TEXT, "token": _either(count), "lease": _either(lease), "remaining": _either(_SECONDS)}
     leader = _response({"token": count, "lease": lease, "remaining": _SECONDS}, {**value, "label": _TEXT})
+    record = {**revisions, **binary, **value, "lease": lease}
+    results = {"succeeded": _FLAG, "revision": revision, "results": _list(_either(reference("OperationResult")))}
+    listed = {"kvs": _list(reference("Record")), **page}
+    # Results do not name their operation, so a generated client could not choose among the variants of a union.
+    result = {**written, **record, **listed, **results, "count": count}
+    result |= {"value": reference("TextOrInteger"), "deleted": {"anyOf": [_FLAG, count]}}
     return {
         "Record": _response({"key": _TEXT, **revisions}, {**binary, **value, "lease": lease}),
         "Written": _response(written, {**binary, "lease": lease}),
         "Deleted": _response({**written, "deleted": _FLAG}, binary),
-        "Counter": _response({**written, "value": {"type": "integer"}}, {**binary, "lease": lease}),
+        "Counter": _response({**written, "value": INTEGER}, {**binary, "lease": lease}),
         "Range": _response(
             {"count": count, "revision": revision},
-            {"kvs": _list(reference("Record")), "folders": _list(_TEXT), "folders_base64": _list(_KEY_BASE64), **page},
+            {**listed, "folders": _list(_TEXT), "folders_base64": _list(_KEY_BASE64)},
         ),
         "DeletedRange": _response({"deleted": count, "revision": revision}),
-        "TransactionResult": _response(
-            {"succeeded": _FLAG, "revision": revision, "results": _list(_either({"type": "object"}))}
-        ),
+        "TransactionResult": _response(results),
+        "OperationResult": {
+            **_response({}, result),
+            "description": "has the fields that the operation's route returns",
+        },
         "Records": _response({"kvs": _list(_either(reference("Record"))), "revision": _integer()}),
         "Compacted": _response({"compact_revision": revision, "revision": revision}),
         "Lease": _response(
@@ -262,7 +277,12 @@ def _key_responses() -> dict[str, Schema]:
         "Election": _response({"name": _TEXT, "leader": _either(leader), "candidates": count}),
         "Proclaimed": _response({"name": _TEXT, "revision": revision}),
         "Watches": _response({"watches": _list({"type": "object"}), "count": count, "revision": revision}),
-        "Events": _response({"events": _list({"type": "object"}), "revision": revision}),
+        "Events": _response({"events": _list(reference("Event")), "revision": revision}),
+        "Event": _response(
+            {"type": {"enum": ["put", "delete"]}, "kv": reference("EventRecord")},
+            {"prev_kv": _either(reference("EventRecord"))},
+        ),
+        "EventRecord": _response({"key": _TEXT, "mod_revision": revision}, {**record, "lease": _integer()}),
     }
 
 
@@ -270,10 +290,11 @@ def _node_responses() -> dict[str, Schema]:
     """Return the schemas of the responses about nodes and snapshots, and of errors."""
     count, name = _integer(), _either(_TEXT)
     error = _response({"code": _TEXT, "message": _TEXT, "outcome": {"enum": ["not_applied", "unknown"]}})
+    numbers = {field: count for kind in BY_CODE.values() for field in kind.json_fields}
     voter = _response({"state": {"enum": list(get_args(VoterState))}, "reason": _TEXT})
     snapshot = {"cluster_id": _TEXT, **dict.fromkeys(("index", "term", "revision", "bytes"), count), "checksum": _TEXT}
     return {
-        "Error": _response({"error": error}, {"needs": _response({"right": _TEXT})}),
+        "Error": _response({"error": error}, {"needs": _response({"right": _TEXT}), **numbers}),
         "OpenApi": {"type": "object"},
         "Health": _response({"status": {"enum": ["live", "ready"]}}),
         "Status": _response(

@@ -10,6 +10,7 @@ from raftkv import __version__
 from raftkv.config import Limits
 from raftkv.web.api_schemas import (
     ACCOUNT_NAME,
+    INTEGER,
     LEASE_ID,
     LISTED_LIMIT,
     MEMBER_ID,
@@ -20,6 +21,7 @@ from raftkv.web.api_schemas import (
     reference,
 )
 from raftkv.web.http.exchange import Exchange, json_response
+from raftkv.web.key_routes import KEY_ROUTE
 from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import LARGEST_INTEGER, MAX_CLIENT_ID_BYTES, Parameters
 from raftkv.web.route_details import DETAILS, GENERAL
@@ -36,12 +38,22 @@ _HEADERS: Final[Mapping[str, tuple[str, Schema]]] = {
     ),
     "X-Request-Seq": (
         "number of the write, different for each write of the client; needs X-Client-Id",
-        {"type": "integer", "minimum": 0, "maximum": LARGEST_INTEGER},
+        {**INTEGER, "minimum": 0, "maximum": LARGEST_INTEGER},
     ),
     "X-Lock": (
         "apply the write only if the lock is held with this token: `name=token`, the name percent-encoded",
         {"type": "string", "pattern": "^[A-Za-z0-9_.~%-]+=[1-9][0-9]{0,17}$"},
     ),
+}
+_CONDITIONS: Final = {
+    "If-Match": 'only if the key has this `mod_revision`, in quotes: `"7"`; `*`: only if it exists',
+    "If-None-Match": "only if the key has another `mod_revision`; `*`: only if it does not exist",
+}
+_BYTES: Final[Schema] = {"type": "string", "format": "binary"}
+_OTHER_FORMS: Final = {
+    BYTES_TYPE: f"with `Accept: {BYTES_TYPE}`, the raw value instead",
+    EVENT_STREAM_TYPE: f"without `poll`, an endless `{EVENT_STREAM_TYPE}` instead",
+    "text/html": "with `Accept: text/html`, a page instead",
 }
 
 
@@ -78,6 +90,7 @@ def openapi_document(routes: Iterable[HttpRoute], limits: Limits) -> dict[str, A
     return {
         "openapi": "3.1.0",
         "info": {"title": "raftkv", "version": __version__, "description": GENERAL},
+        "servers": [{"url": "/"}],
         "paths": paths,
         "security": [{}, *({scheme: []} for scheme in _SCHEMES)],  # an open cluster needs none
         "components": {"schemas": document_schemas(limits), "securitySchemes": _SCHEMES},
@@ -100,6 +113,8 @@ def _operation(
         parameters.append(_parameter("query", name, description, schema, is_required=name in entry.required))
     if entry.is_store_write:
         parameters += [_parameter("header", name, *described) for name, described in _HEADERS.items()]
+    if route.template == KEY_ROUTE:
+        parameters += [_parameter("header", name, text, {"type": "string"}) for name, text in _CONDITIONS.items()]
     operation: dict[str, Any] = {
         "summary": entry.summary,
         "x-right": entry.right,
@@ -111,7 +126,7 @@ def _operation(
     if details := DETAILS.get(f"{method.decode('ascii')} {route.template}"):
         operation["description"] = details
     if entry.body == "value":
-        operation["requestBody"] = {"content": {BYTES_TYPE: {}}}
+        operation["requestBody"] = {"content": {BYTES_TYPE: {"schema": _BYTES}}}
     elif entry.body == "json":
         content = {"application/json": {"schema": reference(entry.document)}}
         operation["requestBody"] = {"required": entry.needs_document, "content": content}
@@ -134,10 +149,13 @@ def _parameter(place: str, name: str, description: str, schema: Schema, *, is_re
 
 
 def _responses(entry: RouteMethod) -> dict[str, Any]:
-    content: dict[str, Any] = {media_type: {} for media_type in entry.media_types}
-    if entry.response:
-        content["application/json"] = {"schema": reference(entry.response)}
-    responses: dict[str, Any] = {"200": {"description": "success", "content": content}}
+    if entry.response:  # a generated client reads only one type, so the others are described in words
+        content = {"application/json": {"schema": reference(entry.response)}}
+        description = "; ".join(["success", *(_OTHER_FORMS[each] for each in entry.media_types)])
+    else:
+        content = {each: {"schema": _BYTES if each == BYTES_TYPE else {"type": "string"}} for each in entry.media_types}
+        description = "success"
+    responses: dict[str, Any] = {"200": {"description": description, "content": content}}
     if BYTES_TYPE in entry.media_types:
         responses["304"] = {"description": "the client has the current representation"}
     if entry.media_types == (BYTES_TYPE,) and not entry.response:

@@ -22,11 +22,14 @@ class OpenApiTests(ApiTestCase):
         super().setUp()
         self.document: Any = self.ask_json("GET", "/openapi.json")
 
+    def referred(self, reference: dict[str, str]) -> Any:
+        return self.document["components"]["schemas"][reference["$ref"].rpartition("/")[2]]
+
     def fields(self, schema: dict[str, Any]) -> set[str]:
         """Return the names of all fields that a schema knows."""
         if "$ref" in schema:
-            return self.fields(self.document["components"]["schemas"][schema["$ref"].rpartition("/")[2]])
-        own = set(schema.get("properties", ()))
+            return self.fields(self.referred(schema))
+        own = {*schema.get("properties", ()), *(each.strip("^$") for each in schema.get("patternProperties", ()))}
         return own.union(*(self.fields(each) for each in schema.get("oneOf", ())))
 
     def test_every_route(self) -> None:
@@ -62,6 +65,40 @@ class OpenApiTests(ApiTestCase):
             "raftkv/web/api_schemas.py must have exactly the schemas that routes and other schemas name",
         )
 
+    def objects(self) -> list[dict[str, Any]]:
+        """Return all JSON objects in the description."""
+        found: list[dict[str, Any]] = []
+        json.loads(json.dumps(self.document), object_hook=lambda each: found.append(each) or each)
+        return found
+
+    def test_size_of_integers(self) -> None:
+        """Each integer has 64 bits; a Go client with 32 does not compile."""
+        self.assertEqual({each.get("format") for each in self.objects() if each.get("type") == "integer"}, {"int64"})
+
+    def test_further_fields(self) -> None:
+        """Each object says whether it can have further fields; otherwise a Go client refuses them in a response."""
+        for each in self.objects():
+            if "properties" in each:
+                self.assertIn("additionalProperties", each)
+
+    def test_names_of_methods(self) -> None:
+        """No field has the name of a method that a Go client has for another field."""
+        for each in self.objects():
+            fields = set(each.get("properties", ()))
+            self.assertEqual(fields & {f"{verb}_{name}" for verb in ("has", "get", "set") for name in fields}, set())
+
+    def test_media_types(self) -> None:
+        """Each media type has a schema, and JSON stands alone, since a generated client reads only one type."""
+        for content in (each["content"] for each in self.objects() if "content" in each):
+            self.assertEqual({key for each in content.values() for key in each or [None]}, {"schema"})
+            if "application/json" in content:
+                self.assertEqual(list(content), ["application/json"])
+
+    def test_base64(self) -> None:
+        """The pattern of a binary value allows padding."""
+        pattern = self.document["components"]["schemas"]["Record"]["properties"]["value_base64"]["pattern"]
+        self.assertEqual([text for text in ("/w==", "//8=", "////", "/w=") if not re.match(pattern, text)], ["/w="])
+
     def test_fields(self) -> None:
         """The schema of each request has exactly the fields that the route accepts."""
         self.patch(connection_facts, "ConnectionFacts", partial(connection_facts.ConnectionFacts, is_control=True))
@@ -80,7 +117,7 @@ class OpenApiTests(ApiTestCase):
         schemas = self.document["components"]["schemas"]
         for branch, each in (
             ("compare", schemas["Compare"]),
-            *(("success", operation) for operation in schemas["Operation"]["oneOf"]),
+            *(("success", self.referred(operation)) for operation in schemas["Operation"]["oneOf"]),
         ):
             name = each["properties"]["op"].get("const", "=")
             body = json.dumps({branch: [{"op": name, "unknown": 1}]}).encode()
