@@ -12,7 +12,7 @@ import os
 import re
 from typing import IO, Final, Literal
 
-FileKind = Literal["backup", "dump", "configuration", "accounts", "other"]
+FileKind = Literal["backup", "dump", "configuration", "accounts", "map", "other"]
 
 BEGINNING_BYTES: Final = 64 * 1024  #: suffice to recognize a file
 MAX_TEXT_BYTES: Final = 64 * 1024 * 1024  #: of a file or line that is read whole
@@ -36,6 +36,11 @@ _PACKINGS: Final = (
     (rb".{257}ustar *\0", "tar", "tar -xf"),
 )
 _LINE: Final = rb"(?:[^\0]*\n)?"  # up to the beginning of any line of a text
+#: An application's map may have any names, such as ``users`` or ``flags``. Only this shows that it is a dump.
+_RECORD: Final = (
+    rb'(?s)[\s\[]*\{\s*"(kvs"\s*:\s*\[|header"\s*:\s*\{(\s*"cluster_id"|[^{}]*\}\s*,\s*"kvs")'
+    rb'|key(_base64)?"\s*:\s*"([^"\\]|\\.)*"\s*,\s*"(value|flags|create_revision|key)(_base64)?")'
+)
 #: The first match counts.
 _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
     ("backup", rb"RKVSNAP", "a backup of raftkv; use 'raftkv snapshot restore FILE'"),
@@ -134,5 +139,7 @@ def other_kind(beginning: bytes | bytearray, expected: FileKind | None) -> str:
     """Return what a file is and what to do with it; empty if it is unknown or of the expected kind."""
     for kind, start, text in _KINDS:
         if re.match(start, beginning[:BEGINNING_BYTES], re.DOTALL):
+            if expected == "map" and kind in ("dump", *_USUAL_KEYS) and not re.match(_RECORD, beginning):
+                return ""
             return "" if kind == expected else f"this is {text}"
     return ""

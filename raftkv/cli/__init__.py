@@ -36,6 +36,7 @@ COMMANDS = {
         "history": ("history_commands", "Print the past changes of keys."),
         "export": ("export_commands", "Print keys as lines of JSON."),
         "import": ("export_commands", "Set the keys of an export, or of a dump of etcd."),
+        "apply": ("apply_command", "Make the keys of a prefix equal to a YAML or JSON file."),
     },
     "Coordination": {
         "lease": ("lock_commands", "Grant, renew and revoke leases."),

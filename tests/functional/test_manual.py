@@ -55,6 +55,8 @@ class TranscriptTests(FunctionalTestCase):
         node.start()
         self.wait_ready(node)
         lines = page.read_text().splitlines()
+        for text, file in re.findall(r"(?s)```yaml\n(# (\w+\.yaml)\n.*?)```", page.read_text()):
+            (self.folder / file).write_text(text)
         path = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"  # for commands that raftkv itself starts
         found: list[tuple[Command, list[str]]] = []
         for command in commands_of(lines):

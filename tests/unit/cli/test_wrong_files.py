@@ -58,6 +58,8 @@ class WrongFileTests(SynchronousTestCase):
             for command in (command for command, own in commands.items() if own != advice):
                 done = CliRunner().invoke(main, [*map(str, command)])
                 self.assertEqual((bool(done.exit_code), advice in done.output), (True, True), (command, done.output))
+            if advice not in ("run FILE", "auth apply FILE"):  # an application's map can have the same names
+                self.assertIn(advice, CliRunner().invoke(main, ["apply", str(file), "p/", nowhere]).stderr)
         self.assertFalse((folder / "data").exists())
 
 

@@ -1,0 +1,258 @@
+"""``raftkv apply``: makes the keys of a prefix equal to a file, which :mod:`.apply_file` reads.
+
+A key beside the prefix, the *record*, has a digest of each applied value; see ``docs/decisions/apply.md``.
+
+- The record and the prefix are read at one revision.
+- One transaction has all changes and the record. It compares the revision of the record, so applies take effect one
+  after the other, and that of each changed key, so no other write is lost.
+"""
+
+from __future__ import annotations
+
+import difflib
+import hashlib
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import IO, Any, Final, NamedTuple
+
+import click
+import orjson
+
+from raftkv.cli.apply_file import values_in
+from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
+from raftkv.cli.completion_command import complete_key
+from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
+from raftkv.cli.printing import counted, fields_of_key, one_line
+from raftkv.client import Compare, Delete, Fence, Put, Record
+from raftkv.client.operations.operation import value_fields
+from raftkv.client.sync import KVClient
+from raftkv.errors import AnswerNotKept, BadRequest, Compacted, MissingRight, RaftKVError, TooLarge
+from raftkv.file_kinds import read_input
+
+_ATTEMPTS: Final = 10
+_LISTED_KEYS: Final = 100  # of those that are not from the file
+_SHORT_BYTES: Final = 60  # of a value that is always shown whole
+_MAX_PARTS: Final = 10_000  # that difflib compares; its time grows faster than their number
+
+
+class _Change(NamedTuple):
+    """A key that differs from the file.
+
+    :ivar new: ``None`` if it has left the file.
+    :ivar is_conflict: whether it also differs from the last apply, or has a lease.
+    """
+
+    key: str
+    old: Record | None
+    new: bytes | None
+    is_conflict: bool
+
+    def fields(self) -> dict[str, Any]:
+        """Return it for ``--json``."""
+        old = {} if self.old is None else value_fields(self.old.value, "old")
+        new = {} if self.new is None else value_fields(self.new, "new")
+        return {"key": self.key, **old, **new, "conflict": self.is_conflict}
+
+    def lines(self) -> Iterator[str]:
+        """Yield it as a diff. Of a long value, that has only the lines or items around each difference."""
+        sign = "!" if self.is_conflict else "+" if self.old is None else "-" if self.new is None else "~"
+        head = f"{sign} {one_line(self.key)}{' (has a lease)' if self.old and self.old.lease else ''}:"
+        old = None if self.old is None else self.old.value
+        before, after = _parts(old or b""), _parts(self.new or b"")
+        if old and self.new and old != self.new and 2 < len(before) + len(after) <= _MAX_PARTS:
+            yield head
+            for line in list(difflib.unified_diff(before, after, n=2))[3:]:
+                yield "      ..." if line.startswith("@") else f"    {line[0]} {line[1:]}"
+        else:
+            yield f"{head} {_shown(old)} -> {_shown(self.new)}"
+
+
+def _parts(value: bytes) -> list[str]:
+    boundary = rb"(?<=\n)(?!\Z)" if b"\n" in value else rb"(?<=, )"
+    return list(map(one_line, re.split(boundary, value) if len(value) > _SHORT_BYTES else [value]))
+
+
+def _shown(value: bytes | None) -> str:
+    if value is None:
+        return "(none)"
+    return one_line(value) if value and value == value.strip() else f'"{one_line(value)}"'
+
+
+def _digest(value: bytes) -> str:
+    return hashlib.sha256(value).hexdigest()[:16]
+
+
+def _digests_in(record: Record) -> dict[str, str]:
+    """Return the digest of each applied value, by name."""
+    try:
+        document = orjson.loads(record.value)
+    except orjson.JSONDecodeError:
+        document = None
+    match document:
+        case {"sha256": dict(digests), **rest} if not rest and all(isinstance(each, str) for each in digests.values()):
+            return digests
+    problem = f"the key {record.key!r} is needed for the record of applied keys, but has other content"
+    raise Failure(problem, "bad_record", advice="move that content, or choose another prefix")
+
+
+class _Plan:
+    """The difference between a file and a prefix at one revision.
+
+    :ivar others: the first keys of the prefix that are neither in the file nor applied.
+    :ivar adopted: the number of keys that had changed in another way, and equal the file.
+    """
+
+    def __init__(self, client: KVClient, prefix: str, values: Mapping[str, bytes]) -> None:
+        self._record_key = f"{prefix.removesuffix('/')}.applied"
+        page = client.page(start=self._record_key, end=f"{self._record_key}\0")  # unlike get, it has a revision
+        self.revision = page.revision
+        self._record_revision = page.records[0].mod_revision if page.records else 0
+        applied = _digests_in(page.records[0]) if page.records else {}
+        self._digests = {name: _digest(value) for name, value in values.items()}
+        stored: dict[str, Record] = {}
+        self.others: list[str] = []
+        self.other_count = self.adopted = 0
+        for record in client.range(prefix=prefix, revision=self.revision) if self.revision else ():
+            if (name := record.key.removeprefix(prefix)) in values or name in applied:
+                stored[name] = record
+            else:
+                self.other_count += 1
+                self.others += [record.key] if self.other_count <= _LISTED_KEYS else []
+        self.changes: list[_Change] = []
+        for name in sorted(values.keys() | applied.keys()):
+            old, new = stored.get(name), values.get(name)
+            digest = None if old is None else _digest(old.value)
+            has_lease = old is not None and bool(old.lease)
+            if has_lease or new != (None if old is None else old.value):
+                is_conflict = has_lease or digest != applied.get(name)
+                self.changes.append(_Change(key=prefix + name, old=old, new=new, is_conflict=is_conflict))
+            elif digest != applied.get(name):
+                self.adopted += 1
+
+    def write(self, client: KVClient, lock: Fence | None) -> bool:
+        """Write the changes and the record; return false if one of these keys has changed since the read."""
+        if not self.changes and not self.adopted:
+            return True
+        revisions = {each.key: each.old.mod_revision if each.old else 0 for each in self.changes}
+        revisions[self._record_key] = self._record_revision
+        writes = [Delete(each.key) if each.new is None else Put(each.key, each.new) for each in self.changes]
+        writes.append(Put(self._record_key, orjson.dumps({"sha256": self._digests}, option=orjson.OPT_SORT_KEYS)))
+        compare = [Compare(key, "mod_revision", "=", revision) for key, revision in revisions.items()]
+        try:
+            result = client.transaction(compare=compare, success=writes, lock=lock)
+        except AnswerNotKept as error:  # to a retry; the result of a failed comparison is small, and always kept
+            self.revision = error.revision
+            return True
+        except (BadRequest, TooLarge) as error:
+            raise _limit_failure(error, list(revisions)) from None
+        self.revision = result.revision
+        return result.succeeded
+
+    def fields(self) -> dict[str, Any]:
+        """Return it for ``--json``."""
+        changes, others = [each.fields() for each in self.changes], list(map(fields_of_key, self.others))
+        return {"changes": changes, "adopted": self.adopted, "others": others, "other_count": self.other_count}
+
+    def diff(self) -> str:
+        """Return it for people."""
+        lines = [line for change in self.changes for line in change.lines()]
+        lines += [f"? {one_line(key)}: not from the file, kept" for key in self.others]
+        if unlisted := self.other_count - len(self.others):
+            lines.append(f"? and {counted(unlisted, 'more key')}")
+        return "".join(f"{line}\n" for line in lines)
+
+
+@click.command()
+@click.argument("file", type=click.File("rb"))
+@click.argument("prefix", callback=check_text, shell_complete=complete_key)
+@click.option("--dry-run", is_flag=True, help="Only print the changes. It checks no limit, quota or right to write.")
+@click.option("--force", is_flag=True, help="Also reset all keys that were changed in another way (!).")
+@lock_option
+@cluster_command
+def apply(calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, force: bool, lock: Fence | None) -> None:
+    """Make the keys below PREFIX equal to FILE, in one revision. FILE is a map in YAML or JSON; - is standard input.
+
+    \b
+    Each name becomes a key, and the changes are printed with their values:
+      +  added      !  changed in another way since the last apply, or has a lease
+      ~  replaced   ?  never applied, and so never deleted
+      -  deleted, since it has left the file
+
+    If a key has a !, nothing is written, and the exit status is 3. After any error, the command can be repeated.
+
+    A scalar is stored as written, and a list or map as one JSON value. A PREFIX has one file: a second file deletes the
+    keys of the first.
+
+    The record of the applied keys is beside the prefix: for shop/settings/, in the key shop/settings.applied. So an
+    export must include it, as that of shop/ does, and the user needs the rights to read and write it.
+    """
+    if not prefix.endswith("/"):
+        raise click.UsageError("PREFIX must end with a slash, such as shop/settings/.")
+    name = getattr(file, "name", "<stdin>")
+    values = values_in(read_input(file, name, expected="map"), name)
+    plan = None
+    try:
+        with calls.client() as client:
+            for _ in range(_ATTEMPTS):
+                plan = None  # after a failed read, the diff of an earlier attempt would be wrong
+                try:
+                    plan = _Plan(client, prefix, values)
+                except Compacted:
+                    continue
+                if not force and (conflicts := [each for each in plan.changes if each.is_conflict]):
+                    raise _conflict_failure(conflicts, calls)
+                if dry_run or plan.write(client, lock):
+                    break
+            else:
+                problem = f"the keys changed during each of {_ATTEMPTS} attempts, so nothing was written"
+                raise Failure(problem, "precondition_failed", exit_code=CONDITION_STATUS, advice="try again")
+    except (Failure, RaftKVError) as error:
+        failure = error if isinstance(error, Failure) else _client_failure(error, prefix, calls)
+        if plan is not None:
+            failure.fields |= plan.fields()
+            click.echo("" if calls.as_json else plan.diff(), nl=False)
+        raise failure from None
+    adopted = f", {counted(plan.adopted, 'key')} adopted" if plan.adopted else ""
+    outcome = "dry run" if dry_run else f"revision {plan.revision}"
+    document = {**plan.fields(), "revision": plan.revision, "dry_run": dry_run}
+    calls.show(document, f"{plan.diff()}{counted(len(plan.changes), 'change')}{adopted}, {outcome}")
+
+
+def _words(calls: ClusterCalls, *words: str) -> str:
+    """Return arguments for a command that the user can copy, with the namespace."""
+    namespace = ["--namespace", calls.settings.namespace] if calls.settings.namespace else []
+    return one_line(shlex.join([*words, *namespace]))
+
+
+def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls) -> Failure:
+    problem = f"{counted(len(conflicts), 'key')} (!) changed in another way since the last apply"
+    advice = "edit the file, or use --force"
+    if left := [each.key for each in conflicts if each.new is None]:  # --force would also reset the other keys
+        advice = f"for a key that has left the file, put it back, or run: {_words(calls, 'raftkv', 'delete', left[0])}"
+        advice = advice if len(left) == len(conflicts) else f"edit the file; {advice}"
+    return Failure(f"{problem}, so nothing was written", "conflict", exit_code=CONDITION_STATUS, advice=advice)
+
+
+def _limit_failure(error: BadRequest | TooLarge, keys: list[str]) -> Failure:
+    """Explain the refusal of a transaction, given the key of each operation."""
+    if found := re.match(r"(?:compare|success)\[(\d+)\]\.", str(error)):
+        return Failure(f"{one_line(keys[int(found[1])])}: {str(error)[found.end() :]}", error.code)
+    problem = f"{counted(len(keys) - 1, 'change')} and their record are too much for one transaction ({error})"
+    advice = "raise the setting, or grow the same file in steps; a second file would delete the keys of the first"
+    return Failure(f"{problem}, so nothing was written", error.code, advice=advice)
+
+
+def _client_failure(error: RaftKVError, prefix: str, calls: ClusterCalls) -> Failure:
+    failure = failure_of(error)
+    if error.outcome == "unknown":
+        advice = "all changes or none are written, and it is safe to repeat the command"
+        return Failure(str(error), error.code, outcome="unknown", advice=advice)
+    if isinstance(error, MissingRight) and error.needs and "namespace" in error.needs:
+        key, rights = error.needs.get("key", prefix), "lock" if error.needs["right"] == "lock" else "read,write"
+        is_prefix = key.startswith(prefix) and rights != "lock"
+        grant = ("--grant", f"{rights}:{prefix}") if is_prefix else ("--grant-key", f"{rights}:{key}")
+        advice = f"a role of the user needs {_words(calls, *grant)}"
+        return Failure(one_line(failure.reason), error.code, advice=advice, **failure.fields)
+    return failure
