@@ -36,13 +36,12 @@ _DOCUMENT_START: Final = re.compile(rb'\s*(\[|\{[ \t]*\r?\n|\{\s*("(count|more)"
 # The first of the records that jq prints without -c, also with sorted fields.
 _INDENTED_RECORD: Final = re.compile(rb'\s*\{[ \t]*\r?\n\s*"(key|value|create_revision)(_base64)?"\s*:')
 _PAGE: Final = "a page of the HTTP API; use raftkv export"
-_OTHER_FORMATS: Final = (  # recognised by the first line, if the input is malformed
+_USE_APPLY: Final = "use 'raftkv apply FILE PREFIX'"
+_OTHER_FORMATS: Final = (  # recognised by the first line after any comments, if the input is malformed
     (rb'\s*\{.*"flags"\s*:', "records of consul kv export, whose values are base64; import its output unchanged"),
     (rb'\s*\{.*"kvs"\s*:', _PAGE),
-    (
-        rb'\s*\{(?!.*"key(_base64)?"\s*:).*\}\s*$',
-        'a plain JSON map; write a line {"key": …, "value": …} for each entry',
-    ),
+    (rb'\s*\{(?!.*"key(_base64)?"\s*:).*\}\s*$', f"a plain JSON map; {_USE_APPLY}"),
+    (rb"""---|["']?[\w./-]+["']?:(\s|$)""", f"a YAML map; {_USE_APPLY}"),
     (rb'\s*\{(?!.*"value(_base64)?"\s*:).*\}\s*$', "a list of keys without values"),
     (rb"\s*(#|(export +)?[\w.]+ *=)", f"a .env file; {_EXPECTED}"),
 )
@@ -95,7 +94,7 @@ class Dump:
                 raise
             self.warnings += document.verify(allow_empty=allow_empty)
         else:
-            first_line = beginning.lstrip().partition(b"\n")[0]
+            first_line = re.sub(rb"\A(\s*#.*\n)+", b"", beginning).lstrip().partition(b"\n")[0]
             self._check_lines(self.lines(progress), may_be_encoded=True, first_line=first_line)
 
     def lines(self, progress: Progress) -> Iterator[bytes]:
@@ -220,7 +219,7 @@ class _Document:
                 self._has_values = self._has_values or bool(value)
                 yield {"key_base64": each["key"], "value_base64": value, "lease": each.get("lease", 0)}
         if "header" not in fields:
-            plain_map = f"the input is a plain JSON map; {_EXPECTED}"
+            plain_map = f"the input is a plain JSON map; {_EXPECTED}. For a map, {_USE_APPLY}"
             raise BadRequest(f"the input looks like {_PAGE}" if self._may_have_kvs else plain_map)
         if fields.get("kvs"):
             raise TypeError("kvs is not a list")
