@@ -31,7 +31,7 @@ TEMPORARY = ROOT / "_trial_temp"
 
 #: For each option, the steps. The tiers of a step run side by side.
 PLANS = {
-    "test": [("unit",), ("functional", "seeds")],
+    "test": [("unit", "functional", "seeds")],
     "unit": [("unit",)],
     "functional": [("functional",)],
     "long": [("long-unit",), ("long-functional", "long-seeds")],
@@ -69,10 +69,14 @@ class TierResult(NamedTuple):
 
 
 class Progress:
-    """Shows how many tests of a tier have ended: in one changing line on a terminal, and in a few lines elsewhere."""
+    """Shows how many tests of a tier have ended: in one changing line on a terminal, and in a few lines elsewhere.
 
-    def __init__(self, tier: str, *, verbose: bool) -> None:
+    :param beside: the last text of each tier that shares the changing line.
+    """
+
+    def __init__(self, tier: str, *, verbose: bool, beside: dict[str, str] | None = None) -> None:
         self._tier = tier
+        self._texts = beside or {}
         self._verbose = verbose
         self._total = self._finished = self._failed = 0
 
@@ -91,7 +95,10 @@ class Progress:
         elif self._finished == before:
             return
         elif sys.stdout.isatty():
-            print(f"\r{text}\x1b[K", end="\n" * (self._finished == self._total), flush=True)
+            is_complete = self._finished == self._total
+            self._texts[self._tier] = "" if is_complete else text
+            running = "; ".join(filter(None, self._texts.values()))
+            print("\r" + f"{text}\x1b[K\n" * is_complete + f"{running}\x1b[K", end="", flush=True)
         elif before * _PROGRESS_LINES // self._total < self._finished * _PROGRESS_LINES // self._total:
             print(text, flush=True)
 
@@ -158,13 +165,14 @@ def run_step(tiers: tuple[str, ...], jobs: int, *, verbose: bool) -> list[TierRe
     The long seeds only compute, so they get the time in which other tests wait. The quick ones keep their priority,
     since on a busy machine they would get no time at all.
     """
+    texts = dict.fromkeys(tiers, "")
 
     def run_tier(tier: str) -> TierResult:
         nice = ["nice", "-n19"] if tier == "long-seeds" else []
         processes = jobs + _WAITING_JOBS.get(tier.removeprefix("long-"), 0)
         options = [f"--jobs={processes}", f"--temp-directory={TEMPORARY / tier}"]
         command = [*nice, sys.executable, "-m", "tests.tiers", tier, *options]
-        return run_trial(tier, command, Progress(tier, verbose=verbose).take)
+        return run_trial(tier, command, Progress(tier, verbose=verbose, beside=texts).take)
 
     with ThreadPoolExecutor(len(tiers)) as pool:
         return list(pool.map(run_tier, tiers))

@@ -19,7 +19,7 @@ from tests import release_tests
 TESTS = Path(__file__).resolve().parent
 LONG_TESTS = TESTS / "long_tests.txt"
 
-#: What ``make test`` runs of these packages: the promises of the README, and ten mixed seeds.
+#: What ``make test`` runs of these packages: the promises of the README, and two mixed seeds.
 QUICK = {
     "functional": [
         "tests.functional.test_cluster",  # kills the leader under load

@@ -28,9 +28,9 @@ def _make_test(seeds: range) -> Callable[[SynchronousTestCase], None]:
 
 
 def add_tests(case: type[SynchronousTestCase], seeds: range) -> None:
-    """Give a class a test for every ten of these seeds."""
+    """Give a class a test for every ten of these seeds, and one for the rest."""
     for first in seeds[::SEEDS_EACH]:
-        setattr(case, f"test_from_{first:04}", _make_test(range(first, first + SEEDS_EACH)))
+        setattr(case, f"test_from_{first:04}", _make_test(range(first, min(first + SEEDS_EACH, seeds.stop))))
 
 
 def use_random_failovers(case: SynchronousTestCase) -> None:

@@ -9,8 +9,10 @@ from tests.seeds.fixed_seeds import add_tests
 
 
 class SeedTests(SynchronousTestCase):
-    """Plain and mixed seeds; ``make test`` runs the first ten mixed ones."""
+    """Plain and mixed seeds; ``make test`` runs the first two mixed ones."""
 
 
 add_tests(SeedTests, range(10))
-add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 20))
+add_tests(SeedTests, range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 2))
+add_tests(SeedTests, range(FIRST_MIXED_SEED + 2, FIRST_MIXED_SEED + 10))
+add_tests(SeedTests, range(FIRST_MIXED_SEED + 10, FIRST_MIXED_SEED + 20))

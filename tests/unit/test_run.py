@@ -92,6 +92,19 @@ class VerdictTests(SynchronousTestCase):
                 progress.take(line)
         self.assertEqual(output.getvalue().splitlines(), [f"unit {part}000/5000, 1 failed" for part in range(1, 6)])
 
+    def test_progress_on_a_terminal(self) -> None:
+        """Tiers that run side by side share the changing line, and a complete one gets a line above it."""
+        texts = {"unit": "", "seeds": ""}
+        unit, seeds = (run.Progress(tier, verbose=False, beside=texts) for tier in texts)
+        with redirect_stdout(io.StringIO()) as output:
+            output.isatty = lambda: True
+            for progress in (unit, seeds):
+                progress.take("2 tests are selected\n")
+            for progress in (unit, seeds, seeds, unit):
+                progress.take("  test ... [OK]\n")
+        shown = output.getvalue().replace("\x1b[K", "").split("\r")[1:]
+        self.assertEqual(shown, ["unit 1/2", "unit 1/2; seeds 1/2", "seeds 2/2\nunit 1/2", "unit 2/2\n"])
+
 
 class TierTests(SynchronousTestCase):
     """The division of the tests into tiers."""
