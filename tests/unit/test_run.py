@@ -13,7 +13,7 @@ from pathlib import Path
 from twisted.trial.runner import TestLoader
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import release_tests, run
+from tests import release_tests, run, tiers
 from tests.run import PLANS, parse_verdict, summarize
 from tests.tiers import QUICK, TESTS, cases_in, long_names, modules_of, select
 
@@ -133,6 +133,12 @@ class TierTests(SynchronousTestCase):
             self.assertNotRegex(name, r"^tests\.(acceptance|functional|seeds)\.")
         for name in (*long_names(), *QUICK["functional"], *QUICK["seeds"]):
             self.assert_exists(name, "tests/long_tests.txt or tests/tiers.py")
+
+    def test_quick_tests_of_each_package(self) -> None:
+        """``make test`` runs some tests of each package."""
+        packages = {path.parent.name for path in TESTS.glob("unit/*/test_*.py")}
+        quick = {name.split(".")[2] for name in tiers.tests_of("unit")}
+        self.assertEqual(packages - quick, set(), "take a test of each of these out of tests/long_tests.txt")
 
     def test_release_names(self) -> None:
         """Each test that ``make long`` leaves out exists, and ``make acceptance`` or ``make planted`` runs it once."""
