@@ -71,7 +71,7 @@ class _Change(NamedTuple):
 
 def _parts(value: bytes) -> list[str]:
     boundary = rb"(?<=\n)(?!\Z)" if b"\n" in value else rb"(?<=, )"
-    return list(map(one_line, re.split(boundary, value) if len(value) > _SHORT_BYTES else [value]))
+    return list(map(one_line, re.split(boundary, value, maxsplit=_MAX_PARTS) if len(value) > _SHORT_BYTES else [value]))
 
 
 def _shown(value: bytes | None) -> str:
@@ -240,7 +240,8 @@ def _limit_failure(error: BadRequest | TooLarge, keys: list[str]) -> Failure:
     if found := re.match(r"(?:compare|success)\[(\d+)\]\.", str(error)):
         return Failure(f"{one_line(keys[int(found[1])])}: {str(error)[found.end() :]}", error.code)
     problem = f"{counted(len(keys) - 1, 'change')} and their record are too much for one transaction ({error})"
-    advice = "raise the setting, or grow the same file in steps; a second file would delete the keys of the first"
+    setting = [*re.findall(r"limits\.\w+", str(error)), "limits.maxTransactionOperations"][0]
+    advice = f"raise {setting}, or grow the same file in steps; a second file would delete the keys of the first"
     return Failure(f"{problem}, so nothing was written", error.code, advice=advice)
 
 

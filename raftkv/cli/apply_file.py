@@ -9,7 +9,8 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
 import yaml
 
@@ -37,19 +38,22 @@ class _Mistake(Exception):
     """Its arguments are a position in the text, and the cause."""
 
 
-class _Value(NamedTuple):
+@dataclass(slots=True)
+class _Value:
     """A scalar, list or map. Aliases share it, so nothing is expanded before its size is known.
 
     :ivar size_bytes: of its JSON, with all that ``<<`` names.
     :ivar is_plain: whether it is a scalar without quotes.
     :ivar depth: the levels of lists and maps in it.
+    :ivar shared_json: its JSON if aliases repeat it, so that they cost only a copy.
     """
 
     content: str | list[_Value] | dict[str, _Value]
     position: int
-    size_bytes: int
+    size_bytes: int = 0
     is_plain: bool = False
     depth: int = 0
+    shared_json: str = ""
 
     def stored(self) -> bytes:
         """Return it as the value of a key."""
@@ -61,6 +65,8 @@ class _Value(NamedTuple):
 
     def as_json(self) -> str:
         """Return it as JSON. Another spacing or order would make the next apply rewrite unchanged keys."""
+        if self.shared_json:
+            return self.shared_json
         if isinstance(self.content, list):
             return "[" + ", ".join(item.as_json() for item in self.content) + "]"
         if isinstance(self.content, dict):
@@ -182,7 +188,8 @@ class _Reader:
         self._alias_bytes += value.size_bytes
         if self._alias_bytes > MAX_ALIAS_BYTES:
             raise _Mistake(position, f"aliases expand beyond {MAX_ALIAS_BYTES >> 20} MiB, the largest transaction")
-        return value._replace(position=position)
+        value.shared_json = value.as_json()
+        return replace(value, position=position)
 
     def _value(self, event: Any, level: int) -> _Value:
         position = event.start_mark.index
@@ -191,9 +198,9 @@ class _Reader:
         if event.anchor is not None:
             self._anchors[event.anchor] = None
         if isinstance(event, yaml.ScalarEvent):
+            value = _Value(event.value, position, is_plain=not event.style)
             try:
-                value = _Value(event.value, position, 0, is_plain=not event.style)
-                value = value._replace(size_bytes=len(value.as_json().encode()))
+                value.size_bytes = len(value.as_json().encode())
             except UnicodeEncodeError:
                 raise _Mistake(position, "an escape for half of a surrogate pair, which is no character") from None
         else:
@@ -229,5 +236,7 @@ def _members(items: list[_Value]) -> dict[str, _Value]:
         for source in value.content if isinstance(value.content, list) else [value]:
             if not isinstance(source.content, dict):
                 raise _Mistake(source.position, "expected a map, or a list of maps, after <<")
-            merged |= {key: each for key, each in source.content.items() if key not in merged}
+            for key, member in source.content.items():
+                member.shared_json = member.as_json() if value.shared_json or source.shared_json else member.shared_json
+                merged.setdefault(key, member)
     return merged | own

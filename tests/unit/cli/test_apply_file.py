@@ -196,6 +196,15 @@ class AliasTests(FileTestCase):
             finally:
                 tracemalloc.stop()
 
+    def test_cost(self):
+        """A repeated value is converted once, also a merged one."""
+        quoted = []
+        self.patch(apply_file, "_quoted", lambda text: quoted.append(text) or json.dumps(text))
+        for use in ("*a", "{<<: *a}", "{<<: [*a]}", "{<<: *list}"):
+            quoted.clear()
+            read(f"a: &a {{k: [item]}}\nlist: &list [*a]\nb: [{', '.join([use] * 100)}]")
+            self.assertLess(quoted.count("item"), 5, use)
+
     def test_limit(self):
         """All aliases together can be as large as the highest limit of a transaction."""
         (setting,) = (each for each in SETTINGS if each.key == "limits.maxTransactionBytes")
