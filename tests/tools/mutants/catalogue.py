@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.tools.mutants import (
     admitted_requests,
+    applied_files,
     authorized_writes,
     backups,
     certificates,
@@ -109,6 +110,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Forwarded writes": forwarded_writes.MUTANTS,
     "Services": services.MUTANTS,
     "The Python clients": clients.MUTANTS,
+    "Keys from a file": applied_files.MUTANTS,
 }
 
 MUTANTS: tuple[Mutant, ...] = tuple(mutant for chapter in CHAPTERS.values() for mutant in chapter)
