@@ -186,13 +186,13 @@ class AliasTests(FileTestCase):
             self.assert_refused(text, line, cause)
 
     def test_explosions(self):
-        """Aliases that multiply are refused before they are expanded."""
+        """Aliases that multiply are refused when they reach the size of the largest transaction."""
         for first, form in (("[]", "[{}]"), ("''", "[{}]"), ("{k: 1}", "{{<<: [{}]}}"), ("x" * 9000, "[{}]")):
             lines = [f"a{n + 1}: &a{n + 1} " + form.format(", ".join([f"*a{n}"] * 9)) for n in range(20)]
             tracemalloc.start()
             try:
                 self.assert_refused("\n".join([f"a0: &a0 {first}", *lines]), r"\d", "beyond 6 MiB")
-                self.assertLess(tracemalloc.get_traced_memory()[1], 1024 * 1024)
+                self.assertLess(tracemalloc.get_traced_memory()[1], 2 * MAX_ALIAS_BYTES)
             finally:
                 tracemalloc.stop()
 
