@@ -20,8 +20,8 @@ MUTANTS = (
     _mutant(
         "applies-interleave",
         "The transaction compares the record.",
-        "revisions[self._record_key] = self._record_revision",
-        "pass",
+        "for key, revision in revisions.items()]",
+        "for key, revision in list(revisions.items())[:-1]]",
     ),
     _mutant(
         "apply-reads-two-revisions",
