@@ -111,7 +111,8 @@ def _yaml_events(text: str) -> Iterator[Any]:
         raise _Mistake(found.start(), f"a control character; remove it, or write {escape} within double quotes")
     documents = position = 0
     try:
-        for event in yaml.parse(text, _LOADER):
+        events: Iterator[Any] = yaml.parse(text, _LOADER)
+        for event in events:
             position = event.start_mark.index
             if (documents := documents + isinstance(event, yaml.DocumentStartEvent)) > 1:
                 raise _Mistake(position, "a second document; expected one")
