@@ -137,14 +137,17 @@ class ViewTests(DashboardTestCase):
         self.fill("Name", "alice")
         self.click("Save")
         self.see("This user exists already.")
-        self.click("Cancel")
+        self.click("Cancel", "Discard")
         self.wait_for("!document.querySelector('dialog')")  # its close event comes later, and would end the next form
         self.click("Edit ci:Bob+1@example.org", "Disabled")
         self.administer("PUT", "/v1/auth/users/ci:Bob+1@example.org", {"roles": []})
         self.click("Save")
         self.see("another client has changed this user")
         self.inspect("user")
-        self.click("Cancel", "Remove ci:Bob+1@example.org", "Remove")
+        self.click("Cancel")
+        self.see("Discard your changes?")
+        self.inspect("discard")
+        self.click("Discard", "Remove ci:Bob+1@example.org", "Remove")
         self.see("The user ci:Bob+1@example.org was removed.")
         self.click("Remove alice", "Remove")
         self.see("administrator")
@@ -233,8 +236,8 @@ class ViewTests(DashboardTestCase):
         self.log_in("alice")
         self.see("alice")
         browser.run("location.hash = 'keys/dark'")
-        self.see("This key does not exist", "run raftkv history KEY.")
-        (self.folder / "deleted.png").write_bytes(browser.picture())
+        self.see("This key does not exist", "Last value", "by (control socket)", "run raftkv history KEY.")
+        self.inspect("deleted")
         self.administer("POST", "/set", {"key": "dark", "value": "false"})
         self.see("The key was created at revision 3.", "run raftkv history KEY.")
         (self.folder / "created.png").write_bytes(browser.picture())
@@ -307,18 +310,6 @@ class ViewTests(DashboardTestCase):
         revisions = {"create_revision": 1, "mod_revision": 3, "version": 2}
         (stored,) = node.request("GET", "/v1/kv?prefix=app/").json["kvs"]
         self.assertEqual(stored, {"key": "app/colour", "value": "green", **revisions})
-
-    def test_typed_numbers(self) -> None:
-        """A limit is stored as it was typed, and the arrows do not set one."""
-        self.open(self.closed_node())
-        before = self.administer("PUT", "/v1/namespaces/shop", {"max_bytes": 50000})
-        self.log_in("alice")
-        self.click("Accounts", "Namespaces", "Edit shop")
-        self.wait_for("document.activeElement.placeholder === 'no limit'")
-        self.browser.press("ArrowDown", "Tab", "Home", "Delete", "8", *["Tab"] * 7, *"2.5", "Enter")
-        self.see("The namespace shop was saved.")
-        expected = {**before, "max_bytes": 80000, "requests_per_second": 2.5}
-        self.assertEqual(self.administer("GET", "/v1/namespaces/shop"), expected)
 
     def tab_to(self, text: str) -> None:
         """Press Tab until the element with a text has the focus."""

@@ -33,11 +33,13 @@ _PAGE_REPLACED = re.compile("target navigated|context was destroyed|Cannot find 
 
 
 class Browser:
-    """A browser with one page.
+    """A browser. All methods act on one of its tabs.
 
     :param folder: an empty folder for the browser's profile and its output.
     :param url: of the page. Scripts run in its origin.
     :ivar problems: exceptions of scripts, and what the browser has logged, such as failed requests.
+    :ivar questions: the kinds of the browser's own dialogs, such as ``beforeunload``. Each one is cancelled.
+    :ivar requests: method, URL and body of each request of the page.
     """
 
     def __init__(self, folder: Path, url: str, *more_flags: str) -> None:
@@ -60,12 +62,27 @@ class Browser:
         self._received = b""
         self._number = 0
         self._session: dict[str, str] = {}
+        self._tabs: list[dict[str, str]] = []
+        self.problems: list[dict[str, Any]] = []
+        self.questions: list[str] = []
+        self.requests: list[tuple[str, str, str | None]] = []
+        self.add_tab(url)
+
+    def add_tab(self, url: str = "") -> None:
+        """Open a tab, which hides the others. Without a URL, it is empty."""
+        self._session = {}
         target = self._call("Target.createTarget", url="about:blank")["targetId"]
         self._session = {"sessionId": self._call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]}
-        self.problems: list[dict[str, Any]] = []
-        self._call("Runtime.enable")
-        self._call("Log.enable")
-        self.visit(url)
+        self._tabs.append(self._session)
+        for domain in ("Runtime", "Log", "Page", "Network"):
+            self._call(f"{domain}.enable")
+        if url:
+            self.visit(url)
+
+    def show_tab(self, number: int) -> None:
+        """Bring a tab to the front; the first one is 0."""
+        self._session = self._tabs[number]
+        self._call("Page.bringToFront")
 
     def visit(self, url: str) -> None:
         """Load another page."""
@@ -128,13 +145,17 @@ class Browser:
         os.close(self._commands)
         os.close(self._messages)
 
-    def _call(self, method: str, **parameters: Any) -> dict[str, Any]:
+    def _send(self, method: str, **parameters: Any) -> int:
         self._number += 1
         request = {"id": self._number, "method": method, "params": parameters, **self._session}
         os.write(self._commands, json.dumps(request).encode() + b"\0")
+        return self._number
+
+    def _call(self, method: str, **parameters: Any) -> dict[str, Any]:
+        number = self._send(method, **parameters)
         while True:
             message = self._next_message()
-            if message.get("id") == self._number:
+            if message.get("id") == number:
                 if method == "Runtime.evaluate" and _PAGE_REPLACED.search(str(message.get("error"))):
                     return self._call(method, **parameters)
                 if "error" in message:
@@ -143,6 +164,12 @@ class Browser:
                 return result
             if message.get("method") in ("Runtime.exceptionThrown", "Log.entryAdded"):
                 self.problems.append(message["params"])
+            elif message.get("method") == "Page.javascriptDialogOpening":
+                self.questions.append(message["params"]["type"])
+                self._send("Page.handleJavaScriptDialog", accept=False)
+            elif message.get("method") == "Network.requestWillBeSent":
+                sent = message["params"]["request"]
+                self.requests.append((sent["method"], sent["url"], sent.get("postData")))
 
     def _next_message(self) -> dict[str, Any]:
         while b"\0" not in self._received:

@@ -15,7 +15,7 @@ from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.processes import Node
 
 #: The part of the page that accepts input.
-_ACTIVE = "(document.querySelector('dialog[open]') ?? document)"
+_ACTIVE = "([...document.querySelectorAll('dialog[open]')].at(-1) ?? document)"
 
 _CLICK = f"""(text) => {{
     const found = [...{_ACTIVE}.querySelectorAll("button:enabled, a, summary, label")]

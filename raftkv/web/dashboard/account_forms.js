@@ -1,9 +1,9 @@
 // The dialogs that create and change users, roles, tokens and namespaces.
 
 import { DEFAULT_NAMESPACE } from "./address.js";
-import { readAccounts } from "./api.js";
+import { changesOf, numberOf, readAccounts } from "./api.js";
 import { useAction, useRepeated } from "./live.js";
-import { DECIMAL, Dialog, Failure, WHOLE } from "./widgets.js";
+import { DECIMAL, Dialog, Failure, mayDiscard, WHOLE } from "./widgets.js";
 import { html, useState } from "./vendor/preact.js";
 
 const RANGE_FORMS = { prefix: "with a prefix", key: "one key", start: "from start to end" };
@@ -18,7 +18,7 @@ const Field = ({ label, value, set, ...more }) => html`
 /** Shows the text as it is typed, since "2." or "0000" on the way to another number must not be rewritten. */
 function Limit({ value, set, ...more }) {
   const [typed, setTyped] = useState(value);
-  return html`<${Field} placeholder="no limit" ...${WHOLE} ...${more} value=${typed} set=${(text) => (setTyped(text), set(text ? Number(text) : null))} />`;
+  return html`<${Field} placeholder="no limit" ...${WHOLE} ...${more} value=${typed} set=${(text) => (setTyped(text), set(text ? numberOf(text) : null))} />`;
 }
 
 const Select = ({ label, options, value, set }) => html`
@@ -31,14 +31,16 @@ const Select = ({ label, options, value, set }) => html`
 const Check = ({ label, value, set }) =>
   html`<label class="option"><input type="checkbox" checked=${value} onChange=${({ target }) => set(target.checked)} /> ${label}</label>`;
 
-const Checks = ({ label, names, value = [], set }) => html`
-  <fieldset>
-    <legend>${label}</legend>
-    ${names.map(
-      (name) => html`<${Check} label=${name} value=${value.includes(name)} set=${(isOn) => set(isOn ? [...value, name] : value.filter((one) => one !== name))} />`,
-    )}
-  </fieldset>
-`;
+function Checks({ label, names, value = [], set }) {
+  const [first] = useState(value); // a name that is chosen again returns to its place
+  const toggle = (name, isOn) => set([...new Set([...first, ...value, name])].filter((one) => (one === name ? isOn : value.includes(one))));
+  return html`
+    <fieldset>
+      <legend>${label}</legend>
+      ${names.map((name) => html`<${Check} label=${name} value=${value.includes(name)} set=${(isOn) => toggle(name, isOn)} />`)}
+    </fieldset>
+  `;
+}
 
 /** Return a function that connects a control to a field of a document. */
 const fieldsOf = (document, set) => (name) => ({ value: document[name], set: (value) => set({ ...document, [name]: value }) });
@@ -80,13 +82,13 @@ function Grant({ value, set, onRemove }) {
   return html`
     <div class="fields grant" role="group" aria-label="Grant">
       <${Field} label="Namespace" required ...${field("namespace")} />
-      <${Select} label="Range" options=${Object.entries(RANGE_FORMS)} value=${form} set=${(other) => set({ namespace, rights, [other]: value[form] })} />
+      <${Select} label="Range" options=${Object.entries(RANGE_FORMS)} value=${form} set=${(other) => set({ namespace, [other]: value[form], rights })} />
       ${form === "prefix" && html`<${Field} label="Prefix" placeholder="all keys" ...${field("prefix")} />`}
-      ${form === "key" && html`<${Field} label="Key" required ...${field("key")} />`}
+      ${form === "key" && html`<${Field} label="Key" required=${!value.key} ...${field("key")} />`}
       ${form === "start" &&
       html`
         <${Field} label="Start" ...${field("start")} />
-        <${Field} label="End, excluded" placeholder="none" value=${value.end} set=${(end) => set({ ...value, end: end || undefined, end_base64: undefined })} />
+        <${Field} label="End, excluded" placeholder="none" value=${value.end} set=${(end) => set({ ...value, end: end || undefined })} />
       `}
       <${Checks} label="Rights" names=${["read", "write", "lock"]} ...${field("rights")} />
       <button type="button" class="quiet" onClick=${onRemove}>Remove this grant</button>
@@ -143,19 +145,19 @@ export function AccountForm({ title, initial, needsName, Fields, onSave, onClose
   const [document, setDocument] = useState(initial);
   const { run, error, isBusy } = useAction();
   const field = fieldsOf(document, setDocument);
-  const close = ({ target }) => target.closest("dialog").close();
+  const close = ({ target }) => target.closest("dialog")?.close();
   const submit = (event) => {
     event.preventDefault();
     run(() => onSave(document).then(() => close(event)));
   };
   return html`
-    <${Dialog} title=${title} onClose=${onClose}>
-      <form class="fields" onSubmit=${submit}>
+    <${Dialog} title=${title} mayClose=${mayDiscard} onClose=${onClose}>
+      <form class="fields" data-edited=${Object.keys(changesOf(initial, document)).length > 0} onSubmit=${submit}>
         ${needsName && html`<${Field} label="Name" required ...${field("name")} />`}
         <${Fields} field=${field} change=${(fields) => setDocument({ ...document, ...fields })} ...${more} />
         <${Failure} error=${error} />
         <div class="actions">
-          <button type="button" onClick=${close}>Cancel</button>
+          <button type="button" onClick=${async (event) => (await mayDiscard()) && close(event)}>Cancel</button>
           <button class="primary" disabled=${isBusy}>Save</button>
         </div>
       </form>

@@ -12,8 +12,8 @@ import { html, useState } from "./vendor/preact.js";
 const RECENT_REVISIONS = 20;
 
 const listed = (names) => names.join(", ") || "none";
-const usage = (format, used, limit) => format(used) + (limit ? ` of ${format(limit)}` : "");
-const RATE = ["Requests per second", (row) => (row.requests_per_second ? number(row.requests_per_second) : "no limit"), "numeric"];
+const usage = (format, used, limit) => format(used) + (limit ? ` of ${format(Number(limit))}` : "");
+const RATE = ["Requests per second", (row) => row.requests_per_second?.toLocaleString("en") ?? "no limit", "numeric"];
 
 const Grant = ({ grant }) => html`
   <li>

@@ -4,6 +4,7 @@ import { DEFAULT_NAMESPACE, place } from "./address.js";
 import { keyField, toUrl, withExactKeys } from "./binary_keys.js";
 
 const TIMEOUT_MS = 15_000;
+const MAX_POLLS = 20; // for the last delete of a key
 const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
 
 /**
@@ -17,20 +18,27 @@ export class ApiError extends Error {
   }
 }
 
-// Clients of etcd's API can choose lease ids that a JavaScript number would round, so these are kept as text.
-const readLargeLease = (name, value, parsed) => (name === "lease" && value > Number.MAX_SAFE_INTEGER ? (parsed?.source ?? value) : value);
-const writeLargeLease = (name, value) => (name === "lease" && typeof value === "string" ? JSON.rawJSON(value) : value);
+// Limits, and the lease ids that clients of etcd's API choose, can be so large that a JavaScript number would round them.
+// Such a number is kept as text.
+const MAY_BE_LARGE = /^lease$|^max_|_per_second$/;
+const readLarge = (name, value, parsed) => (MAY_BE_LARGE.test(name) && value > Number.MAX_SAFE_INTEGER ? (parsed?.source ?? value) : value);
+const writeLarge = (name, value) => (MAY_BE_LARGE.test(name) && typeof value === "string" ? JSON.rawJSON(value) : value);
 
-const queryText = (pairs) => pairs.map(([name, value]) => `${name}=${toUrl(String(value))}`).join("&");
+/** Return a typed number in the form in which it would be read. */
+export const numberOf = (text) => (/^\d+$/.test(text) && text > Number.MAX_SAFE_INTEGER ? String(BigInt(text)) : Number(text));
+
+function urlOf(path, query) {
+  const given = Object.entries(query).filter(([, value]) => value !== null && value !== undefined);
+  return given.length ? `${path}?${given.map(([name, value]) => `${name}=${toUrl(String(value))}`).join("&")}` : path;
+}
 
 async function request(method, path, query = {}, body) {
-  const given = Object.entries(query).filter(([, value]) => value !== null && value !== undefined);
   let response, text;
   try {
     // Relative, so that the page also works below a path of a proxy.
-    response = await fetch(given.length ? `${path}?${queryText(given)}` : path, {
+    response = await fetch(urlOf(path, query), {
       method,
-      body: body && JSON.stringify(body, writeLargeLease),
+      body: body && JSON.stringify(body, writeLarge),
       headers: { Accept: "application/json", ...(body && { "Content-Type": "application/json" }) },
       signal: AbortSignal.timeout(TIMEOUT_MS),
     });
@@ -41,7 +49,7 @@ async function request(method, path, query = {}, body) {
   if (response.ok && path === "metrics") return text;
   let document;
   try {
-    document = JSON.parse(text, (name, value, parsed) => withExactKeys(name, readLargeLease(name, value, parsed)));
+    document = JSON.parse(text, (name, value, parsed) => withExactKeys(name, readLarge(name, value, parsed)));
   } catch {
     throw new ApiError(`Unexpected response with status ${response.status}, perhaps of a proxy.`);
   }
@@ -97,17 +105,46 @@ export const readAccounts = async (kind) => (await get(ACCOUNT_PATHS[kind]))[`${
 export const removeAccount = (kind, name, query) => request("DELETE", accountPath(kind, name), query);
 export const createToken = (document) => request("POST", ACCOUNT_PATHS.token, {}, document);
 
+/** Return the settings in which an account differs from an earlier state. An empty field is the same as a missing one. */
+export function changesOf(before, after) {
+  const text = (value) => JSON.stringify(value?.length === 0 ? null : value || null);
+  const isSetting = (name) => name !== "has_password" && !(`max_${name}` in after); // `max_leases` limits the usage `leases`
+  const names = Object.keys(after).filter((name) => isSetting(name) && text(before[name]) !== text(after[name]));
+  return Object.fromEntries(names.map((name) => [name, after[name]]));
+}
+
+/** Return the rights of a role for a request, in which a bound that is not UTF-8 must be in Base64. */
+const roleFields = ({ grants = [], cluster }) => ({
+  grants: grants.map(({ namespace, rights, ...range }) =>
+    Object.assign({ namespace, rights }, ...["key", "prefix", "start", "end"].map((bound) => keyField(range[bound], bound))),
+  ),
+  cluster,
+});
+
 /**
  * Save a user, role or namespace, unless it has changed while it was edited: that could bring back a revoked right.
  *
  * @param before the document at the start of the edit; `{}` for a new one.
  */
 export async function putAccount(kind, before, document) {
-  const settings = ({ keys, bytes, has_password, ...rest }) => rest;
-  const current = (await readAccounts(kind)).find(({ name }) => name === document.name) ?? {};
-  if (JSON.stringify(settings(current)) !== JSON.stringify(settings(before)))
-    throw new Error(before.name ? `Nothing was saved: another client has changed this ${kind}. Cancel, and edit it again.` : `This ${kind} exists already.`);
-  await request("PUT", accountPath(kind, document.name), {}, settings(document));
+  const check = async () => {
+    const current = (await readAccounts(kind)).find(({ name }) => name === document.name);
+    if (!before.name && current) throw new Error(`This ${kind} exists already.`);
+    if (before.name && (!current || Object.keys(changesOf(before, current)).length))
+      throw new Error(`Nothing was saved: another client has ${current ? "changed" : "removed"} this ${kind}. Cancel, and edit it again.`);
+  };
+  // A role is replaced as a whole; a user and a namespace keep the fields that are left out.
+  const fields = kind === "role" ? roleFields(document) : changesOf(before, document);
+  const replaces = before.name && { user: { roles: before.roles }, role: roleFields(before) }[kind];
+  const put = (body) => request("PUT", accountPath(kind, document.name), {}, body);
+  await check(); // `replaces` covers only rights, and only from feature level 4
+  try {
+    await put({ ...fields, replaces });
+  } catch (error) {
+    if (replaces && error.status === 400 && error.message.includes("unknown field 'replaces'")) return put(fields); // an older node
+    if (["conflict", "not_found"].includes(error.code)) await check(); // these codes have other causes, too
+    throw error;
+  }
 }
 
 /** Return a full page of the audit trail. The node's own pages are short or empty if few entries match. */
@@ -140,6 +177,34 @@ export async function readKey(key, revision) {
 }
 
 /**
+ * Search the history for the last delete of a key.
+ *
+ * @returns its `revision` and the `record` that it removed; neither if the history has none. `isTooLong` says that the
+ *   search has ended before the history.
+ */
+export async function readLastDelete(key) {
+  const poll = (from) => get(scoped("v1/watch"), { key, filter: "delete", prev_kv: false, poll: 0, from_revision: from });
+  const { revision: last } = await poll();
+  let from = 1;
+  let revision;
+  for (let polls = 1; polls < MAX_POLLS; polls += 1) {
+    try {
+      if (from <= last) {
+        const page = await poll(from);
+        revision = page.events.at(-1)?.kv.mod_revision ?? revision;
+        from = page.revision + 1;
+      }
+      if (from > last) return revision > 1 ? { revision, record: await readKey(key, revision - 1) } : {};
+    } catch (error) {
+      if (error.code !== "compacted") throw error;
+      from = Math.max(from, error.document.compact_revision);
+      revision = undefined;
+    }
+  }
+  return { isTooLong: true };
+}
+
+/**
  * Change a key only if it is still at `revision`, 0 for a key that must not exist.
  *
  * @param operation the fields of a transaction's `put` or `delete`, without the key.
@@ -157,7 +222,10 @@ async function changeKey(key, revision, operation) {
 /** Set a key; see `changeKey`. `lease` is 0 for none; `ttl` creates a lease of so many seconds. */
 export async function putKey(key, revision, value, { lease = 0, ttl = 0 } = {}) {
   const granted = ttl ? (await request("POST", scoped("v1/leases"), {}, { ttl })).lease : 0;
-  const conflict = await changeKey(key, revision, { op: "put", ...value, lease: granted || lease });
+  const conflict = await changeKey(key, revision, { op: "put", ...value, lease: granted || lease }).catch(async (error) => {
+    if (granted && !error.isUnknown && !error.isTemporary) await revokeLease(granted);
+    throw error;
+  });
   if (conflict && granted) await revokeLease(granted);
   return conflict;
 }
@@ -171,17 +239,17 @@ export const releaseLock = (name, token) => request("DELETE", scoped(`v1/locks/$
 /**
  * Watch keys until the returned function is called. The browser reconnects and resumes by itself.
  *
- * @param onEvent called with the type of each event, such as `put`, and its document.
+ * @param onEvent called with the type of each event, such as `put`, its document, and the last complete revision.
  */
 export function watch(query, onEvent) {
   let source;
-  const open = () => {
-    source = new EventSource(scoped(`v1/watch?${queryText(Object.entries(query))}`));
+  const open = (from) => {
+    source = new EventSource(urlOf(scoped("v1/watch"), { ...query, from_revision: from }));
     for (const type of ["put", "delete", "progress", "compacted", "overflow"])
-      source.addEventListener(type, (event) => onEvent(type, JSON.parse(event.data, withExactKeys)));
+      source.addEventListener(type, (event) => onEvent(type, JSON.parse(event.data, withExactKeys), Number(event.lastEventId)));
     // The next events are gone, and the browser would not connect again.
-    source.addEventListener("compacted", () => (source.close(), open()));
+    source.addEventListener("compacted", ({ data }) => (source.close(), open(from && JSON.parse(data).compact_revision)));
   };
-  open();
+  open(query.from_revision);
   return () => source.close();
 }

@@ -22,8 +22,8 @@ export const rawOf = (key) =>
 export const toUrl = (key) => rawOf(key).replace(/[^\w.!~*'()-]/g, percent);
 export const fromUrl = (text) => keyOf(rawOf(text).replace(/%([0-9a-f]{2})/gi, (_, digits) => String.fromCharCode(parseInt(digits, 16))));
 
-/** Return the field for a key in a request. */
-export const keyField = (key) => (BYTE.test(key) ? { key_base64: btoa(rawOf(key)) } : { key });
+/** Return the field for a key, or for another bound of a range, in a request. */
+export const keyField = (key, name = "key") => (BYTE.test(key) ? { [`${name}_base64`]: btoa(rawOf(key)) } : { [name]: key });
 
 /** Replace the escaped keys in an object of a response by the exact ones; a reviver for `JSON.parse`. */
 export function withExactKeys(name, value) {

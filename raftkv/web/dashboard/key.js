@@ -1,12 +1,12 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
 import { DEFAULT_NAMESPACE, linkTo, place as currentPlace } from "./address.js";
-import { deleteKey, putKey, readAuthor, readKey, readLease, watch } from "./api.js";
+import { deleteKey, putKey, readAuthor, readKey, readLastDelete, readLease, watch } from "./api.js";
 import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
-import { useRepeated } from "./live.js";
+import { useRepeated, whileVisible } from "./live.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
-import { ask, DECIMAL, Failure, Message, say, Text } from "./widgets.js";
+import { ask, DECIMAL, Failure, mayDiscard, Message, say, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 const SHOWN_CHARACTERS = 20_000;
@@ -75,16 +75,19 @@ function Written({ revision }) {
  * A form for a value. It changes no byte that the user has not changed.
  *
  * @param record the value to begin with, `base` the revision that the change replaces: 0 for a new key.
- * @param onDone called when the key was set, or with no argument if the user gives up.
+ * @param onDone called with the name and the replaced revision when the key was set, or with no argument if the user gives up.
+ * @param children further fields, for which `isEdited` says whether they were changed.
  */
-function KeyForm({ name, record, base, onDone, children }) {
+function KeyForm({ name, record, base, onDone, isEdited, children }) {
   const editor = useMemo(() => editorOf(record), [record]);
   const form = useRef();
   useEffect(() => form.current.querySelector("input, textarea").focus(), []);
-  const [revision, setRevision] = useState(base);
+  const [replaced, setReplaced] = useState(null); // the conflict that the user has decided to overwrite
+  const revision = replaced?.name === name ? (replaced.found?.mod_revision ?? 0) : base;
   const [value, setValue] = useState(editor.text);
   const [file, setFile] = useState(null);
-  const [expiry, setExpiry] = useState(record.lease ? "keep" : "never");
+  const firstExpiry = record.lease ? "keep" : "never";
+  const [expiry, setExpiry] = useState(firstExpiry);
   const [ttl, setTtl] = useState("3600");
   const [state, setState] = useState({});
   const submit = async (event) => {
@@ -96,16 +99,19 @@ function KeyForm({ name, record, base, onDone, children }) {
     const content = file !== null ? { value_base64: file } : editor.stored(value);
     const life = { keep: { lease: record.lease }, after: { ttl: Number(ttl) } }[expiry];
     try {
-      const conflict = await putKey(name(), revision, content, life);
-      setState({ conflict });
-      if (!conflict) onDone(name());
+      const conflict = await putKey(name, revision, content, life);
+      setState(conflict ? { conflict: { ...conflict, name } } : { isDone: true });
+      if (!conflict) onDone(name, revision);
     } catch (error) {
       setState({ error });
     }
   };
-  const { conflict, error, isBusy } = state;
+  const cancel = async () => (await mayDiscard()) && (setState({ isDone: true }), onDone());
+  const { error, isBusy, isDone } = state;
+  const conflict = state.conflict?.name === name && state.conflict;
+  const differs = isEdited || value !== editor.text || file !== null || expiry !== firstExpiry;
   return html`
-    <form ref=${form} class="fields" onSubmit=${submit}>
+    <form ref=${form} class="fields" data-edited=${differs && !isDone} onSubmit=${submit}>
       ${children}
       <label>
         ${editor.isBase64 ? "Value in Base64, since it is not plain text" : "Value"}
@@ -138,9 +144,9 @@ function KeyForm({ name, record, base, onDone, children }) {
         seconds
       </fieldset>
       <${Failure} error=${error} />
-      ${conflict && html`<${Conflict} found=${conflict.found} onOverwrite=${() => (setRevision(conflict.found?.mod_revision ?? 0), setState({}))} />`}
+      ${conflict && html`<${Conflict} found=${conflict.found} onOverwrite=${() => (setReplaced(conflict), setState({}))} />`}
       <div class="actions">
-        <button type="button" onClick=${() => onDone()}>Cancel</button>
+        <button type="button" onClick=${cancel}>Cancel</button>
         <button class="primary" disabled=${isBusy || Boolean(conflict)}>Save</button>
       </div>
     </form>
@@ -160,16 +166,16 @@ const Conflict = ({ found, onOverwrite }) => html`
 
 export function NewKey({ onChanged }) {
   const [name, setName] = useState("");
-  const done = (saved) => {
+  const done = (saved, replaced) => {
     if (saved !== undefined) {
       onChanged();
-      say("The key was created.");
+      say(replaced ? "The value was saved." : "The key was created.");
     }
     location.hash = linkTo("keys", saved);
   };
   return html`
     <h2>New key</h2>
-    <${KeyForm} name=${() => name} record=${{ value: "" }} base=${0} onDone=${done}>
+    <${KeyForm} name=${name} record=${{ value: "" }} base=${0} isEdited=${name !== ""} onDone=${done}>
       <label>Key <input id="name" required autocomplete="off" spellcheck=${false} value=${name} onInput=${(event) => setName(event.target.value)} /></label>
     </${KeyForm}>
   `;
@@ -211,6 +217,27 @@ function DeletedValues() {
   const { namespace } = currentPlace();
   const command = `raftkv history KEY${namespace === DEFAULT_NAMESPACE ? "" : ` --namespace ${namespace}`}`;
   return html`<p class="note">To see values from before a delete, run <code>${command}</code>.</p>`;
+}
+
+/**
+ * The value that a key had before its last delete.
+ *
+ * @param deletes counts the deletes that the page has seen.
+ */
+function LastValue({ name, deletes, mayAudit, onRestore }) {
+  const { data, error } = useRepeated(() => readLastDelete(name), 0, [deletes]);
+  if (error) return html`<${Failure} error=${error} />`;
+  if (!data) return html`<p class="note">Searching the history…</p>`;
+  const { revision, record, isTooLong } = data;
+  if (!record) return html`<p>${isTooLong ? "The history is too long to find its last value here." : "The history has no value of this key."}</p>`;
+  return html`
+    <div class="detail-head">
+      <h3>Last value</h3>
+      ${onRestore && html`<button type="button" id="edit" class="primary" onClick=${() => onRestore(record)}>Edit from this value</button>`}
+    </div>
+    <p>Deleted at revision ${number(revision)} ${mayAudit && html`<${Written} key=${revision} revision=${revision} />`}</p>
+    <${Value} record=${record} />
+  `;
 }
 
 /** Earlier values of a key, read one after the other from the newest. */
@@ -256,13 +283,16 @@ function History({ record, mayAudit, onRestore }) {
 export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
   const { data: record, error, reload } = useRepeated(() => readKey(name), 0, [name]);
   const [draft, setDraft] = useState(null); // the value that is edited, and the revision that it replaces
-  useEffect(() => {
+  const [deletes, setDeletes] = useState(0);
+  const follow = () => {
     let hasBegun = false; // a change between the first read and the start of a watch has no event
     return watch({ key: name, prev_kv: false }, (type) => {
       if (type !== "progress" || !hasBegun) reload();
+      if (type === "delete") setDeletes((count) => count + 1);
       hasBegun = type !== "compacted";
     });
-  }, [name]);
+  };
+  useEffect(() => whileVisible(follow), [name]);
   if (error && !draft) return html`<${Failure} error=${error} />`;
   if (record === undefined) return html`<p class="note">Reading…</p>`;
   const title = html`<h2 class="key-name"><${Text} value=${name} /></h2>`;
@@ -277,24 +307,25 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
     const isChanged = (record?.mod_revision ?? 0) !== draft.base;
     return html`
       ${title} ${isChanged && html`<${Message} kind="warning">Another client has ${record ? "set" : "deleted"} this key since you began to edit.</${Message}>`}
-      <${KeyForm} name=${() => name} record=${draft.record} base=${draft.base} onDone=${done} />
+      <${KeyForm} name=${name} record=${draft.record} base=${draft.base} onDone=${done} />
     `;
   }
+  // An earlier value never brings its lease back.
+  const edit = (from) => setDraft({ record: { ...from, lease: record?.lease }, base: record?.mod_revision ?? 0 });
   if (!record)
     return html`
-      ${title}
+      <div class="detail-head">${title} ${mayWrite && html`<button type="button" onClick=${() => edit({ value: "" })}>Create it</button>`}</div>
       <p>This key does not exist, or was deleted.</p>
+      <${LastValue} name=${name} deletes=${deletes} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
       <${DeletedValues} />
-      ${mayWrite && html`<button type="button" onClick=${() => setDraft({ record: { value: "" }, base: 0 })}>Create it</button>`}
     `;
-  const edit = (from) => setDraft({ record: { ...from, lease: record.lease }, base: record.mod_revision });
   const remove = async () => {
     if (!(await ask("Delete this key?", html`<${Text} value=${name} /> is deleted for all clients.`, "Delete"))) return;
     const conflict = await deleteKey(name, record.mod_revision).catch((problem) => ({ problem }));
     if (conflict) return say(conflict.problem?.message ?? "Not deleted: another client has changed the key.");
     say("The key was deleted.");
     onChanged();
-    location.hash = linkTo("keys");
+    reload();
   };
   return html`
     <div class="detail-head">

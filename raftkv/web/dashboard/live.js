@@ -45,6 +45,23 @@ export function useRepeated(read, seconds, inputs) {
   return { ...state, reload: () => setAsked((count) => count + 1) };
 }
 
+/**
+ * Call `start` whenever the page becomes visible, and the function that it returns when the page is hidden. All tabs share
+ * a browser's six connections to a node, so a hidden one must hold none.
+ *
+ * @returns a function that ends this.
+ */
+export function whileVisible(start) {
+  let stop;
+  const follow = () => {
+    stop?.();
+    stop = document.hidden ? undefined : start();
+  };
+  document.addEventListener("visibilitychange", follow);
+  follow();
+  return () => (document.removeEventListener("visibilitychange", follow), stop?.());
+}
+
 /** Read one page of a list at a time, however long the list is. `seconds` is 0 to read each page once. */
 export function usePages(readPage, query, seconds) {
   const [tokens, setTokens] = useState([null]); // of the pages up to the present one

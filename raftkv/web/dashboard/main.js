@@ -12,7 +12,7 @@ import { Locks } from "./locks.js";
 import { Login } from "./login.js";
 import { rightsOf } from "./rights.js";
 import { Watches } from "./watches.js";
-import { Dialog, Failure, Message } from "./widgets.js";
+import { Dialog, Failure, hasDraft, mayDiscard, Message } from "./widgets.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 
 /** A view is offered to users with any of the rights in `needs`; without `needs`, to all that have logged in. */
@@ -100,10 +100,22 @@ function NamespaceChoice({ granted, isAdmin, view, namespace }) {
   );
 }
 
+/** Let the browser ask before it closes or reloads a page with unsaved input. */
+const unloading = (event) => hasDraft() && event.preventDefault();
+
+/** A new page keeps nothing that the previous user has read. */
+async function leave() {
+  if (!(await mayDiscard())) return;
+  await logOut();
+  removeEventListener("beforeunload", unloading);
+  location.replace(location.pathname);
+}
+
 function App() {
   const [{ view, namespace, item }, setPlace] = useState(place);
   const [isHelpOpen, setHelpOpen] = useState(false);
   const samples = useRef([]);
+  const grants = useRef();
   const { data, at, error } = useRepeated(readSession, 2, []);
   const logout = useAction();
   const needsLogin = error?.status === 401;
@@ -115,19 +127,25 @@ function App() {
   const shown = showsLogin ? undefined : (offered.find(({ name }) => name === view) ?? offered[0]);
   if (state && samples.current.at(-1)?.at !== at) samples.current = withSample(samples.current, state, at);
   useEffect(() => {
-    const moved = () => setPlace(place());
+    const moved = async ({ oldURL, newURL }) => {
+      if (hasDraft()) {
+        history.replaceState(null, "", oldURL); // requests take their namespace from the address
+        if (await mayDiscard()) history.replaceState(null, "", newURL);
+      }
+      setPlace(place());
+    };
     const pressed = (event) => press(event, () => setHelpOpen(true));
     addEventListener("hashchange", moved);
     addEventListener("keydown", pressed);
-    return () => (removeEventListener("hashchange", moved), removeEventListener("keydown", pressed));
+    addEventListener("beforeunload", unloading);
   }, []);
   useEffect(() => {
     document.title = [shown?.title, state?.status.node_id ?? "raftkv"].filter(Boolean).join(" – ");
     if (namespace === DEFAULT_NAMESPACE && granted?.length && !granted.includes(namespace)) location.replace(linkTo(view, undefined, granted[0]));
   });
-  // A new page keeps nothing that the previous user has read, and neither does a view whose `key` has changed.
-  const leave = () => logOut().then(() => location.replace(location.pathname));
-  const key = JSON.stringify([shown?.name, namespace, self?.user, self?.grants]);
+  // A view whose `key` has changed keeps nothing that it has read. New grants wait for the end of an edit.
+  if (!hasDraft()) grants.current = self?.grants;
+  const key = JSON.stringify([shown?.name, namespace, self?.user, grants.current]);
   return html`
     <a class="skip" href="#main" onClick=${(event) => (event.preventDefault(), document.getElementById("main").focus())}>Skip to the content</a>
     <header>

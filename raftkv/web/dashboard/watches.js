@@ -3,7 +3,7 @@
 import { linkTo } from "./address.js";
 import { readWatches, watch } from "./api.js";
 import { duration, number, plural } from "./format.js";
-import { PAGE_LENGTH, useRepeated } from "./live.js";
+import { PAGE_LENGTH, useRepeated, whileVisible } from "./live.js";
 import { narrowed, Range, useRange } from "./rights.js";
 import { Empty, Failure, Table, Text } from "./widgets.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
@@ -29,12 +29,12 @@ function Changes({ rights }) {
       setEvents((before) => [...added.reverse(), ...before].slice(0, MAX_EVENTS));
       setSkipped((count) => count + Math.max(0, added.length - MAX_EVENTS));
     }, SHOW_MS);
-    let stop;
-    const start = setTimeout(() => {
-      stop = watch({ ...range, prev_kv: false }, (type, document) => {
-        if (document.kv) fresh.current.push({ type, kv: document.kv, at: new Date() });
-      });
-    }, 300);
+    let stop, next; // `next` is the revision at which a tab continues after it was hidden
+    const received = (type, { kv }, revision) => {
+      if (kv) fresh.current.push({ type, kv, at: new Date() });
+      if (revision) next = revision + 1;
+    };
+    const start = setTimeout(() => (stop = whileVisible(() => watch({ ...range, prev_kv: false, from_revision: next }, received))), 300);
     return () => (clearInterval(show), clearTimeout(start), stop?.());
   }, [JSON.stringify(range), isRunning]);
   return html`
@@ -60,7 +60,7 @@ function Changes({ rights }) {
               ${events.map(
                 ({ type, kv, at }) => html`
                   <li key=${`${kv.mod_revision} ${kv.key}`}>
-                    <time datetime=${at.toISOString()}>${at.toLocaleTimeString("en-GB")}</time>
+                    <time title="When this page received it" datetime=${at.toISOString()}>${at.toLocaleTimeString("en-GB")}</time>
                     <span class="badge ${type}">${type === "put" ? "set" : "deleted"}</span>
                     <a href=${linkTo("keys", kv.key)}><${Text} value=${kv.key} /></a>
                     <span class="preview">${type === "put" && html`<${Text} value=${(kv.value ?? "binary").slice(0, 80)} />`}</span>

@@ -28,12 +28,8 @@ export const Text = ({ value, marked: [start, end] = [] }) => html`
 
 // The attributes of a text field for a positive number. With `type="number"`, the wheel and the arrows would change the
 // number, and letters would be dropped: "30d" would be 30.
-export const DECIMAL = {
-  inputmode: "decimal",
-  pattern: String.raw`(?=[0.]*[1-9])\d*\.?\d+(e[+\-]?\d{1,2})?`,
-  title: "A number above 0 without a unit, such as 90 or 2.5",
-};
-export const WHOLE = { inputmode: "numeric", pattern: String.raw`0*[1-9]\d*(e\d)?`, title: "A whole number above 0 without a unit, such as 50000" };
+export const DECIMAL = { inputmode: "decimal", pattern: "(?=.*[1-9])[0-9]{0,15}[.]?[0-9]{1,15}", title: "A number above 0 without a unit, such as 90 or 2.5" };
+export const WHOLE = { inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A whole number above 0 without a unit, such as 50000" };
 
 export const Message = ({ kind = "error", children }) =>
   html`<div class="message ${kind}" role=${kind === "error" ? "alert" : "status"}>${children}</div>`;
@@ -81,20 +77,30 @@ export const Pager = ({ pages }) =>
     </div>
   `;
 
-/** A modal dialog. Escape closes it, and the browser keeps the focus inside and returns it afterwards. */
-export function Dialog({ title, onClose, children }) {
+/** A modal dialog. Escape closes it if `mayClose` agrees. The browser keeps the focus inside and returns it afterwards. */
+export function Dialog({ title, mayClose = () => true, onClose, children }) {
   const dialog = useRef();
-  useEffect(() => dialog.current.showModal(), []);
+  const dismiss = async (event) => {
+    event.preventDefault();
+    if (await mayClose()) dialog.current?.close();
+  };
+  useEffect(() => {
+    dialog.current.showModal();
+    // The event `cancel` is not enough: after a repeated Escape, a browser closes all dialogs without it.
+    const pressed = (event) => event.key === "Escape" && !event.isComposing && [...document.querySelectorAll("dialog")].at(-1) === dialog.current && dismiss(event);
+    addEventListener("keydown", pressed);
+    return () => removeEventListener("keydown", pressed);
+  }, []);
   return html`
-    <dialog ref=${dialog} aria-labelledby="dialog-title" onClose=${onClose}>
-      <h2 id="dialog-title">${title}</h2>
+    <dialog ref=${dialog} aria-label=${title} onCancel=${dismiss} onClose=${onClose}>
+      <h2>${title}</h2>
       ${children}
     </dialog>
   `;
 }
 
 /** Ask before a change that cannot be undone. Resolves to whether to make it. */
-export function ask(title, text, action) {
+export function ask(title, text, action, refusal = "Cancel") {
   return new Promise((resolve) => {
     const place = document.body.appendChild(document.createElement("div"));
     const close = (event) => {
@@ -107,7 +113,7 @@ export function ask(title, text, action) {
         <${Dialog} title=${title} onClose=${close}>
           <p>${text}</p>
           <form method="dialog" class="actions">
-            <button value="no" autofocus>Cancel</button>
+            <button value="no" autofocus>${refusal}</button>
             <button value="yes" class="danger">${action}</button>
           </form>
         </${Dialog}>
@@ -116,6 +122,12 @@ export function ask(title, text, action) {
     );
   });
 }
+
+/** Return whether the page has input that is not saved. A form sets `data-edited` while it differs from its start. */
+export const hasDraft = () => document.querySelector("form[data-edited=true]") !== null;
+
+/** Resolves to whether the page may leave its form. */
+export const mayDiscard = async () => !hasDraft() || ask("Discard your changes?", "They have not been saved.", "Discard", "Keep editing");
 
 /** Report success at the lower edge, also to screen readers. */
 export function say(text) {

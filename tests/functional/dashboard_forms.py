@@ -1,0 +1,397 @@
+"""The table of the dashboard's forms with awkward objects, and a test case that uses them by mouse and by keyboard.
+
+A form that writes belongs into :data:`FORMS`, with an edit for each of its fields.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Any, Literal
+
+from tests.functional.canaries import PASSWORD
+from tests.functional.dashboard_user import DashboardTestCase
+
+Document = Mapping[str, Any]
+
+
+@dataclass(frozen=True)
+class Edit:
+    """The change of one field.
+
+    :ivar label: the start of the control's label.
+    :ivar keys: pressed in a text field or a list. Without any, the control is activated.
+    :ivar changes: of the stored object, or ``None`` if the form must refuse the input.
+    """
+
+    label: str
+    keys: Sequence[str]
+    changes: Document | None
+
+
+@dataclass(frozen=True)
+class Form:
+    """A form with an object.
+
+    :ivar stored: the object at the start. A key gets a lease if it has ``ttl``.
+    :ivar way: how the form is opened. For ``new``, ``stored`` is what the form creates if only its name is filled in.
+    :ivar is_in_use: whether clients use the namespace while the form is open.
+    """
+
+    kind: Literal["key", "user", "role", "namespace", "token"]
+    stored: Document
+    edits: Sequence[Edit] = ()
+    way: Literal["edit", "new", "earlier", "deleted"] = "edit"
+    is_in_use: bool = False
+
+
+def over(text: str) -> list[str]:
+    """Return the keys that replace the text of a field."""
+    return ["Control-a", "Backspace", *text]
+
+
+def after(text: str) -> list[str]:
+    """Return the keys that append to the text of a field."""
+    return ["Control-End", *text]
+
+
+def _base64(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
+def _grant(rights: str = "read", namespace: str = "default", **bounds: str | bytes) -> Document:
+    fields = {
+        (f"{name}_base64" if isinstance(bound, bytes) else name): _base64(bound) if isinstance(bound, bytes) else bound
+        for name, bound in bounds.items()
+    }
+    return {"namespace": namespace, **fields, "rights": rights.split()}
+
+
+_FIRST_DIGIT_TO_8 = ("Home", "Delete", "8")
+_SECONDS = "Seconds until"
+_RATE = "Requests per second"
+_QUOTAS = {
+    "Maximum number of keys": "max_keys",
+    "Maximum bytes of keys": "max_bytes",
+    "Maximum number of client ids": "max_sessions",
+    "Maximum number of leases": "max_leases",
+    "Maximum number of lock holders": "max_locks",
+    "Maximum bytes of lock names": "max_lock_bytes",
+    "Maximum number of watches": "max_watches",
+    "Maximum number of scanned keys": "max_scan_keys",
+    _RATE: "requests_per_second",
+    "Written bytes per second": "write_bytes_per_second",
+}
+_APPEND = Edit("Value", after("-2"), {"value": "v-2"})
+_EXPIRE = Edit(_SECONDS, over("900.5"), {"lease": "new", "ttl": 900.5})
+_DISABLE = Edit("Disabled", (), {"disabled": True})
+_MONITOR = Edit("monitor", (), {"cluster": ["monitor"]})
+_BINARY_GRANTS = [_grant(key=b"k\x80"), _grant(start=b"a\xfd", end=b"b\xfe"), _grant(prefix=b"p\xff/")]
+
+FORMS = {
+    "key": Form(
+        "key",
+        {"value": "v"},
+        [
+            _APPEND,
+            _EXPIRE,
+            Edit("after", (), {"lease": "new", "ttl": 3600}),
+            Edit(_SECONDS, _FIRST_DIGIT_TO_8, {"lease": "new", "ttl": 8600}),
+            *(Edit(_SECONDS, over(text), None) for text in ("30d", "", "0")),
+        ],
+    ),
+    "key with a lease": Form(
+        "key", {"value": "v", "ttl": 7000}, [_APPEND, _EXPIRE, Edit("never", (), {"lease": None, "ttl": None})]
+    ),
+    "binary value": Form(
+        "key", {"value_base64": "/wA="}, [Edit("Value", over("/gE="), {"value_base64": "/gE="}), _EXPIRE]
+    ),
+    "value from Windows": Form(
+        "key", {"value": "\ufeffa\r\n"}, [Edit("Value", [*after("b"), "Enter"], {"value": "\ufeffa\r\nb\r\n"})]
+    ),
+    "value with control characters": Form("key", {"value": "\n\0\t "}, [_EXPIRE]),
+    "value with mixed line ends": Form("key", {"value": "a\rb\n"}, [_EXPIRE]),
+    "new key": Form("key", {"value": ""}, [Edit("Value", "v", {"value": "v"}), _EXPIRE], way="new"),
+    "earlier value": Form("key", {"value": "v", "ttl": 7000}, [_APPEND], way="earlier"),
+    "deleted key with a lease": Form("key", {"value": "v", "ttl": 7000}, [_APPEND, _EXPIRE], way="deleted"),
+    "namespace": Form(
+        "namespace",
+        {},
+        [
+            *(Edit(label, "105", {name: 105}) for label, name in _QUOTAS.items()),
+            Edit(_RATE, "2.5", {"requests_per_second": 2.5}),
+            *(Edit("Maximum bytes of keys", text, None) for text in ("64MiB", "1.000", "1,000", "-1")),
+        ],
+    ),
+    "namespace in use": Form(
+        "namespace",
+        dict.fromkeys(_QUOTAS.values(), 50000),
+        [
+            Edit("Maximum number of keys", _FIRST_DIGIT_TO_8, {"max_keys": 80000}),
+            Edit("Maximum number of leases", over(""), {"max_leases": None}),
+        ],
+        is_in_use=True,
+    ),
+    "namespace with extreme limits": Form(
+        "namespace",
+        {"max_bytes": 2**63 - 1, "max_keys": 2**53 + 1, "requests_per_second": 0.001},
+        [
+            Edit("Maximum number of keys", _FIRST_DIGIT_TO_8, {"max_keys": 2**53 + 1 - 10**15}),
+            Edit("Maximum number of leases", str(2**62 + 1), {"max_leases": 2**62 + 1}),
+        ],
+    ),
+    "new namespace": Form("namespace", {}, [Edit("Maximum number of keys", "10", {"max_keys": 10})], way="new"),
+    "user": Form(
+        "user",
+        {"roles": ["second", "first"], "certificates": ["cn:Acme, Inc."], "password": PASSWORD},
+        [
+            Edit("all", (), {"roles": ["second", "first", "all"]}),
+            Edit("second", (), {"roles": ["first"]}),
+            Edit("second", "  ", {}),
+            Edit(_RATE, "0.25", {"requests_per_second": 0.25}),
+            Edit(_RATE, "5/s", None),
+            Edit("Certificates", after(" dns:ci"), {"certificates": ["cn:Acme, Inc.", "dns:ci"]}),
+            Edit("Namespace for etcd", "shop", {"etcd_namespace": "shop"}),
+            _DISABLE,
+        ],
+    ),
+    "user with a fraction": Form(
+        "user",
+        {"requests_per_second": 0.5, "etcd_namespace": "shop"},
+        [
+            _DISABLE,
+            Edit("Password", PASSWORD, {"has_password": True}),
+            Edit("Namespace for etcd", over(""), {"etcd_namespace": None}),
+        ],
+    ),
+    "new user": Form("user", {}, [Edit("first", (), {"roles": ["first"]})], way="new"),
+    "role": Form(
+        "role",
+        {"grants": [_grant("write read", start="a", end="m")]},
+        [
+            _MONITOR,
+            Edit("Namespace", over("shop"), {"grants": [_grant("write read", "shop", start="a", end="m")]}),
+            Edit("Range", ["ArrowUp"], {"grants": [_grant("write read", key="a")]}),
+            Edit("Start", after("b"), {"grants": [_grant("write read", start="ab", end="m")]}),
+            Edit("End", over(""), {"grants": [_grant("write read", start="a")]}),
+            Edit("lock", (), {"grants": [_grant("write read lock", start="a", end="m")]}),
+            Edit("Remove this grant", (), {"grants": []}),
+            Edit("Grant rights", (), {"grants": [_grant("write read", start="a", end="m"), _grant(prefix="")]}),
+        ],
+    ),
+    "role with a binary prefix": Form(
+        "role",
+        {"grants": _BINARY_GRANTS},
+        [
+            _MONITOR,
+            Edit("Prefix", after("x"), {"grants": [*_BINARY_GRANTS[:2], _grant(prefix=b"p\xff/x")]}),
+            Edit("Key", over("text"), {"grants": [_grant(key="text"), *_BINARY_GRANTS[1:]]}),
+        ],
+    ),
+    "role with line ends": Form("role", {"grants": [_grant(key="\n"), _grant(prefix=" a\r\n")]}, [_MONITOR]),
+    "new role": Form("role", {}, [_MONITOR], way="new"),
+    "new token": Form(
+        "token",
+        {"user": "alice", "roles": None, "expires": False},
+        [
+            Edit("User", ["ArrowDown"], {"user": "bob"}),
+            Edit("admin", (), {"roles": ["admin"]}),
+            Edit("Expires", ["ArrowUp"], {"expires": True}),
+        ],
+        way="new",
+    ),
+}
+
+_PATHS = {"user": "/v1/auth/users", "role": "/v1/auth/roles", "namespace": "/v1/namespaces"}
+_REVISIONS = ("create_revision", "mod_revision", "version")
+_ARROWS = ("ArrowUp", "ArrowDown", "ArrowLeft", "ArrowRight")
+
+_FORM = "document.querySelector('form.fields')"
+_CONTROL = f"""(label) => [...{_FORM}.elements].find((one) =>
+    (one.ariaLabel ?? (one.labels?.[0] ?? one).textContent).trim().startsWith(label) && one.type !== "fieldset")"""
+_MIDDLE = """(element) => {
+    element.scrollIntoView({block: "nearest"});
+    const {x, y, width, height} = element.getBoundingClientRect();
+    return [x + width / 2, y + height / 2];
+}"""
+_IN_TEXT = "document.activeElement.matches('form :is(textarea, input:not([type=radio], [type=checkbox], [type=file]))')"
+_REFUSAL = f"{_FORM}?.querySelector(':invalid:focus')?.validationMessage"
+_ERROR = f"{_FORM}?.querySelector('.message')?.innerText"
+
+
+class FormTestCase(DashboardTestCase):
+    """An administrator in a window that is lower than the longest form."""
+
+    timeout = 1800
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.node = self.closed_node()
+        for path in ("auth/roles/first", "auth/roles/second", "auth/users/bob", "namespaces/shop"):
+            self.administer("PUT", f"/v1/{path}", {})
+        self.open(self.node).add_tab()
+        self.browser.show_tab(0)
+        self.browser.show(1100, 600)
+        self.log_in("alice")
+        self.see("Accounts")
+        self.name = ""
+        self._rounds = 0
+        self._lease = 0
+
+    def check_edits(self, names: Iterable[str]) -> None:
+        """Check that each edit of some forms changes only its field, by mouse and by keyboard."""
+        faults = {}
+        for name in names:
+            for edit in FORMS[name].edits:
+                for by_mouse in (True, False):
+                    before = self.begin(FORMS[name])
+                    self.operate(edit.label, edit.keys, by_mouse=by_mouse)
+                    fault = self.finish(FORMS[name], before, edit.changes, by_mouse=by_mouse)
+                    faults[f"{name}, {edit.label}, {' '.join(edit.keys)}, {by_mouse=}"] = fault
+        self._report(faults)
+
+    def check_idle_inputs(self, names: Iterable[str], seeds: Iterable[int]) -> None:
+        """Check that inputs which edit nothing, followed by Save, change nothing."""
+        faults = {}
+        for name, seed in [(name, seed) for name in names for seed in seeds]:
+            before, random = self.begin(FORMS[name]), Random(f"{name} {seed}")
+            for _ in range(25):
+                self._idle_input(random)
+            faults[f"{name}, {seed=}"] = self.finish(FORMS[name], before, {}, by_mouse=seed % 2 == 0)
+        self._report(faults)
+
+    def _report(self, faults: Mapping[str, str]) -> None:
+        self.assertNotEqual(faults, {})
+        if any(faults.values()):
+            self.fail("".join(f"\n{case}: {fault}" for case, fault in faults.items() if fault))
+        self.assertEqual([problem for problem in self.browser.problems if "exceptionDetails" in problem], [])
+
+    # -- a user's inputs ---------------------------------------------------------------------------------------------
+
+    def operate(self, label: str, keys: Sequence[str] = (), *, by_mouse: bool) -> None:
+        """Go to a control of the form, and press keys in it or else activate it."""
+        browser, control = self.browser, f"({_CONTROL})({label!r})"
+        self.wait_for(f"Boolean({control})")
+        kind = browser.run(f"{control}.type")
+        if by_mouse and kind != "select-one" and not (keys and kind == "checkbox"):  # a click would open or toggle it
+            browser.click_at(*browser.run(f"({_MIDDLE})({control})"))
+            browser.press(*keys)
+            return
+        for _ in range(100):
+            if browser.run(f"document.activeElement === {control}"):
+                browser.press(*(keys or ["Enter" if kind == "submit" else " "]))
+                return
+            is_in_group = kind == "radio" and browser.run("document.activeElement.type === 'radio'")
+            browser.press("ArrowRight" if is_in_group else "Tab")
+        self.fail(f"the keyboard does not lead to {label!r}")
+
+    def _idle_input(self, random: Random) -> None:
+        browser = self.browser
+        (kind,) = random.choices(("Tab", "Shift-Tab", "wheel", "arrow", "hide"), (8, 3, 6, 6, 1))
+        if kind == "wheel":
+            browser.turn_wheel(*browser.run(f"({_MIDDLE})(document.activeElement)"), random.choice((-120, 120)))
+            browser.run("new Promise(requestAnimationFrame)")
+        elif kind == "arrow":
+            arrow = random.choice(_ARROWS)
+            if browser.run(_IN_TEXT):
+                browser.press(arrow)
+        elif kind == "hide":
+            browser.run("wasHidden = false; document.onvisibilitychange = () => (wasHidden ||= document.hidden)")
+            browser.show_tab(1)
+            browser.show_tab(0)
+            self.wait_for("wasHidden && !document.hidden")
+        else:
+            browser.press(kind)
+
+    # -- one use of a form -------------------------------------------------------------------------------------------
+
+    def begin(self, form: Form) -> Document:
+        """Store an object with a new name, and open its form. Return what a save without an edit must store."""
+        self._rounds += 1
+        self.name = f"object-{self._rounds}"
+        expected = self._begin_key(form) if form.kind == "key" else self._begin_account(form)
+        self.wait_for("Boolean(document.activeElement.closest('form.fields'))")
+        if form.way == "new":
+            self.browser.press(*self.name)
+        if form.is_in_use:
+            self.administer("POST", f"/ns/{self.name}/v1/locks/job", {"ttl": 600})
+            self.administer("PUT", f"/ns/{self.name}/v1/kv/key?ttl=600", b"value")
+            return self.stored(form)
+        return expected
+
+    def _begin_key(self, form: Form) -> Document:
+        if form.way == "new":
+            self.browser.run("location.hash = 'keys/'")
+            return {"key": self.name, **form.stored}
+        self._lease = self.administer("POST", "/set", {"key": self.name, **form.stored}).get("lease", 0)
+        expected = self.stored(form)
+        if form.way == "earlier":
+            self.administer("POST", "/set", {"key": self.name, "value": "later", "lease": self._lease})
+        elif form.way == "deleted":
+            self.administer("DELETE", f"/v1/kv/{self.name}")
+            expected = {**expected, "lease": None, "ttl": None}
+        self.browser.run(f"location.hash = 'keys/{self.name}'")
+        self.wait_for(f"document.querySelector('.key-name')?.innerText === {self.name!r}")
+        if form.way == "earlier":
+            self.wait_for("document.querySelector('.history summary')?.click() ?? !!document.querySelector('.history')")
+        self.click("Edit" if form.way == "edit" else "Edit from this value")
+        return expected
+
+    def _begin_account(self, form: Form) -> Document:
+        expected = form.stored
+        if form.kind != "token":
+            self.administer("PUT", f"{_PATHS[form.kind]}/{self.name}", form.stored)
+            expected = self.stored(form)
+            if form.way == "new":
+                self.administer("DELETE", f"{_PATHS[form.kind]}/{self.name}")
+        self.browser.run(f"location.hash = 'accounts/{form.kind}s'")
+        self.click(f"New {form.kind}" if form.way == "new" else f"Edit {self.name}")
+        if form.kind == "user":
+            self.wait_for(f"{_FORM}?.innerText.includes('second')")  # the roles arrive later
+        return expected
+
+    def finish(self, form: Form, before: Document, changes: Document | None, *, by_mouse: bool) -> str:
+        """Save, and return what is wrong with the result; an empty text if nothing is."""
+        self.operate("Save", by_mouse=by_mouse)
+        outcome = f"{_FORM} ? {_REFUSAL} || {_ERROR} : 'saved'"
+        message = self.wait_until(lambda: self.browser.run(outcome), "the result of Save")
+        found, expected = self.stored(form), {**before, **(changes or {})}
+        faults = [
+            f"{name} is {found.get(name)!r}, not {expected.get(name)!r}"
+            for name in sorted({*found, *expected})
+            if found.get(name) != expected.get(name)
+        ]
+        if (message == "saved") != (changes is not None):
+            faults.insert(0, message)
+        self.browser.run("location.hash = 'locks'")
+        self.wait_for(f"document.querySelector('dialog [value=yes]')?.click() ?? !{_FORM}")
+        self.wait_for("document.title.startsWith('Locks')")
+        if form.kind in _PATHS and found:
+            self.administer("DELETE", f"{_PATHS[form.kind]}/{self.name}{'?force=true' * form.is_in_use}")
+        return "; ".join(faults)
+
+    def stored(self, form: Form) -> Document:
+        """Return the whole object without its revisions; an empty document if it does not exist."""
+        if form.kind == "token":
+            tokens = [each for each in self.administer("GET", "/v1/auth/tokens")["tokens"] if each["note"] == self.name]
+            return next(({**_only(each, "user", "roles"), "expires": bool(each["expires"])} for each in tokens), {})
+        path = f"/get?key={self.name}" if form.kind == "key" else f"{_PATHS[form.kind]}/{self.name}"
+        response = self.node.control("GET", path)
+        if response.status == 404:
+            return {}
+        found = _only(response.json, *(response.json.keys() - {*_REVISIONS, "revision"}))
+        if lease := found.get("lease"):
+            found["ttl"] = self.administer("GET", f"/v1/leases/{lease}")["ttl"]
+            found["lease"] = "old" if lease == self._lease else "new"
+        if found.get("has_password") and not found["disabled"]:
+            login = self.node.request("POST", "/v1/auth/login", {"user": self.name, "password": PASSWORD})
+            self.assertEqual(login.status, 200)
+        if "grants" in found:  # a binary bound also has an escaped text
+            found["grants"] = [_only(g, *(name for name in g if f"{name}_base64" not in g)) for g in found["grants"]]
+        return found
+
+
+def _only(document: Document, *names: str) -> dict[str, Any]:
+    return {name: document[name] for name in names}

@@ -1,0 +1,297 @@
+"""The dashboard changes only what a person asks for, and discards no input without a question."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from tests.functional.canaries import PASSWORD
+from tests.functional.dashboard_forms import FORMS, FormTestCase, after, over
+from tests.functional.dashboard_user import DashboardTestCase
+
+#: Calls a function in place of each PUT, with the real ``fetch``, the path and the options.
+_AT_PUT = """(replacement) => {
+    const real = (window.realFetch ??= fetch.bind(window));
+    window.fetch = (path, sent) => (sent.method === "PUT" ? replacement(real, path, sent) : real(path, sent));
+}"""
+_OLDER_NODE = """async (fetch, path, options) => {
+    if (!("replaces" in JSON.parse(options.body))) return fetch(path, options);
+    const error = {code: "bad_request", message: "body: unknown field 'replaces'; known here: name"};
+    return Response.json({error}, {status: 400});
+}"""
+
+
+class SampleTests(FormTestCase):
+    """A part of the table of forms; ``tests/acceptance`` has all of it."""
+
+    def test_edits(self) -> None:
+        """An edit changes only its field, by mouse and by keyboard."""
+        self.check_edits(["key with a lease", "namespace in use", "user with a fraction", "role with a binary prefix"])
+
+    def test_idle_inputs(self) -> None:
+        """Tab, the wheel, the arrows and a hidden tab change nothing."""
+        self.check_idle_inputs(["key", "namespace"], range(2))
+
+
+class AccountTests(FormTestCase):
+    """The dialogs of accounts."""
+
+    def test_condition(self) -> None:
+        """A change or removal just before the write is not undone."""
+        for name, label, other in (
+            ("user", "all", {"method": "PUT", "body": '{"roles": []}'}),
+            ("role with a binary prefix", "monitor", {"method": "PUT", "body": "{}"}),
+            ("user", "Disabled", {"method": "DELETE", "body": None}),
+        ):
+            form = FORMS[name]
+            before = self.begin(form)
+            both = (
+                f"(fetch, path, sent) => fetch(path, {{...sent, ...{json.dumps(other)}}}).then(() => fetch(path, sent))"
+            )
+            self.browser.run(f"({_AT_PUT})({both})")
+            self.operate(label, by_mouse=True)
+            self.click("Save")
+            self.see("Nothing was saved: another client has")
+            emptied = {**before, "roles" if form.kind == "user" else "grants": []}
+            self.assertEqual(self.stored(form), emptied if other["body"] else {})
+            self.click("Cancel", "Discard")
+            self.wait_for("!document.querySelector('dialog')")
+            self.node.control("DELETE", f"/v1/auth/{form.kind}s/{self.name}")
+
+    def test_older_node(self) -> None:
+        """Only the changed fields of a user are sent, and without the condition if the node does not know it."""
+        form = FORMS["user"]
+        before = self.begin(form)
+        self.browser.run(f"({_AT_PUT})({_OLDER_NODE})")
+        self.operate("Disabled", by_mouse=True)
+        self.assertEqual(self.finish(form, before, {"disabled": True}, by_mouse=True), "")
+        self.assertEqual([body for method, _, body in self.browser.requests if method == "PUT"], ['{"disabled":true}'])
+
+    def test_draft(self) -> None:
+        """An edited dialog stays after any number of Escapes and after new rights; an unchanged one closes."""
+        self.begin(FORMS["namespace"])
+        self.browser.press("5", "Backspace", "Escape")
+        self.wait_for("!document.querySelector('dialog')")
+        self.begin(FORMS["namespace"])
+        self.browser.press("5")
+        for _ in range(3):
+            self.browser.press("Escape")
+            self.see("Discard your changes?")
+            self.browser.press("Escape")
+            self.wait_for("document.querySelectorAll('dialog').length === 1")
+        self.administer("PUT", "/v1/auth/roles/first", {"grants": [{"key": "k", "rights": ["read"]}]})
+        self.administer("PUT", "/v1/auth/users/alice", {"roles": ["admin", "first"]})
+        self.browser.requests.clear()
+        self.wait_until(
+            lambda: self.browser.run("1") and str(self.browser.requests).count("auth/self") > 1, "the rights"
+        )
+        self.assertEqual(self.browser.run("document.activeElement.value"), "5")
+        self.browser.press("Escape")
+        self.click("Discard")
+        self.wait_for("!document.querySelector('dialog')")
+
+    def test_listed_rate(self) -> None:
+        """The list does not round a rate."""
+        self.administer("PUT", "/v1/auth/users/bob", {"requests_per_second": 0.125})
+        self.click("Accounts")
+        self.see("0.125")
+
+    def test_logout(self) -> None:
+        """A logout asks once before it discards a value."""
+        self.begin(FORMS["key"])
+        self.browser.press("x")
+        self.click("Log out")
+        self.see("Discard your changes?")
+        self.click("Keep editing", "Log out", "Discard")
+        self.wait_for("location.hash === '' && document.activeElement?.name === 'user'")
+        self.assertEqual(self.browser.questions, [])
+
+    def test_reader_of_deleted_key(self) -> None:
+        """A user who may only read a deleted key sees its last value, and no way to write."""
+        self.administer("PUT", "/ns/shop/v1/kv/motd", b"welcome")
+        self.administer("DELETE", "/ns/shop/v1/kv/motd")
+        grant = {"namespace": "shop", "key": "motd", "rights": ["read"]}
+        self.administer("PUT", "/v1/auth/roles/first", {"grants": [grant]})
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": ["admin"], "password": PASSWORD})
+        self.administer("PUT", "/v1/auth/users/alice", {"roles": ["first"]})
+        self.see_no("Cluster")
+        self.browser.run("location.hash = 'keys@shop/motd'")
+        self.see("Last value", "welcome")
+        self.assertNotRegex(self.text(), "Edit|Create")
+
+
+class KeyTests(DashboardTestCase):
+    """The page of a key, in an open cluster."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.node = self.make_node()
+        self.node.start()
+        self.wait_ready(self.node)
+        self.node.request("POST", "/v1/txn", {"success": [{"op": "put", "key": k, "value": f"of {k}"} for k in "ab"]})
+        self.open(self.node)
+
+    def go(self, place: str, *texts: str) -> None:
+        """Change the address, and wait for some texts."""
+        self.browser.run(f"location.hash = {place!r}")
+        self.see(*texts)
+
+    def write(self, method: str, key: str, value: bytes | None = None) -> Any:
+        """Return the revision of a write."""
+        return self.node.request(method, f"/v1/kv/{key}", value).json["revision"]
+
+    def edit(self, *keys: str) -> None:
+        """Open the editor, and press keys in it."""
+        self.click("Edit")
+        self.wait_for("document.activeElement.id === 'value'")
+        self.browser.press(*keys)
+
+    def test_hidden_tabs(self) -> None:
+        """Hidden tabs hold no watch, and each shows the changes that it has missed when it returns."""
+
+        def wait_for_one_watch() -> None:
+            self.wait_until(lambda: self.node.request("GET", "/v1/watches").json["count"] == 1, "only one watch")
+
+        self.go("watches", "Waiting for changes")
+        wait_for_one_watch()
+        self.write("PUT", "a", b"seen")
+        self.see("seen")
+        for _ in range(7):
+            self.browser.add_tab(f"{self.node.url}/#keys/a")
+            self.see("seen")
+            wait_for_one_watch()
+        self.edit(*over("saved"))
+        self.click("Save")
+        self.see("The value was saved.")
+        self.browser.show_tab(1)
+        self.see("5 bytes", "saved")
+        self.browser.show_tab(0)
+        self.see("saved")
+        self.assertEqual(self.browser.run("document.querySelectorAll('.changes li').length"), 2)
+
+        self.browser.show_tab(1)
+        self.write("PUT", "b", b"compacted")
+        self.node.request("POST", "/v1/compact", {"revision": self.write("PUT", "b", b"also compacted")})
+        self.write("PUT", "a", b"kept")
+        self.see("kept")
+        self.browser.show_tab(0)
+        self.see("kept")
+
+    def test_draft(self) -> None:
+        """Each way out of an edited form asks first."""
+        self.go("keys/b", "of b")
+        self.go("keys/a", "of a")
+        self.edit(*after("!"))
+        for leave in (
+            lambda: self.browser.run("history.back()"),
+            lambda: self.click("b"),
+            lambda: self.click("Locks"),
+            lambda: self.click("Cancel"),
+        ):
+            leave()
+            self.see("Discard your changes?")
+            self.browser.press("Escape")
+            self.wait_for("!document.querySelector('dialog')")
+            self.assertEqual(self.browser.run("location.hash"), "#keys/a")
+        self.browser.run("location.reload()")
+        self.wait_until(lambda: self.browser.run("1") and self.browser.questions, "the browser's question")
+        self.assertEqual(self.browser.run("document.querySelector('textarea').value"), "of a!")
+        self.click("b", "Discard")
+        self.see("of b")
+        self.assertEqual(self.node.get("a"), "of a")
+
+        self.edit()
+        self.click("after", "a")
+        self.see("Discard your changes?")
+        self.click("Discard", "New key")
+        self.fill("Key", "only a name")
+        self.click("Cancel", "Discard")
+        self.see("No key selected")
+
+    def test_no_question(self) -> None:
+        """A form without a change, and a save, ask nothing."""
+        self.go("keys/a", "of a")
+        self.edit(*after("!"), "Backspace")
+        self.click("b")
+        self.see("of b")
+        self.edit()
+        self.click("Cancel", "New key")
+        self.fill("Key", "c")
+        self.click("Save")
+        self.see("The key was created.", "The value is empty.")
+        self.edit("x")
+        self.click("Save")
+        self.see("1 byte")
+        self.assertFalse(self.browser.run("Boolean(document.querySelector('dialog'))"))
+        self.browser.run("window.isOld = true, location.reload()")
+        self.wait_for("!window.isOld")
+        self.assertEqual(self.browser.questions, [])
+
+    def test_conflict_of_another_name(self) -> None:
+        """Neither a conflict nor the decision to overwrite applies to another name, even one of the same revision."""
+        self.go("keys/", "New key")
+        self.fill("Key", "a")
+        self.fill("Value", "mine")
+        self.click("Save")
+        self.see("Nothing was saved.", "of a")
+        self.fill("Key", "b")
+        self.see_no("Nothing was saved.")
+        self.click("Save")
+        self.see("of b")
+        self.click("Replace this value with mine")
+        self.fill("Key", "a")
+        self.click("Save")
+        self.see("Nothing was saved.", "of a")
+        self.click("Replace this value with mine", "Save")
+        self.see("The value was saved.")
+        self.assertEqual(self.node.get("a"), "mine")
+        self.assertEqual(self.node.get("b"), "of b")
+
+    def test_refused_write(self) -> None:
+        """A write that the node refuses leaves no lease behind."""
+        self.go("keys/", "New key")
+        self.fill("Key", "k" * 100_000)
+        self.click("after", "Save")
+        self.wait_for("Boolean(document.querySelector('form .message'))")
+        self.assertEqual(self.node.request("GET", "/v1/leases").json["leases"], [])
+
+    def test_deleted_key(self) -> None:
+        """A deleted key shows its last value while the history has it, and can be brought back."""
+        self.go("keys/a", "of a")
+        self.click("Delete")
+        self.see("Delete this key?")
+        self.click("Delete")
+        self.see("Deleted at revision 2", "of a")
+        self.click("Edit from this value", "Save")
+        self.see("The value was saved.")
+        self.assertEqual(self.node.get("a"), "of a")
+
+        self.write("PUT", "k%FD", b"first")
+        self.write("DELETE", "k%FD")
+        self.go("keys/k%FD", "Last value", "first")
+        written = self.write("PUT", "k%FD", b"second")
+        deleted = self.write("DELETE", "k%FD")
+        self.see(f"Deleted at revision {deleted}", "second")
+        for revision, text in ((written, "second"), (deleted, "The history has no value of this key.")):
+            self.node.request("POST", "/v1/compact", {"revision": revision})
+            self.go("keys/b", "of b")
+            self.go("keys/k%FD", text)
+        self.go("keys/never", "never", "The history has no value of this key.")
+
+    def test_bounded_search(self) -> None:
+        """If the polls do not reach the end of the history, the page shows no value, which could be an older one."""
+        self.write("DELETE", "a")
+        self.browser.run(
+            """const real = fetch;
+            window.polls = [];
+            window.fetch = async (path, options) => {
+                const response = await real(path, options);
+                if (!path.includes("poll=")) return response;
+                polls.push(path);
+                if (!path.includes("from_revision")) return response;
+                return Response.json({...(await response.json()), revision: 1});
+            }"""
+        )
+        self.go("keys/a", "The history is too long")
+        self.assertNotIn("of a", self.text())
+        self.assertEqual(self.browser.run("polls.map((path) => path.includes('filter=delete'))"), [True] * 20)
