@@ -514,7 +514,7 @@ class KeyCalls:
         return self._sized_pages(usual, **options) if page_size is None else self.pages(page_size=page_size, **options)
 
     def _sized_pages(
-        self, usual: int, *, grows: bool = True, timeout: float | None = None, **options: Any
+        self, /, usual: int, *, grows: bool = True, timeout: float | None = None, **options: Any
     ) -> Iteration[Page]:
         """Iterate over a range in pages of any size, given the options of :meth:`pages`."""
         read, attempt_seconds = partial(self._page, timeout=timeout, **options), partial(self._attempt_seconds, timeout)
