@@ -126,8 +126,12 @@ class RacingDeployTests(CommandTestCase):
             if not has_record:
                 manual |= changes
                 continue
-            self.assertEqual(state, self.runs[state["run"]][0], f"revision {revision} is not one file")
+            file = self.runs[state["run"]][0]
             self.assertEqual({name: state[name] for name in manual}, manual, f"revision {revision} undoes a write")
+            self.assertEqual(state, file | manual, f"revision {revision} is not one file")
+            manual = {name: value for name, value in manual.items() if file[name] != value}
+            for name in manual:  # only a key that the run did not have to change can be written while it runs
+                self.assertRegex(file[name], "^manual-", f"revision {revision} ignores a conflict")
             self.assertNotIn(state["run"], written)
-            manual, written[state["run"]] = {}, revision
+            written[state["run"]] = revision
         return written

@@ -191,6 +191,14 @@ class RaceTests(ApplyTestCase):
             self.assertIn(f"! p/{key}: manual -> ", self.race(text, status=3))
             self.assertEqual(self.content()[key], "manual")
 
+    def test_racing_write_of_unchanged_key(self):
+        """Such a write survives too, and is a conflict for the next apply."""
+        self.apply("a: 1\nb: 1")
+        self.before("transaction", lambda: self.client.set("p/b", "manual"))
+        self.race("a: 2\nb: 1")
+        self.assertEqual(self.content(), {"a": "2", "b": "manual"})
+        self.assertIn("! p/b: manual -> 1", self.apply("a: 2\nb: 1", status=3))
+
     def test_racing_apply(self):
         """The later of two applies deletes the keys of the earlier one, and prints only what it has written."""
         self.before("transaction", lambda: self.apply("other: 1"))
