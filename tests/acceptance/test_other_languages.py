@@ -162,15 +162,20 @@ class LockScriptTests(LanguageTestCase):
 
 
 class EtcdClientTests(LanguageTestCase):
+    def make_leader(self, node: Node, members: list[Node]) -> None:
+        def leads() -> bool:
+            node.control("POST", "/v1/cluster/transfer-leadership", {"to": node.name})
+            return self.leader(members) is node
+
+        self.wait_until(leads, f"the leadership of {node.name}")
+
     def test_npm(self) -> None:
         """npm's etcd3 swaps, lists, and holds leases and locks. Its watch misses nothing if the leader is killed."""
         self.install_with_npm("etcd3@1.1.2")
         members = self.make_cluster(electionTimeout=1, heartbeatInterval=0.1)
-        leader = self.leader(members)
-        others = [node for node in members if node is not leader]
         client = self.make_node("client")
         program = shutil.copy(PROGRAMS / "etcd_client.mjs", self.folder)
-        client.command = ("node", str(program), *(node.url for node in (leader, *others)))
+        client.command = ("node", str(program), *(node.url for node in members))
         client.start()
         self.wait_logged(client, "watching")
         self.assertEqual(
@@ -183,11 +188,14 @@ class EtcdClientTests(LanguageTestCase):
                 ["watching"],
             ],
         )
+        # The client chooses its node at random.
+        (leader,) = (node for node in members if node.control("GET", "/v1/watches").json["count"])
+        self.make_leader(leader, members)
         leader.set("watched", "0")
         self.wait_logged(client, '["put","0"]')
         client.signal(signal.SIGSTOP)  # so that it has to catch up
         leader.kill()
-        leader = self.leader(others)
+        leader = self.leader([node for node in members if node is not leader])
         for number in range(1, 20):
             self.assertEqual(leader.set("watched", str(number)).status, 200)
             if number == 10:
