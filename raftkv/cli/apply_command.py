@@ -108,7 +108,7 @@ class _Plan:
         self._record_key = f"{prefix.removesuffix('/')}.applied"
         page = client.page(start=self._record_key, end=f"{self._record_key}\0")  # unlike get, it has a revision
         self.revision = page.revision
-        self._record_revision = page.records[0].mod_revision if page.records else 0
+        self.record_revision = page.records[0].mod_revision if page.records else 0
         applied = _digests_in(page.records[0]) if page.records else {}
         self._digests = {name: _digest(value) for name, value in values.items()}
         stored: dict[str, Record] = {}
@@ -136,7 +136,7 @@ class _Plan:
         if not self.changes and not self.adopted:
             return True
         revisions = {each.key: each.old.mod_revision if each.old else 0 for each in self.changes}
-        revisions[self._record_key] = self._record_revision
+        revisions[self._record_key] = self.record_revision
         writes = [Delete(each.key) if each.new is None else Put(each.key, each.new) for each in self.changes]
         writes.append(Put(self._record_key, orjson.dumps({"sha256": self._digests}, option=orjson.OPT_SORT_KEYS)))
         compare = [Compare(key, "mod_revision", "=", revision) for key, revision in revisions.items()]
@@ -202,7 +202,7 @@ def apply(calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, forc
                 except Compacted:
                     continue
                 if not force and (conflicts := [each for each in plan.changes if each.is_conflict]):
-                    raise _conflict_failure(conflicts, calls)
+                    raise _conflict_failure(conflicts, calls, is_first=not plan.record_revision)
                 if dry_run or plan.write(client, lock):
                     break
             else:
@@ -226,8 +226,9 @@ def _words(calls: ClusterCalls, *words: str) -> str:
     return one_line(shlex.join([*words, *namespace]))
 
 
-def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls) -> Failure:
-    problem = f"{counted(len(conflicts), 'key')} (!) changed in another way since the last apply"
+def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls, *, is_first: bool) -> Failure:
+    when = "before this first apply" if is_first else "since the last apply"
+    problem = f"{counted(len(conflicts), 'key')} (!) changed in another way {when}"
     advice = "edit the file, or use --force"
     if left := [each.key for each in conflicts if each.new is None]:  # --force would also reset the other keys
         advice = f"for a key that has left the file, put it back, or run: {_words(calls, 'raftkv', 'delete', left[0])}"

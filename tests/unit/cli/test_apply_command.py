@@ -140,7 +140,9 @@ class ConflictTests(ApplyTestCase):
     def test_first_apply(self):
         """It keeps existing keys, adopts equal values, and refuses others."""
         self.client.put_many({"p/equal": "1", "p/differs": "1", "p/other": "1"})
-        self.assertIn("! p/differs: 1 -> 2\n", self.apply("equal: 1\ndiffers: 2", status=3))
+        output = self.apply("equal: 1\ndiffers: 2", status=3)
+        self.assertIn("! p/differs: 1 -> 2\n", output)
+        self.assertIn("before this first apply", output)
         self.apply("equal: 1")
         self.apply("{}")
         self.assertEqual(self.content(), {"differs": "1", "other": "1"})
