@@ -178,7 +178,8 @@ class DashboardTests(DashboardTestCase):
         self.assertEqual(node.get("motd"), "other")
         self.click("Replace this value with mine")
         self.click("Save")
-        self.see("The value was saved.", "Revision 3")
+        self.see("The value was saved.")  # only for a few seconds
+        self.see("Revision 3")
         self.assertEqual(node.get("motd"), "one\r\ntwo\r\nthree")
 
         self.click("Delete")

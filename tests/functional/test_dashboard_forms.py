@@ -218,7 +218,7 @@ class KeyTests(DashboardTestCase):
         self.click("Cancel", "New key")
         self.fill("Key", "c")
         self.click("Save")
-        self.see("The key was created.", "The value is empty.")
+        self.see("The value is empty.")
         self.edit("x")
         self.click("Save")
         self.see("1 byte")
