@@ -38,7 +38,7 @@ _PACKINGS: Final = (
 _LINE: Final = rb"(?:[^\0]*\n)?"  # up to the beginning of any line of a text
 #: An application's map may have any names, such as ``users`` or ``flags``. Only this shows that it is a dump.
 _RECORD: Final = (
-    rb'(?s)[\s\[]*\{\s*"(kvs"\s*:\s*\[|header"\s*:\s*\{(\s*"cluster_id"|[^{}]*\}\s*,\s*"kvs")'
+    rb'(?s)[\s\[]*\{\s*"(incomplete_export"|kvs"\s*:\s*\[|header"\s*:\s*\{(\s*"cluster_id"|[^{}]*\}\s*,\s*"kvs")'
     rb'|key(_base64)?"\s*:\s*"([^"\\]|\\.)*"\s*,\s*"(value|flags|create_revision|key)(_base64)?")'
 )
 #: The first match counts.
@@ -50,7 +50,7 @@ _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
     *(("other", start, f"a {name} file; unpack it with '{command}' first") for start, name, command in _PACKINGS),
     (
         "dump",
-        rb'[\s\[]*\{\s*"(key|key_base64|header|kvs|count|flags)"',
+        rb'[\s\[]*\{\s*"(key|key_base64|header|kvs|count|flags|incomplete_export)"',
         "a list of keys in JSON; use 'raftkv import FILE'",
     ),
     ("configuration", _LINE + rb"raft:", "the configuration of a node; use 'raftkv run FILE', or the option --config"),

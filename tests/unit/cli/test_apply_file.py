@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli import apply_file
 from raftkv.cli.apply_file import MAX_ALIAS_BYTES, MAX_DEPTH, values_in
 from raftkv.cli.failures import Failure
+from raftkv.cli.import_dumps import INCOMPLETE_MARK
 from raftkv.config import SETTINGS
 
 
@@ -146,12 +147,13 @@ class MistakeTests(FileTestCase):
         self.assert_refused("a: " + "{k: " * 100 + "}" * 100, 1, "levels")
 
     def test_dumps(self):
-        """An export is refused, also one of a single key, which is a valid map."""
+        """An export is refused, also a failed one or one of a single key, which are valid maps."""
         for text in (
             '{"key":"a","value":"1","create_revision":1}\n',
             '{"key":"\\\\xfd","key_base64":"/Q==","value":"1"}\n',
             '{\n  "key": "a",\n  "value_base64": "/Q=="\n}\n' * 2,
             '{"header":{"cluster_id":1},"kvs":[]}',
+            INCOMPLETE_MARK.decode(),
             '[{"key": "a", "flags": 0, "value": "MQ=="}]',
         ):
             for encoding in ("utf-8", "utf-8-sig", "utf-16"):
