@@ -37,11 +37,13 @@ _DOCUMENT_START: Final = re.compile(rb'\s*(\[|\{[ \t]*\r?\n|\{\s*("(count|more)"
 _INDENTED_RECORD: Final = re.compile(rb'\s*\{[ \t]*\r?\n\s*"(key|value|create_revision)(_base64)?"\s*:')
 _PAGE: Final = "a page of the HTTP API; use raftkv export"
 _USE_APPLY: Final = "use 'raftkv apply FILE PREFIX'"
-_OTHER_FORMATS: Final = (  # recognised by the first line after any comments, if the input is malformed
+# Up to the first name, since a .env file can also begin with comments.
+_YAML_MAP: Final = re.compile(rb"""(\s*(#.*|---\s*?)\n)*+\s*["']?[\w./\x80-\xff-]+["']?:(\s|$)""")
+_OTHER_FORMATS: Final = (  # recognised by the first line, if the input is malformed
     (rb'\s*\{.*"flags"\s*:', "records of consul kv export, whose values are base64; import its output unchanged"),
     (rb'\s*\{.*"kvs"\s*:', _PAGE),
     (rb'\s*\{(?!.*"key(_base64)?"\s*:).*\}\s*$', f"a plain JSON map; {_USE_APPLY}"),
-    (rb"""---|["']?[\w./-]+["']?:(\s|$)""", f"a YAML map; {_USE_APPLY}"),
+    (_YAML_MAP.pattern, f"a YAML map; {_USE_APPLY}"),
     (rb'\s*\{(?!.*"value(_base64)?"\s*:).*\}\s*$', "a list of keys without values"),
     (rb"\s*(#|(export +)?[\w.]+ *=)", f"a .env file; {_EXPECTED}"),
 )
@@ -94,7 +96,8 @@ class Dump:
                 raise
             self.warnings += document.verify(allow_empty=allow_empty)
         else:
-            first_line = re.sub(rb"\A(\s*#.*\n)+", b"", beginning).lstrip().partition(b"\n")[0]
+            yaml_map = _YAML_MAP.match(beginning)
+            first_line = yaml_map[0] if yaml_map else beginning.lstrip().partition(b"\n")[0]
             self._check_lines(self.lines(progress), may_be_encoded=True, first_line=first_line)
 
     def lines(self, progress: Progress) -> Iterator[bytes]:
