@@ -240,6 +240,8 @@ def _limit_failure(error: BadRequest | TooLarge, keys: list[str]) -> Failure:
     """Explain the refusal of a transaction, given the key of each operation."""
     if found := re.match(r"(?:compare|success)\[(\d+)\]\.", str(error)):
         return Failure(f"{one_line(keys[int(found[1])])}: {str(error)[found.end() :]}", error.code)
+    if not re.search(r"^body|limits\.maxTransaction", str(error)):  # such as a wrong --lock
+        return failure_of(error)
     problem = f"{counted(len(keys) - 1, 'change')} and their record are too much for one transaction ({error})"
     setting = [*re.findall(r"limits\.\w+", str(error)), "limits.maxTransactionOperations"][0]
     advice = f"raise {setting}, or grow the same file in steps; a second file would delete the keys of the first"

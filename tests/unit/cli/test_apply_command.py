@@ -318,6 +318,11 @@ class LimitTests(ApplyTestCase):
         output = self.apply(f"a: 1\nb: {'x' * 1_600_000}", status=1)
         self.assertRegex(output.splitlines()[-1], r"^Error: p/b: .*limits.maxValueBytes allows \d+$")
 
+    def test_other_refusal(self):
+        """A refusal for another reason gets no advice about limits."""
+        output = self.apply("a: 1", "--lock=deploy=0", status=1)
+        self.assertRegex(output.splitlines()[-1], "^Error: token: found 0, expected an integer from 1$")
+
     def test_large_file(self):
         """A file of 5,000 stored keys can have three changes, within the default limits."""
         self.client.put_many({f"p/key{number:04}": "1" for number in range(5000)})
