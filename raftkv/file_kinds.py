@@ -67,11 +67,16 @@ def read_input(file: IO[bytes], name: object, *, expected: FileKind | None = Non
     """
     data, read = bytearray(), file.readline if one_line else file.read
     # In pieces, since a single call would reserve the whole limit.
-    while not (one_line and data.endswith(b"\n")) and (piece := read(BEGINNING_BYTES)):
+    while not (one_line and data.endswith(b"\n")) and (piece := read(BEGINNING_BYTES)) != b"":
+        if piece is None:  # a parent process has made the pipe non-blocking
+            import select
+
+            select.select([file], [], [])
+            continue
         data += piece
         if len(data) > MAX_TEXT_BYTES:
             raise OSError(errno.EFBIG, other_kind(data, expected) or f"it {TOO_LARGE}", str(name))
-        if len(piece) < BEGINNING_BYTES:  # at a terminal, another call would wait for a second Ctrl-D
+        if len(piece) < BEGINNING_BYTES and file.isatty():  # another call would wait for a second Ctrl-D
             break
     return bytes(data)
 

@@ -1,14 +1,17 @@
-"""Arguments that scripts pass on: folders that ``ls`` has printed, and variables that are empty."""
+"""What scripts pass on: folders that ``ls`` has printed, variables that are empty, and pipes."""
 
 from __future__ import annotations
 
 import json
+import os
+import threading
 
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
+from raftkv.file_kinds import read_input
 from raftkv.testing import MemoryStore
 
 
@@ -67,3 +70,17 @@ class EmptyVariableTests(StoreTestCase):
     def test_empty_variable(self):
         """An empty ``RAFTKV_LOCK`` means no lock, without a warning."""
         self.assertEqual(self.raftkv("set", "k", "v", RAFTKV_LOCK="").stderr, "")
+
+
+class InputTests(SynchronousTestCase):
+    def test_non_blocking_pipe(self):
+        """A pause of the writer is not the end of the input, also if the parent has made the pipe non-blocking."""
+        reading, writing = os.pipe()
+        os.set_blocking(reading, False)
+        os.write(writing, b"a: 1\n")
+        writer = threading.Timer(0.05, lambda: (os.write(writing, b"b: 2\n"), os.close(writing)))
+        with open(reading, "rb") as file:
+            writer.start()
+            data = read_input(file, "-")
+            writer.join()
+        self.assertEqual(data, b"a: 1\nb: 2\n")
