@@ -21,7 +21,7 @@ import orjson
 
 from raftkv.cli.apply_file import values_in
 from raftkv.cli.argument_parsing import check_text
-from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
+from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option, typed_cluster_options
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
 from raftkv.cli.printing import counted, fields_of_key, one_line
@@ -229,9 +229,11 @@ def _words(calls: ClusterCalls, *words: str) -> str:
 def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls, *, is_first: bool) -> Failure:
     when = "before this first apply" if is_first else "since the last apply"
     problem = f"{counted(len(conflicts), 'key')} (!) changed in another way {when}"
-    advice = "edit the file, or use --force"
+    has_lease = any(each.old and each.old.lease for each in conflicts)
+    advice = "only --force removes a key's lease" if has_lease else "edit the file, or use --force"
     if left := [each.key for each in conflicts if each.new is None]:  # --force would also reset the other keys
-        advice = f"for a key that has left the file, put it back, or run: {_words(calls, 'raftkv', 'delete', left[0])}"
+        command = _words(calls, "raftkv", "delete", left[0], *typed_cluster_options())
+        advice = f"for a key that has left the file, run: {command}"
         advice = advice if len(left) == len(conflicts) else f"edit the file; {advice}"
     return Failure(f"{problem}, so nothing was written", "conflict", exit_code=CONDITION_STATUS, advice=advice)
 

@@ -330,14 +330,28 @@ def take_calls(options: dict[str, Any], *, is_patient: bool = False) -> ClusterC
     )
 
 
-def _chosen_source(name: str | None, *, has_addresses: bool) -> str | None:
-    """Return the source to use. An option overrides a variable; of the two variables, that of the addresses counts."""
+def _typed_options() -> dict[str, Any]:
+    """Return the values of ``--discover`` and ``-a``, if they are on the command line."""
     typed = {}
     context = click.get_current_context(silent=True)
     for each in (context.find_root(), context) if context is not None else ():
         for option in ("discover", "addresses"):
             if each.get_parameter_source(option) is click.core.ParameterSource.COMMANDLINE:
                 typed[option] = each.params[option]
+    return typed
+
+
+def typed_cluster_options() -> list[str]:
+    """Return the options with which the user has chosen the cluster, for a command that an error advises."""
+    typed = _typed_options()
+    if "discover" in typed:
+        return ["--discover", typed["discover"]]
+    return [word for address in typed.get("addresses", ()) for word in ("--address", address)]
+
+
+def _chosen_source(name: str | None, *, has_addresses: bool) -> str | None:
+    """Return the source to use. An option overrides a variable; of the two variables, that of the addresses counts."""
+    typed = _typed_options()
     if len(typed) > 1:
         raise click.UsageError("Expected either -a or --discover, not both.")
     if typed.get("discover") == "":

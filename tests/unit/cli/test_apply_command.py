@@ -159,12 +159,21 @@ class ConflictTests(ApplyTestCase):
         self.apply("c: 2")
         self.assertEqual(self.content(), {"c": "2"})
 
+    def test_advice_names_the_cluster(self):
+        """The advised delete goes to the cluster of the typed options, and not to that of the environment."""
+        self.apply("a: 1")
+        self.client.set("p/a", "2")
+        output = self.apply("{}", "-a", "one:1", "-a", "two:2", status=3)
+        self.assertIn("raftkv delete p/a --address one:1 --address two:2\n", output)
+
     def test_lease(self):
         """A key with a lease is a conflict even with the file's value, and --force makes it permanent."""
         self.apply("a: 1")
         self.client.set("p/a", "1", ttl=60)
         for text in ("a: 1", "a: 2", "{}"):
-            self.assertIn("! p/a (has a lease): 1 -> ", self.apply(text, status=3))
+            output = self.apply(text, status=3)
+            self.assertIn("! p/a (has a lease): 1 -> ", output)
+            self.assertNotIn("edit the file", output)
         self.apply("a: 1", "--force")
         self.store.advance(100)
         self.assertEqual(self.content(), {"a": "1"})
