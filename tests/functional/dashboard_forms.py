@@ -136,7 +136,7 @@ FORMS = {
     ),
     "namespace with extreme limits": Form(
         "namespace",
-        {"max_bytes": 2**63 - 1, "max_keys": 2**53 + 1, "requests_per_second": 0.001},
+        {"max_bytes": 2**63 - 1, "max_keys": 2**53 + 1, "requests_per_second": 1 / 300},
         [
             Edit("Maximum number of keys", _FIRST_DIGIT_TO_8, {"max_keys": 2**53 + 1 - 10**15}),
             Edit("Maximum number of leases", str(2**62 + 1), {"max_leases": 2**62 + 1}),
@@ -159,7 +159,7 @@ FORMS = {
     ),
     "user with a fraction": Form(
         "user",
-        {"requests_per_second": 0.5, "etcd_namespace": "shop"},
+        {"requests_per_second": 1 / 3, "etcd_namespace": "shop"},
         [
             _DISABLE,
             Edit("Password", PASSWORD, {"has_password": True}),

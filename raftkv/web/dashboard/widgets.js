@@ -27,8 +27,8 @@ export const Text = ({ value, marked: [start, end] = [] }) => html`
 `;
 
 // The attributes of a text field for a positive number. With `type="number"`, the wheel and the arrows would change the
-// number, and letters would be dropped: "30d" would be 30.
-export const DECIMAL = { inputmode: "decimal", pattern: "(?=.*[1-9])[0-9]{0,15}[.]?[0-9]{1,15}", title: "A number above 0 without a unit, such as 90 or 2.5" };
+// number, and letters would be dropped: "30d" would be 30. A stored rate, such as 1/300, has up to 19 decimal places.
+export const DECIMAL = { inputmode: "decimal", pattern: "(?=.*[1-9])[0-9]{0,15}[.]?[0-9]{1,20}", title: "A number above 0 without a unit, such as 90 or 2.5" };
 export const WHOLE = { inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A whole number above 0 without a unit, such as 50000" };
 
 export const Message = ({ kind = "error", children }) =>
