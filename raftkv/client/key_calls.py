@@ -409,7 +409,7 @@ class KeyCalls:
         :param progress: as for :meth:`put_many`; the other parameters are those of :meth:`range`.
         """
         read_page = partial(self._page, prefix=prefix, start=start, end=end, revision=revision, timeout=timeout)
-        return lines_of_pages(read_page, self._runtime, partial(self._attempt_seconds, timeout), progress)
+        return lines_of_pages(read_page, self._runtime, partial(self._retry_seconds, timeout), progress)
 
     def import_lines(
         self,
@@ -517,11 +517,11 @@ class KeyCalls:
         self, /, usual: int, *, grows: bool = True, timeout: float | None = None, **options: Any
     ) -> Iteration[Page]:
         """Iterate over a range in pages of any size, given the options of :meth:`pages`."""
-        read, attempt_seconds = partial(self._page, timeout=timeout, **options), partial(self._attempt_seconds, timeout)
-        return SizedPages(read, lambda: self._runtime().now(), attempt_seconds, usual=usual, grows=grows)
+        read, retry_seconds = partial(self._page, timeout=timeout, **options), partial(self._retry_seconds, timeout)
+        return SizedPages(read, lambda: self._runtime().now(), retry_seconds, usual=usual, grows=grows)
 
-    def _attempt_seconds(self, timeout: float | None) -> float:
-        return self._retrying()[0].attempt_seconds(timeout)
+    def _retry_seconds(self, timeout: float | None) -> float:
+        return self._retrying()[0].retry_seconds(timeout)
 
     def pages(
         self,

@@ -323,11 +323,18 @@ class RetryPolicy:
                 "forget a client's writes after an hour)"
             )
 
-    def attempt_seconds(self, timeout_seconds: float | None, least_seconds: float = 0.0) -> float:
-        """Return the limit of an attempt, given the call's own limit, if any, and the least that it may shrink to."""
-        if timeout_seconds is None:
-            return self.attempt_timeout_seconds
+    def attempt_seconds(self, timeout_seconds: float, least_seconds: float = 0.0) -> float:
+        """Return the limit of an attempt, given the call's own limit, and the least that it may shrink to."""
         return min(self.attempt_timeout_seconds, max(timeout_seconds / _ATTEMPTS, least_seconds))
+
+    def retry_seconds(self, timeout_seconds: float | None) -> float:
+        """Return the time for a second attempt after the first has timed out; 0 or less if the call ends with that.
+
+        :param timeout_seconds: the call's own limit, if any.
+        """
+        if timeout_seconds is None:
+            return min(self.attempt_timeout_seconds, self.timeout_seconds - self.attempt_timeout_seconds)
+        return self.attempt_seconds(timeout_seconds)
 
     def extended(self, attempt_seconds: float, handshake_factor: float) -> float:
         """Return the limit of an attempt with a longer handshake, so that its request has as much time as usual."""

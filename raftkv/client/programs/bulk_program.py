@@ -249,7 +249,7 @@ def _line_of(record: Record) -> str:
 def lines_of_pages(
     read_page: ReadPage,
     runtime: Callable[[], Runtime],
-    attempt_seconds: Callable[[], float],
+    retry_seconds: Callable[[], float],
     progress: OnProgress | None,
 ) -> ItemIteration[str]:
     """Return the records of a range as JSON lines."""
@@ -268,5 +268,5 @@ def lines_of_pages(
         done += len(page.records)
         return page
 
-    pages = SizedPages(read, lambda: runtime().now(), attempt_seconds, usual=_USUAL_PAGE, first=_SHORT_PAGE)
+    pages = SizedPages(read, lambda: runtime().now(), retry_seconds, usual=_USUAL_PAGE, first=_SHORT_PAGE)
     return ItemIteration(pages, lambda page: map(_line_of, page.records))

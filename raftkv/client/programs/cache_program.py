@@ -442,8 +442,8 @@ class CacheProgram:
                 read = replace(read, headers={**read.headers, "Authorization": authorization}, is_login=True)
             return engine.call(read, timeout_seconds=timeout, stop=stop)
 
-        attempt_seconds = partial(engine.core.policy.attempt_seconds, self._timeout)
-        pages = SizedPages(read_page, engine.runtime.now, attempt_seconds, usual=_PAGE_RECORDS)
+        retry_seconds = partial(engine.core.policy.retry_seconds, self._timeout)
+        pages = SizedPages(read_page, engine.runtime.now, retry_seconds, usual=_PAGE_RECORDS)
         records: dict[str, Record] = {}
         with suppress(StopAsyncIteration):
             while True:

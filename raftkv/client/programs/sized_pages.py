@@ -18,7 +18,7 @@ ReadPage: TypeAlias = Callable[[int, str | None], Awaitable[Page]]  #: given the
 
 _LARGEST_PAGE: Final = 4000  #: records, whose decoding holds an event loop for about 10 ms
 _PAGE_BYTES: Final = 2 * 1024 * 1024  # of keys and values
-_QUICK_SHARE: Final = 0.1  # of an attempt's time limit
+_QUICK_SHARE: Final = 0.1  # of the time for a second attempt
 _SLOW_READER_SECONDS: Final = 0.1  # since the last page; a reader that never waits holds its event loop as long
 
 
@@ -35,7 +35,7 @@ class SizedPages(Iteration[Page]):
     A slow reader causes a request for each part, so that the nodes keep the revision, which they do for a
     minute after each request.
 
-    :param attempt_seconds: returns the time limit of one attempt of ``read``.
+    :param retry_seconds: returns the time that ``read`` has to ask for one record after a late page.
     :param usual: the largest limit for a slow reader, or on a slow link.
     :param first: the limit of the first page; ``None``: ``usual``.
     :param grows: whether pages may exceed ``usual`` otherwise. Those with folders cannot be split, so they must not.
@@ -45,7 +45,7 @@ class SizedPages(Iteration[Page]):
         self,
         read: ReadPage,
         now: Callable[[], float],
-        attempt_seconds: Callable[[], float],
+        retry_seconds: Callable[[], float],
         *,
         usual: int,
         first: int | None = None,
@@ -54,7 +54,7 @@ class SizedPages(Iteration[Page]):
         super().__init__()
         self._read = read
         self._now = now
-        self._attempt_seconds = attempt_seconds
+        self._retry_seconds = retry_seconds
         self._usual = usual
         self._largest = _LARGEST_PAGE if grows else usual
         self._limit = first or usual
@@ -80,7 +80,7 @@ class SizedPages(Iteration[Page]):
         asked_at, usual = self._now(), self._usual
         page = await self._read(limit, self._next)
         self._arrived_at, self._next, self._is_over = self._now(), page.next, page.next is None
-        is_quick = self._arrived_at - asked_at <= _QUICK_SHARE * self._attempt_seconds()
+        is_quick = self._arrived_at - asked_at < _QUICK_SHARE * self._retry_seconds()
         self._limit = next_limit(page, self._largest if is_quick else max(usual, len(page.records)))
         for start in range(0, len(page.records) or 1, usual):
             self._parts.append(replace(page, records=page.records[start : start + usual]))

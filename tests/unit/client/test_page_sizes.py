@@ -132,6 +132,20 @@ class LinkTests(ClientTestCase):
             self.read(self.client.range(timeout=timeout))
             self.assertEqual(self.limits[before:], limits)
 
+    def test_no_second_attempt(self) -> None:
+        """If the client's limit ends with the first attempt, a late page could not shrink, so no page grows."""
+        self.sizes, self.bytes_per_second = [0] * 500 + [1000] * 1000, 200_000
+        self.read(self.make(timeout=3).range())
+        self.assertEqual(self.limits, [500] * 3)
+
+    def test_short_second_attempt(self) -> None:
+        """If less time is left for a second attempt than the first has, a tenth of that counts."""
+        self.sizes = [0] * 1500
+        for self.delay_seconds, limits in ((0.09, [500, 1000]), (0.11, [500] * 3)):
+            before = len(self.asked)
+            self.read(self.make(timeout=5).range())
+            self.assertEqual(self.limits[before:], limits)
+
     def test_long_delay(self) -> None:
         """Short pages return to the usual size on any link, since its delay would otherwise count for each few keys."""
         self.sizes, self.delay_seconds = [0] * 6000, 0.5
