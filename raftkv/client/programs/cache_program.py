@@ -430,20 +430,21 @@ class CacheProgram:
     ) -> tuple[dict[str, Record], int]:
         """Read the whole range at one revision; return its records and that revision."""
         engine, edges = self._engine, {"prefix": encode_key(self.prefix)}
+        has_time = deadline == math.inf  # to begin again with one record after a late page, or after a silent node
 
         def read_page(limit: int, token: str | None) -> Awaitable[Page]:
             timeout = self._timeout
-            if deadline != math.inf:
+            if not has_time:
                 timeout = min(deadline - engine.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
                 if timeout <= 0:
                     raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
-            read = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=True)
+            read = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=has_time)
             if authorization:
                 read = replace(read, headers={**read.headers, "Authorization": authorization}, is_login=True)
             return engine.call(read, timeout_seconds=timeout, stop=stop)
 
         retry_seconds = partial(engine.core.policy.retry_seconds, self._timeout)
-        pages = SizedPages(read_page, engine.runtime.now, retry_seconds, usual=_PAGE_RECORDS)
+        pages = SizedPages(read_page, engine.runtime.now, retry_seconds, usual=_PAGE_RECORDS, grows=has_time)
         records: dict[str, Record] = {}
         with suppress(StopAsyncIteration):
             while True:

@@ -164,6 +164,29 @@ class LinkTests(ClientTestCase):
         self.clock.advance(4)
         self.assertEqual([url.partition("?")[2] for url in self.treq.urls], ["limit=700"] * 2)
 
+    def stale_limits(self) -> list[str]:
+        return [dict(parse_qsl(url.partition("?")[2]))["limit"] for url in self.treq.urls if "stale" in url]
+
+    def test_stale_copy_after_silent_node(self) -> None:
+        """A cache asks the next node for a whole page, since ``start_within`` leaves no time for many short ones."""
+        self.sizes = [0] * 600
+        cache = self.client.cache("", start_within=2)
+        starting = cache.start()
+        self.clock.pump([1, 0.34])
+        self.assertEqual(self.stale_limits(), ["1000"] * 2)
+        self.serve(self.treq.last)
+        self.successResultOf(starting)
+        self.assertEqual(len(cache), 600)
+
+    def test_stale_copy_does_not_grow(self) -> None:
+        """Nor does it leave time to recover from a page that is too long."""
+        self.sizes = [0] * 3000
+        starting = self.client.cache("", start_within=2).start()
+        self.clock.advance(1)
+        while not starting.called:
+            self.serve(self.treq.last)
+        self.assertEqual(self.stale_limits(), ["1000"] * 3)
+
     def test_outage(self) -> None:
         """A shorter page does not extend the caller's limit."""
         call = self.client.range().__anext__()
