@@ -278,6 +278,20 @@ class KeyTests(DashboardTestCase):
             self.go("keys/k%FD", text)
         self.go("keys/never", "never", "The history has no value of this key.")
 
+    def test_rate_limit(self) -> None:
+        """A read that exceeds a rate limit is repeated, since the search for a last value can use up a low one."""
+        self.write("DELETE", "a")
+        self.browser.run(
+            """const real = fetch;
+            const error = {code: "overloaded", message: "over its limit", outcome: "not_applied"};
+            window.isLimited = true;
+            window.fetch = async (path, options) =>
+                isLimited && path.includes("poll=") ? Response.json({error}, {status: 429}) : real(path, options);"""
+        )
+        self.go("keys/a", "over its limit")
+        self.browser.run("isLimited = false")
+        self.see("Last value", "of a")
+
     def test_bounded_search(self) -> None:
         """If the polls do not reach the end of the history, the page shows no value, which could be an older one."""
         self.write("DELETE", "a")

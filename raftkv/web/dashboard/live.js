@@ -29,7 +29,7 @@ export function useRepeated(read, seconds, inputs) {
       if (!isWanted) return;
       clearTimeout(timer); // of a read that overlapped this one
       setState((before) => ({ ...before, ...found }));
-      const pause = seconds || (found.error?.isTemporary && RETRY_SECONDS);
+      const pause = seconds || ((found.error?.isTemporary || found.error?.status === 429) && RETRY_SECONDS);
       const isRefused = [401, 403].includes(found.error?.status); // the node would log each repeat
       if (pause && !document.hidden && !isRefused) timer = setTimeout(run, pause * 1000);
     };
