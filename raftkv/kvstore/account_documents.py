@@ -83,7 +83,8 @@ def has_values(row: AccessRole | User, replaces: Any) -> bool:
             return _list(roles, "roles") == list(row.roles)
         present = role_document(row)
         expected = present | _fields(replaces, ("grants", "cluster"), (), "")
-        return role_command(row.name, expected) == role_command(row.name, present)
+        # The second comparison is slower, and accepts other spellings of a grant, such as a bound only in Base64.
+        return expected == present or role_command(row.name, expected) == role_command(row.name, present)
     except BadRequest as error:
         raise BadRequest(f"replaces: {error}") from None
 
