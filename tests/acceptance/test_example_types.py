@@ -18,6 +18,8 @@ _SKETCHES = ("architecture.md",)  # pages whose code is not meant to run
 _FRAMEWORKS = ("celery-types", "django-stubs", "fastapi")
 #: The reader's own module, which the hooks for gunicorn import.
 _JOBS = "from raftkv.client.sync import KVClient\nmailer = KVClient.from_env().election('mailer').run(print)\n"
+#: Likewise for the test of a file of settings.
+_SHOP = "from dataclasses import dataclass\n@dataclass\nclass Settings:\n    page_size: int = 20\n"
 #: Each flavour's settings have the type of their class.
 _INFERRED = """
 from dataclasses import dataclass
@@ -59,6 +61,7 @@ class ExampleTypeTests(SynchronousTestCase):
             if page.name not in _SKETCHES and (code := code_of(page.read_text())).strip():
                 (examples / f"page_{page.stem.replace('-', '_')}.py").write_text(code)
         (examples / "jobs.py").write_text(_JOBS)
+        (examples / "shop.py").write_text(_SHOP)
         (examples / "inferred.py").write_text(_INFERRED)
         self.assertIn("client.transaction(", (examples / "page_python_client.py").read_text())
         packages = str(folder / "packages")
