@@ -88,6 +88,7 @@ long: $(VENV)/.installed ## Run the tests that "make test" leaves out, except th
 components: ## Install programs that some tests need (as root)
 	@install="$(APT_INSTALL) $$(cat tests/components.txt)"; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
+	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
 	@# Debian has no Consul.
 	@command -v consul >/dev/null || test -x .components/consul/bin/consul || \
 		micromamba create -qy -p "$(CURDIR)/.components/consul" --override-channels -c conda-forge consul
@@ -100,7 +101,6 @@ components: ## Install programs that some tests need (as root)
 
 # One process more than cores, since most modules wait for much of their time.
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites that are due: upgrades, other programs, browsers (FLAGS="test_way_back", FLAGS=--all)
-	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
 	@$(APT_INSTALL) debootstrap e2fsprogs iproute2 nftables postgresql qemu-system-common wine wine64 xfsprogs >/dev/null
 	@test -d .components/debian-12 || tests/bootstrap_debian.sh .components/debian-12
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
