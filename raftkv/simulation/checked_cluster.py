@@ -101,6 +101,10 @@ class CheckedCluster(SimulatedCluster):
         supported_level = life.process.identity.feature_level
         if supported_level == HIGHEST_LEVEL:
             return
+        if (raft := self.nodes[name].raft) is not None and name not in self.committed_configuration().members:
+            configuration, index = raft.committed_configuration()
+            if index < entry.index and name not in configuration.members:
+                return  # the entry follows its removal, so the cluster loses nothing if it stops
         _, commands = unpack_batch(entry.payload)
         if max(map(level_of, commands), default=0) > supported_level:
             raise Violation("feature level", f"{name} supports level {supported_level}, but applies {entry}")
