@@ -111,7 +111,7 @@ def parameter_schemas(limits: Limits) -> dict[str, tuple[str, Schema]]:
             {**_SECONDS, "maximum": MAX_STALE_SECONDS},
         ),
         "lease": ("id of the lease that the key is attached to; 0 for none", _integer()),
-        "ttl": ("seconds until the key is deleted, without an exponent; not together with lease", _ttl(limits)),
+        "ttl": ("seconds after which the key is deleted; cannot be combined with lease", _ttl(limits)),
         "token": ("fencing token of the holder", _integer(1)),
         "force": ("allow the loss of the quorum, or of the keys of a namespace", _FLAG),
         "user": ("only those of this user", _TEXT),

@@ -29,7 +29,7 @@ _PERCENT: Final = ord("%")  # found five times as fast as b"%"
 _BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _CLIENT_ID: Final = re.compile(rb"[!-+\--~]{1,%d}" % MAX_CLIENT_ID_BYTES)  # visible ASCII without the comma
 _LOCK: Final = re.compile(rb"([^,\s]+)=([0-9]{1,19})")
-_DECIMAL: Final = re.compile(rb"[0-9]{1,12}(\.[0-9]{1,9})?")
+_DECIMAL: Final = re.compile(rb"[0-9]{1,12}(\.[0-9]{1,9})?([eE][+-]?[0-9]{1,2})?")
 _NUMBER: Final = re.compile(rb"[0-9]{1,19}")
 _CONSISTENCY_NAMES: Final = {name.encode(): name for name in CONSISTENCIES}
 _ONLY_CONSISTENCY: Final = {b"consistency=" + raw: {"consistency": raw} for raw in _CONSISTENCY_NAMES}  # most queries

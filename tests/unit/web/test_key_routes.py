@@ -202,7 +202,7 @@ class ConsistencyTests(ApiTestCase):
             self.ask_json("GET", target)
         for server in self.servers:
             self.assertEqual(server.key_value.bounds, [2.0, 0.25])
-        for wrong in ("-1", "nan", "inf", "1e3", "", "x", "31536001", "1.", ".5", "%D9%A1"):
+        for wrong in ("-1", "nan", "inf", "1e8", "", "x", "31536001", "1.", ".5", "%D9%A1"):
             refused = self.ask("GET", f"/v1/kv/a?consistency=stale&max_stale={wrong}")
             self.assert_refused(refused, 400, "bad_request", "max_stale", "number of seconds")
         for query in ("max_stale=1", "max_stale=1&consistency=lease", "max_stale=1&consistency=linearizable"):

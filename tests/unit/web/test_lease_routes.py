@@ -143,6 +143,12 @@ class PutTests(TenureTestCase):
         self.pass_time(5)
         self.assertEqual([self.exists(key) for key in "ab"], [True, False])
 
+    def test_ttl_with_exponent(self) -> None:
+        """Go writes a number from a million on with an exponent, and so does its generated client."""
+        for written, seconds in (("2.592e%2B06", 2_592_000), ("1E2", 100), ("25e-1", 2.5)):
+            lease = self.ask_json("PUT", f"/v1/kv/a?ttl={written}", body=b"")["lease"]
+            self.assertEqual(self.ask_json("GET", f"/v1/leases/{lease}")["ttl"], seconds)
+
     def test_conditions(self) -> None:
         """They go together with conditions, and with sessions."""
         self.assertEqual(self.ask_json("PUT", "/v1/kv/a?ttl=5", "If-None-Match: *", body=b"")["revision"], 1)
@@ -189,7 +195,7 @@ class BadTests(TenureTestCase):
                 self.assert_refused(self.post(target, body), 400, "bad_request", "ttl", "2 to 100")
         for wrong in ("NaN", "Infinity", "1e999", "-Infinity", "5s"):
             self.assert_refused(self.post("/v1/leases", f'{{"ttl":{wrong}}}'), 400, "bad_request", "JSON")
-        for wrong in ("0", "-5", "1.99", "nan", "inf", "1e2", "", "true", "9" * 30, "5s", "0x10"):
+        for wrong in ("0", "-5", "1.99", "nan", "inf", "1e3", "1e999", "5e", "", "true", "9" * 30, "5s", "0x10"):
             self.assert_refused(self.ask("PUT", f"/v1/kv/a?ttl={wrong}", body=b""), 400, "bad_request", "ttl")
         self.assertEqual(self.direct.key_value.commands, [])
 

@@ -208,7 +208,7 @@ class RefusalTests(StreamTestCase):
         "progress=nan": "progress",
         "poll=-1": "poll",
         "poll=61": "poll",
-        "poll=1e1": "poll",
+        "poll=1e2": "poll",
         "poll=1&progress=1": "progress",
         "key=": "key",
         "key=a&prefix=b": "prefix",
