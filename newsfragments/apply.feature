@@ -1,1 +1,0 @@
-``raftkv apply FILE PREFIX`` makes the keys of a prefix equal to a YAML or JSON file, such as settings that a team keeps in git. It writes all changes in one revision, prints them as a diff, deletes only keys that have left the file, and does not undo a change that was made in another way. ``raftkv import`` names this command if it gets a plain map.
