@@ -292,6 +292,18 @@ class KeyTests(DashboardTestCase):
         self.browser.run("isLimited = false")
         self.see("Last value", "of a")
 
+    def test_lasting_rate_limit(self) -> None:
+        """The search for a last value ends even if the limit allows fewer requests at once than it needs."""
+        self.write("DELETE", "a")
+        self.browser.run(
+            """const real = fetch;
+            const error = {code: "overloaded", message: "over its limit", outcome: "not_applied"};
+            let polls = 0;
+            window.fetch = async (path, options) =>
+                path.includes("poll=") && polls++ % 2 ? Response.json({error}, {status: 429}) : real(path, options);"""
+        )
+        self.go("keys/a", "Last value", "of a")
+
     def test_bounded_search(self) -> None:
         """If the polls do not reach the end of the history, the page shows no value, which could be an older one."""
         self.write("DELETE", "a")

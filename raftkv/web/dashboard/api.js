@@ -5,6 +5,7 @@ import { keyField, toUrl, withExactKeys } from "./binary_keys.js";
 
 const TIMEOUT_MS = 15_000;
 const MAX_POLLS = 20; // for the last delete of a key
+const LIMITED_PAUSE_MS = 2000; // within that search
 const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
 
 /**
@@ -196,6 +197,10 @@ export async function readLastDelete(key) {
       }
       if (from > last) return revision > 1 ? { revision, record: await readKey(key, revision - 1) } : {};
     } catch (error) {
+      if (error.status === 429) {
+        await new Promise((resume) => setTimeout(resume, LIMITED_PAUSE_MS)); // a new search would use up the limit again
+        continue;
+      }
       if (error.code !== "compacted") throw error;
       from = Math.max(from, error.document.compact_revision);
       revision = undefined;
