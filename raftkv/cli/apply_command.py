@@ -229,12 +229,12 @@ def _words(calls: ClusterCalls, *words: str) -> str:
 def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls, *, is_first: bool) -> Failure:
     when = "before this first apply" if is_first else "since the last apply"
     problem = f"{counted(len(conflicts), 'key')} (!) changed in another way {when}"
-    has_lease = any(each.old and each.old.lease for each in conflicts)
+    has_lease = any(each.old and each.old.lease for each in conflicts if each.new is not None)
     advice = "only --force removes a key's lease" if has_lease else "edit the file, or use --force"
     if left := [each.key for each in conflicts if each.new is None]:  # --force would also reset the other keys
         command = _words(calls, "raftkv", "delete", left[0], *typed_cluster_options())
-        advice = f"for a key that has left the file, run: {command}"
-        advice = advice if len(left) == len(conflicts) else f"edit the file; {advice}"
+        for_others = "" if len(left) == len(conflicts) else f"{advice if has_lease else 'edit the file'}; "
+        advice = f"{for_others}for a key that has left the file, run: {command}"
     return Failure(f"{problem}, so nothing was written", "conflict", exit_code=CONDITION_STATUS, advice=advice)
 
 

@@ -178,6 +178,15 @@ class ConflictTests(ApplyTestCase):
         self.store.advance(100)
         self.assertEqual(self.content(), {"a": "1"})
 
+    def test_lease_beside_a_removed_key(self):
+        """Each of the two conflicts gets the advice that ends it."""
+        self.apply("{a: 1, b: 1}")
+        self.client.set("p/a", "1", ttl=60)
+        self.client.set("p/b", "2")
+        output = self.apply("a: 1", status=3)
+        self.assertIn("--force removes a key's lease", output)
+        self.assertIn("raftkv delete p/b\n", output)
+
 
 class RaceTests(ApplyTestCase):
     def before(self, method, *actions):
