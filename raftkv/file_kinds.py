@@ -10,6 +10,7 @@ import errno
 import json
 import os
 import re
+from collections.abc import Iterator
 from typing import IO, Final, Literal
 
 FileKind = Literal["backup", "dump", "configuration", "accounts", "map", "other"]
@@ -58,6 +59,25 @@ _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
 )
 
 
+def pieces_of(file: IO[bytes], *, one_line: bool = False) -> Iterator[bytes]:
+    """Yield the rest of a user's file, or its next line; also if a parent process has made it non-blocking."""
+    while True:
+        # At a pause, readline() returns b"" as at the end, and read() returns None.
+        piece = (file.readline(BEGINNING_BYTES) or file.read(1)) if one_line else file.read(BEGINNING_BYTES)
+        if piece == b"":
+            return
+        if piece is None:
+            import select
+
+            select.select([file], [], [])
+            continue
+        yield piece
+        if one_line and piece.endswith(b"\n"):
+            return
+        if len(piece) < BEGINNING_BYTES and file.isatty() and (os.name == "nt" or os.get_blocking(file.fileno())):
+            return  # another call would wait for a second Ctrl-D
+
+
 def read_input(file: IO[bytes], name: object, *, expected: FileKind | None = None, one_line: bool = False) -> bytes:
     """Return the rest of a user's file, or its next line. Whatever is needed whole is read with this function.
 
@@ -65,19 +85,11 @@ def read_input(file: IO[bytes], name: object, *, expected: FileKind | None = Non
     :param expected: if the file is too large and of another known kind, the error says which.
     :raises OSError: it cannot be read, or is far larger than any value, transaction or file of settings.
     """
-    data, read = bytearray(), file.readline if one_line else file.read
-    # In pieces, since a single call would reserve the whole limit.
-    while not (one_line and data.endswith(b"\n")) and (piece := read(BEGINNING_BYTES)) != b"":
-        if piece is None:  # a parent process has made the pipe non-blocking
-            import select
-
-            select.select([file], [], [])
-            continue
+    data = bytearray()
+    for piece in pieces_of(file, one_line=one_line):  # a single call would reserve the whole limit
         data += piece
         if len(data) > MAX_TEXT_BYTES:
             raise OSError(errno.EFBIG, other_kind(data, expected) or f"it {TOO_LARGE}", str(name))
-        if len(piece) < BEGINNING_BYTES and file.isatty():  # another call would wait for a second Ctrl-D
-            break
     return bytes(data)
 
 

@@ -203,6 +203,10 @@ def main(discover: str | None) -> None:
         os.environ.update(variables)
     if os.environ.get("NO_COLOR"):
         click.get_current_context().color = False
+    if sys.stdin is None:
+        from raftkv.cli.argument_parsing import refuse_standard_input
+
+        refuse_standard_input("Standard input is closed, and this command needs it.")
     if isinstance(sys.stdout, io.TextIOWrapper):
         # File names may be any bytes, and a terminal may support few characters.
         sys.stdout.reconfigure(errors="backslashreplace")

@@ -125,20 +125,26 @@ def input_path(path: str) -> str:
     copy.write(read_standard_input())
     copy.seek(0)
     # Otherwise a command that also reads a value or a password there would take it for empty.
-    sys.stdin = io.TextIOWrapper(io.BufferedReader(_UsedInput()))
+    refuse_standard_input("Standard input is needed twice; give a file instead of '-'.")
     return f"/dev/fd/{copy.fileno()}"
 
 
-class _UsedInput(io.RawIOBase):
-    """Standard input after a parameter has read it."""
+def refuse_standard_input(message: str) -> None:
+    """Let each later read of standard input end the command with this message."""
+    sys.stdin = io.TextIOWrapper(io.BufferedReader(_RefusedInput(message)))
 
+
+class _RefusedInput(io.RawIOBase):
     name = "<stdin>"
+
+    def __init__(self, message: str) -> None:
+        self._message = message
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        raise click.UsageError("Standard input is needed twice; give a file instead of '-'.")
+        raise click.UsageError(self._message)
 
 
 def check_text(context: click.Context, parameter: click.Parameter, given: Any) -> Any:

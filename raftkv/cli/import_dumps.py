@@ -9,7 +9,6 @@ import base64
 import codecs
 import io
 import re
-import shutil
 import tempfile
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -23,7 +22,7 @@ from raftkv.cli.json_reader import JsonReader, MalformedJson
 from raftkv.cli.printing import counted, json_line
 from raftkv.client.programs.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
-from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind, text_encoding
+from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind, pieces_of, text_encoding
 
 #: The last line of an export that failed, if it has no unfinished one. It is not a record, so every release refuses it.
 INCOMPLETE_MARK: Final = b'{"incomplete_export":true}\n'
@@ -241,7 +240,8 @@ def opened_dump(file: IO[bytes]) -> Iterator[Dump]:
     with ExitStack() as stack:
         if not file.seekable():
             copy = stack.enter_context(tempfile.SpooledTemporaryFile(_SPOOL_BYTES))
-            shutil.copyfileobj(file, copy)
+            for piece in pieces_of(file):  # writelines() of older Pythons would keep all in memory
+                copy.write(piece)
             copy.seek(0)
             file = copy
         yield Dump(file)

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import IO
 
 from raftkv.errors import CorruptData, StorageError
+from raftkv.file_kinds import pieces_of
 from raftkv.persistence.file_access import storage_errors
 from raftkv.snapshot.snapshot_format import TAIL, decode_tail, new_digest
 
@@ -71,7 +72,7 @@ def spooled(stream: IO[bytes], name: str) -> Iterator[str]:
     path = os.path.join(folder, "backup")
     try:
         with storage_errors("write", path), open(path, "wb") as file:
-            shutil.copyfileobj(stream, file)
+            file.writelines(pieces_of(stream))
         yield path
     except CorruptData as error:
         if error.path == path:

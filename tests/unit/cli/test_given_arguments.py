@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
+import sys
 import threading
+from pathlib import Path
 
+import click
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
+from raftkv.cli.import_dumps import opened_dump
 from raftkv.file_kinds import read_input
+from raftkv.offline.backup_stream import spooled
 from raftkv.testing import MemoryStore
 
 
@@ -73,14 +79,69 @@ class EmptyVariableTests(StoreTestCase):
 
 
 class InputTests(SynchronousTestCase):
-    def test_non_blocking_pipe(self):
-        """A pause of the writer is not the end of the input, also if the parent has made the pipe non-blocking."""
-        reading, writing = os.pipe()
+    """A pause of the writer is not the end of the input, also if the parent has made it non-blocking."""
+
+    def with_pause(self, first, second, *, is_terminal=False):
+        writing, reading = os.openpty() if is_terminal else reversed(os.pipe())
         os.set_blocking(reading, False)
-        os.write(writing, b"a: 1\n")
-        writer = threading.Timer(0.05, lambda: (os.write(writing, b"b: 2\n"), os.close(writing)))
-        with open(reading, "rb") as file:
-            writer.start()
-            data = read_input(file, "-")
-            writer.join()
-        self.assertEqual(data, b"a: 1\nb: 2\n")
+        os.write(writing, first)
+
+        def finish():
+            os.write(writing, second)
+            if is_terminal:
+                while not has_ended.wait(0.05):  # a Ctrl-D that arrives with a line is read as part of it
+                    os.write(writing, b"\x04")
+            os.close(writing)
+
+        has_ended, writer = threading.Event(), threading.Timer(0.05, finish)
+        file = open(reading, "rb")  # noqa: SIM115 # closed after the writer has ended
+        self.addCleanup(file.close)
+        self.addCleanup(writer.join)
+        self.addCleanup(has_ended.set)
+        writer.start()
+        return file
+
+    def test_pipe(self):
+        """A value or a file is read to its end."""
+        self.assertEqual(read_input(self.with_pause(b"a: 1\n", b"b: 2\n"), "-"), b"a: 1\nb: 2\n")
+
+    def test_terminal(self):
+        """So it is from a terminal, which returns single lines."""
+        self.assertEqual(read_input(self.with_pause(b"a: 1\n", b"b: 2\n", is_terminal=True), "-"), b"a: 1\nb: 2\n")
+
+    def test_line(self):
+        """A password is read to the end of its line, and no further."""
+        for first, second in ((b"", b"secret\nvalue"), (b"sec", b"ret\nvalue"), (b"secret", b"\nvalue")):
+            file = self.with_pause(first, second)
+            self.assertEqual(read_input(file, "-", one_line=True), b"secret\n")
+            self.assertEqual(read_input(file, "-"), b"value")
+
+    def test_dump(self):
+        """An import has all records."""
+        lines = [b'{"key":"a","value":"1"}\n', b'{"key":"b","value":"2"}\n']
+        with opened_dump(self.with_pause(*lines)) as dump:
+            self.assertEqual(list(dump.lines(lambda *done: None)), lines)
+
+    def test_backup(self):
+        """The copy of a backup is complete."""
+        with spooled(self.with_pause(b"head", b"tail"), "-") as path:
+            self.assertEqual(Path(path).read_bytes(), b"headtail")
+
+
+class ClosedInputTests(StoreTestCase):
+    def setUp(self):
+        super().setUp()
+        self.patch(sys, "stdin", None)
+
+    def test_needed(self):
+        """A command that needs a closed standard input says so."""
+        for arguments in (["set", "k"], ["txn"], ["import"], ["apply", "-", "p/"]):
+            error = self.assertRaises(click.UsageError, main, arguments, standalone_mode=False)
+            self.assertIn("Standard input is closed", error.message)
+            sys.stdin = None
+
+    def test_not_needed(self):
+        """Other commands work."""
+        self.patch(sys, "stdout", io.StringIO())
+        main(["set", "k", "v"], standalone_mode=False)
+        self.assertEqual(self.client.get("k"), "v")
