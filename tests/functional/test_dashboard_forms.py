@@ -304,6 +304,18 @@ class KeyTests(DashboardTestCase):
         )
         self.go("keys/a", "Last value", "of a")
 
+    def test_exhausted_rate_limit(self) -> None:
+        """If others use up the limit during the search, the page says so, and does not blame the history."""
+        self.write("DELETE", "a")
+        self.browser.run(
+            """const [real, later] = [fetch, setTimeout];
+            const error = {code: "overloaded", message: "over its limit", outcome: "not_applied"};
+            window.setTimeout = (call, ms) => later(call, ms === 2000 ? 20 : ms);
+            window.fetch = async (path, options) =>
+                path.includes("from_revision=1") ? Response.json({error}, {status: 429}) : real(path, options);"""
+        )
+        self.go("keys/a", "over its limit")
+
     def test_bounded_search(self) -> None:
         """If the polls do not reach the end of the history, the page shows no value, which could be an older one."""
         self.write("DELETE", "a")

@@ -188,7 +188,8 @@ export async function readLastDelete(key) {
   const { revision: last } = await poll();
   let from = 1;
   let revision;
-  for (let polls = 1; polls < MAX_POLLS; polls += 1) {
+  let refusals = 0;
+  for (let polls = 1; polls - refusals < MAX_POLLS; polls += 1) {
     try {
       if (from <= last) {
         const page = await poll(from);
@@ -197,7 +198,8 @@ export async function readLastDelete(key) {
       }
       if (from > last) return revision > 1 ? { revision, record: await readKey(key, revision - 1) } : {};
     } catch (error) {
-      if (error.status === 429) {
+      if (error.status === 429 && refusals < MAX_POLLS) {
+        refusals += 1;
         await new Promise((resume) => setTimeout(resume, LIMITED_PAUSE_MS)); // a new search would use up the limit again
         continue;
       }
