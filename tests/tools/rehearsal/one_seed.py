@@ -122,6 +122,8 @@ def _rehearse(cluster: Cluster, journal: Journal, seed: int, seconds: float, cho
 def main(seed: int, seconds: float, program: Path, folder: Path, chosen: Sequence[str]) -> None:
     """Run a seed until its end or SIGTERM, and end the process."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    stacks = (folder / "threads.out").open("w")  # shows where a client or the operator hangs
+    faulthandler.register(signal.SIGTERM, stacks, chain=True)
     setup, journal, began = Setup.draw(seed), Journal(seed, Stalls()), time.monotonic()
     journal.stalls.start()
     features = [name for name, is_drawn in setup.features().items() if is_drawn]
@@ -145,8 +147,7 @@ def main(seed: int, seconds: float, program: Path, folder: Path, chosen: Sequenc
     result = {"counts": journal.counts, "faults": journal.faults, "doubts": journal.doubts}
     (folder / RESULT_FILE).write_text(json.dumps(result, indent=1))
     if journal.faults:
-        with (folder / "threads.out").open("w") as stacks:  # shows where a client hangs
-            faulthandler.dump_traceback(stacks)
+        faulthandler.dump_traceback(stacks)
     os._exit(0)  # the clients' threads may be waiting for nodes that are gone
 
 
