@@ -36,6 +36,17 @@ class PatchingTests(green_node.GreenTestCase):
         """The same holds for eventlet."""
         self.check_all("eventlet", *PARTLY)
 
+    def test_native_sleep(self) -> None:
+        """The wait for a native worker, as before a fork, lets no green thread run."""
+        for library, patch in (("gevent", "monkey.patch_all"), ("eventlet", "patcher.monkey_patch")):
+            program = (
+                f"import {library}.{patch.partition('.')[0]}; {library}.{patch}()\n"
+                "from raftkv.client.sync.waiting import sleep_natively\n"
+                f"{library}.spawn(print, 'green'); sleep_natively(0.05); print('native'); {library}.sleep(0.05)"
+            )
+            output = subprocess.check_output([sys.executable, "-c", program], env=environment(), timeout=60)
+            self.assertEqual(output.split(), [b"native", b"green"])
+
     def test_tls(self) -> None:
         """A host name and a TLS context work, whether the context was made before or after the patch."""
         authority = Authority(self.mktemp())

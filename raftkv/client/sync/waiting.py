@@ -53,8 +53,20 @@ def sleep(seconds: float) -> None:
 
 def sleep_natively(seconds: float) -> None:
     """Sleep without letting other green threads run, also if :func:`time.sleep` is patched."""
-    with suppress(Empty):
-        SimpleQueue().get(timeout=seconds)
+    _held_native_lock().acquire(timeout=seconds)
+
+
+def _held_native_lock() -> _thread.LockType:
+    """Make a lock for a short wait. Before Python 3.13, ``SimpleQueue.get`` can miss a short limit, and never end."""
+    allocate = _thread.allocate_lock
+    if is_green(allocate):
+        if allocate.__module__.startswith("gevent"):
+            allocate = sys.modules["gevent.monkey"].get_original("_thread", "allocate_lock")
+        else:
+            allocate = sys.modules["eventlet.patcher"].original("_thread").allocate_lock
+    lock = allocate()
+    lock.acquire()
+    return lock
 
 
 class Mailbox(Protocol):
@@ -93,19 +105,22 @@ def wake_callers(callers: list[Mailbox], *, may_block: bool) -> None:
         turn of the worker, and few threads compete for the interpreter's lock.
     """
     if may_block and len(callers) > 1 and set(map(type, callers)) == {SimpleQueue}:
-        last_has_run: Mailbox = SimpleQueue()
-        callers[0].put(partial(_wake_next, [*callers, last_has_run], 0))
-        with suppress(Empty):  # a caller was interrupted, or other threads hold the interpreter's lock
-            last_has_run.get(timeout=_MAX_WAIT_FOR_CALLERS_SECONDS)
+        last_has_run = _held_native_lock()
+        callers[0].put(partial(_wake_next, callers.copy(), 0, last_has_run))
+        # It times out if a caller was interrupted, or other threads hold the interpreter's lock.
+        if last_has_run.acquire(timeout=_MAX_WAIT_FOR_CALLERS_SECONDS):
             return
     for caller in callers:
         caller.put(None)
 
 
-def _wake_next(mailboxes: list[Mailbox], index: int) -> None:
+def _wake_next(callers: list[Mailbox], index: int, last_has_run: _thread.LockType) -> None:
     """End the wait of the caller that runs this, and wake the next one."""
-    mailboxes[index].put(None)
-    mailboxes[index + 1].put(partial(_wake_next, mailboxes, index + 1))
+    callers[index].put(None)
+    if index + 1 < len(callers):
+        callers[index + 1].put(partial(_wake_next, callers, index + 1, last_has_run))
+    else:
+        last_has_run.release()
 
 
 class _WindowsMailbox(SimpleQueue[Any]):

@@ -175,6 +175,18 @@ class RuntimeTests(SynchronousTestCase):
         waiting.wake_callers([first, last], may_block=True)
         self.assertIsNone(last.get_nowait())
 
+    def test_missed_limits(self) -> None:
+        """A wait ends also if its time is over before it begins, as when the thread loses its processor."""
+        self.patch(waiting, "_MAX_WAIT_FOR_CALLERS_SECONDS", 1e-9)
+        for wait in (
+            partial(waiting.sleep_natively, 1e-9),
+            lambda: waiting.wake_callers([SimpleQueue(), SimpleQueue()], may_block=True),
+        ):
+            waits = threading.Thread(target=lambda wait=wait: [wait() for _ in range(2000)], daemon=True)
+            waits.start()
+            waits.join(30)
+            self.assertFalse(waits.is_alive())
+
     def test_one_wake_up(self) -> None:
         """Only the first of several callers wakes a sleeping worker."""
         worker = self.blocking()._worker
