@@ -7,6 +7,7 @@ shows the encoding of a text. A wrong file may contain a secret, so an error quo
 from __future__ import annotations
 
 import errno
+import io
 import json
 import os
 import re
@@ -62,8 +63,12 @@ _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
 def pieces_of(file: IO[bytes], *, one_line: bool = False) -> Iterator[bytes]:
     """Yield the rest of a user's file, or its next line; also if a parent process has made it non-blocking."""
     while True:
-        # At a pause, readline() returns b"" as at the end, and read() returns None.
-        piece = (file.readline(BEGINNING_BYTES) or file.read(1)) if one_line else file.read(BEGINNING_BYTES)
+        if one_line:  # at a pause, readline() returns b"" as at the end, and read() returns None
+            piece = file.readline(BEGINNING_BYTES) or file.read(1)
+        elif isinstance(file, io.BufferedReader) and _is_non_blocking_terminal(file):
+            piece = file.raw.read(BEGINNING_BYTES)  # the buffer would hide a Ctrl-D that arrives with a line
+        else:
+            piece = file.read(BEGINNING_BYTES)
         if piece == b"":
             return
         if piece is None:
@@ -74,8 +79,12 @@ def pieces_of(file: IO[bytes], *, one_line: bool = False) -> Iterator[bytes]:
         yield piece
         if one_line and piece.endswith(b"\n"):
             return
-        if len(piece) < BEGINNING_BYTES and file.isatty() and (os.name == "nt" or os.get_blocking(file.fileno())):
+        if len(piece) < BEGINNING_BYTES and file.isatty() and not _is_non_blocking_terminal(file):
             return  # another call would wait for a second Ctrl-D
+
+
+def _is_non_blocking_terminal(file: IO[bytes]) -> bool:
+    return os.name != "nt" and file.isatty() and not os.get_blocking(file.fileno())
 
 
 def read_input(file: IO[bytes], name: object, *, expected: FileKind | None = None, one_line: bool = False) -> bytes:

@@ -88,9 +88,9 @@ class InputTests(SynchronousTestCase):
 
         def finish():
             os.write(writing, second)
-            if is_terminal:
-                while not has_ended.wait(0.05):  # a Ctrl-D that arrives with a line is read as part of it
-                    os.write(writing, b"\x04")
+            if is_terminal and not has_ended.wait(10):  # end a reader that has missed its Ctrl-D
+                os.write(writing, b"too late\n")
+                has_ended.wait(1)
             os.close(writing)
 
         has_ended, writer = threading.Event(), threading.Timer(0.05, finish)
@@ -106,8 +106,9 @@ class InputTests(SynchronousTestCase):
         self.assertEqual(read_input(self.with_pause(b"a: 1\n", b"b: 2\n"), "-"), b"a: 1\nb: 2\n")
 
     def test_terminal(self):
-        """So it is from a terminal, which returns single lines."""
-        self.assertEqual(read_input(self.with_pause(b"a: 1\n", b"b: 2\n", is_terminal=True), "-"), b"a: 1\nb: 2\n")
+        """So it is from a terminal, where one Ctrl-D suffices, also if it arrives with the last line."""
+        file = self.with_pause(b"a: 1\n", b"b: 2\n\x04", is_terminal=True)
+        self.assertEqual(read_input(file, "-"), b"a: 1\nb: 2\n")
 
     def test_line(self):
         """A password is read to the end of its line, and no further."""
