@@ -506,7 +506,7 @@ class FlavourTests(FlavouredTestCase):
         self.cluster.wait_for(lambda: len(self.cluster.probes) >= 2)  # those that compare the addresses
         asked = len(self.cluster.probes)
         call = self.driver.start(lambda: self.client.increment("n"))
-        self.cluster.wait_for(lambda: len(self.cluster.probes) >= asked + 2)
+        self.cluster.wait_for(lambda: len(self.cluster.seen) >= 2 and len(self.cluster.probes) >= asked + 2)
         self.assertEqual({seen.node for seen in self.cluster.seen}, {0})
         with self.cluster.changed:
             self.cluster.leader, self.cluster.term = self.cluster.addresses[2], "99"
@@ -516,9 +516,10 @@ class FlavourTests(FlavouredTestCase):
     def test_close(self) -> None:
         """Closing the client ends an overdue call and its unanswered question."""
         self.cluster.wait_for(lambda: len(self.cluster.probes) >= 2)
+        asked = len(self.cluster.probes)  # a slow first call has asked too
         self.cluster.silence(1)
         call = self.driver.start(lambda: self.client.increment("n"))
-        self.cluster.wait_for(lambda: len(self.cluster.probes) >= 3)
+        self.cluster.wait_for(lambda: len(self.cluster.seen) >= 2 and len(self.cluster.probes) > asked)
         self.run_call(self.client.close)
         self.assertIsInstance(call.exception(20), OutcomeUnknown)
 
