@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final, NoReturn
 
 import msgpack
@@ -409,6 +409,11 @@ class MessageLineReceiver(Protocol):
         callbacks, self._closed_callbacks = self._closed_callbacks, []
         for callback in callbacks:
             callback()
+
+    def allow_arrays(self, max_length: int) -> None:
+        """Change the limit of arrays, from the next read on. Call it while no message is partial."""
+        self._limits = replace(self._limits, max_array_length=max_length)
+        self._spare = []  # the shared unpackers have the former limit
 
     def dataReceived(self, data: bytes) -> None:
         """Unpack and handle messages; called by Twisted."""

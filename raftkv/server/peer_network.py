@@ -26,7 +26,7 @@ from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapsho
 from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS, probe_state
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
-from raftkv.protocols.rpc_port.rpc_limits import frame_limits
+from raftkv.protocols.rpc_port.rpc_messages import NODE_LIMITS, RPC_LIMITS
 from raftkv.server.startup_log import listeners
 from raftkv.transport.dialing import DialingReactor
 
@@ -91,13 +91,12 @@ class PeerNetwork:
 
     def make_forwarder(self, identity: Identity) -> RpcForwarder:
         """Return the client that forwards writes to the leader."""
-        limits = frame_limits(max_transaction_operations=self._limits.max_transaction_operations)
         self._forwarder = RpcForwarder(
             identity=identity,
             connect=self._connect,
             clock=self._reactor,
             request_timeout_seconds=self._limits.request_timeout_seconds,
-            limits=replace(limits, silence_seconds=self.frame_limits.silence_seconds),
+            limits=replace(NODE_LIMITS, silence_seconds=self.frame_limits.silence_seconds),
         )
         return self._forwarder
 
@@ -109,6 +108,7 @@ class PeerNetwork:
             connect=self._connect,
             clock=self._reactor,
             request_timeout_seconds=self._limits.request_timeout_seconds,
+            limits=RPC_LIMITS,
         )
 
     def make_self_check(self, config: NodeConfig) -> AddressCheck:

@@ -5,7 +5,8 @@ read become one call of the store, and so one log entry. All reads with the same
 Responses that are ready in the same turn of the reactor are sent in one write.
 
 The connection limits what it buffers. While the client does not read, no further large responses are created and no
-requests are read. ``rpc_limits`` has the limits.
+requests are read. ``rpc_limits`` has the limits. All clients of a follower share its connection, so a member is closed
+for these limits only after it has stopped reading.
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     MAX_ITEMS,
     MAX_REQUEST_ID,
     MAX_STALE_MS,
+    NODE_LIMITS,
     PING,
     POSITION,
     POSITION_LEVEL,
@@ -139,6 +141,8 @@ class RpcServerProtocol(HandshakeProtocol):
         self._check_commands = settings.rules.check
         self._max_group_bytes = settings.max_group_bytes
         self._from_node = False
+        self._is_member = False
+        self._is_stalled = False  # a member that has read nothing for the time limit of requests
         self._expects_text_keys = False
         self._expects_positions = False
         self._refuses_requests = False
@@ -180,9 +184,11 @@ class RpcServerProtocol(HandshakeProtocol):
             self._authorizer, facts_of(self.transport), hello.identity.node_id if self._from_node else None
         )
         self._totals.clients += not self._from_node
-        self.weighs_objects = not self._login.is_member
-        if not self.weighs_objects:
+        self._is_member = self._login.is_member
+        self.weighs_objects = not self._is_member
+        if self._is_member:
             self._place.lane = None  # the writes and keepalives of all clients of another node
+            self.allow_arrays(NODE_LIMITS.max_array_length)
 
     # -- requests ----------------------------------------------------------------------------------------------------
 
@@ -661,10 +667,18 @@ class RpcServerProtocol(HandshakeProtocol):
         """The transport is full: stop reading, and give the client a limited time to read its responses."""
         limit_silence(self.transport, is_limited=False)
         if self._unread_timer is None:
-            self._unread_timer = self._clock.callLater(
-                self._settings.limits.idle_timeout_seconds, self._unread_timed_out
-            )
+            limits = self._settings.limits
+            if self._is_member and not self._is_stalled:
+                self._unread_timer = self._clock.callLater(limits.request_timeout_seconds, self._member_stalled)
+            else:
+                self._unread_timer = self._clock.callLater(limits.idle_timeout_seconds, self._unread_timed_out)
         self._update_reading()
+
+    def _member_stalled(self) -> None:
+        """Treat a member like a client that does not read, since its clients have timed out anyway."""
+        self._unread_timer, self._is_stalled = None, True
+        self.output_blocked()
+        self._recount_unread()
 
     def output_buffered(self, size_bytes: int) -> None:
         """Count bytes that were written to a full transport."""
@@ -675,7 +689,7 @@ class RpcServerProtocol(HandshakeProtocol):
         """The client has read everything: create the responses that were deferred."""
         limit_silence(self.transport, is_limited=True)
         self._stop_unread_timer()
-        self._unread_bytes = 0
+        self._unread_bytes, self._is_stalled = 0, False
         self._recount_unread()
         self._send_results()
         self._start_reads()
@@ -688,15 +702,20 @@ class RpcServerProtocol(HandshakeProtocol):
         """Count responses that are not read, and the requests that are queued because of them."""
         if not self.closing:
             deferred_bytes = self._ready_result_bytes + self._ready_get_bytes + self._queued_read_bytes
-            self._totals.unread.update(self, self._unread_bytes + deferred_bytes)
+            if self._is_member and not self._is_stalled:
+                self._totals.member_bytes[self] = self._unread_bytes + deferred_bytes
+            else:
+                self._totals.unread.update(self, self._unread_bytes + deferred_bytes)
 
     def _recount_unread(self) -> None:
         """Move to the end of the order of eviction, since the client has read something."""
-        self._totals.unread.update(self, 0)
+        self._totals.forget_unread(self)
         self._count_unread()
 
     def partial_changed(self, size_bytes: int, object_bytes: int) -> None:
         """Count the memory of an incomplete request. Only an admitted client may have many objects unpacked."""
+        if self._is_member:
+            return  # the limits of another node have admitted its writes, and it has only one partial message
         limit_bytes = self._totals.partial.limit_bytes()
         if self.peer_hello is None:
             super().partial_changed(size_bytes, object_bytes)
@@ -707,9 +726,7 @@ class RpcServerProtocol(HandshakeProtocol):
         else:
             self._totals.partial.update(self, size_bytes + object_bytes)
             own_bytes = min(self._totals.partial.bytes_of(self), self._settings.limits.max_body_bytes)
-            if self._from_node or not own_bytes:
-                return  # the account of another node has admitted its writes
-            if not self._totals.account.requests.admits(own_bytes, is_counted=True):
+            if own_bytes and not self._totals.account.requests.admits(own_bytes, is_counted=True):
                 self._discard_partial(Overloaded(f"incomplete requests exceed {SHORTAGE}"))
 
     def evict_partial(self) -> None:
@@ -772,7 +789,7 @@ class RpcServerProtocol(HandshakeProtocol):
         super().connectionLost(reason)
         self._totals.clients -= self.peer_hello is not None and not self._from_node
         self._stop_unread_timer()
-        self._totals.unread.update(self, 0)
+        self._totals.forget_unread(self)
         self._totals.partial.update(self, 0)
         for read in list(self._running_reads):
             read.cancel()

@@ -23,11 +23,7 @@ _CONNECTIONS_SETTING: Final = "limits.maxConnections"
 
 
 def frame_limits(*, max_transaction_operations: int) -> FrameLimits:
-    """Return frame limits that allow every valid transaction and its response.
-
-    Both ends of a connection between nodes need them: an array that is too long closes the connection, and all other
-    pending requests on it fail.
-    """
+    """Return the frame limits for clients, which allow every valid transaction."""
     return replace(RPC_LIMITS, max_array_length=max(RPC_LIMITS.max_array_length, max_transaction_operations))
 
 
@@ -38,7 +34,7 @@ class RpcSettings:
     :ivar limits: of the node. ``max_buffered_body_bytes`` is for partial requests, of which the first 16 KiB of each
         connection are not counted. ``max_unread_bytes`` is for unread responses; those in the transport's buffer of 256
         KiB are not counted.
-    :ivar frames: the limits of the frames of each connection.
+    :ivar frames: the limits of the frames of each connection; members may send longer arrays.
     :ivar rules: which commands are valid.
     :ivar max_outstanding: commands and keys of one connection without a response before the server stops reading from
         it. One read may exceed it.
@@ -74,6 +70,7 @@ class RpcPortTotals:
     :ivar account: of the node; it has all these bytes.
     :ivar partial: bytes of incomplete requests.
     :ivar unread: bytes of responses that clients do not read, and of requests that wait for these.
+    :ivar member_bytes: the same for each member that is still reading. They are not evicted.
     :ivar pages: of ranges, in the memory that unread responses leave.
     :ivar waiting_bytes: keys of reads that wait for their barrier.
     :ivar clients: number of connections of clients.
@@ -92,6 +89,9 @@ class RpcPortTotals:
         self.unread: BufferLimit[_Evictable] = BufferLimit(
             lambda: limits.max_unread_bytes, lambda connection: connection.evict_unread(), account.responses
         )
+        self.member_bytes: dict[_Evictable, int] = {}
+        # Results often share their values, so this sum can be far too high, and would evict clients without need.
+        account.responses.count(lambda: sum(self.member_bytes.values()) if account.is_short else 0)
         self.pages = PageCache(lambda: self.unread_bound()[0], lambda: self.unread.total_bytes)
         self.unread.make_room = self.pages.trim
         self.waiting_bytes = 0
@@ -101,6 +101,11 @@ class RpcPortTotals:
     def unread_bound(self) -> tuple[int, str]:
         """Return the present limit of unread responses, and its name."""
         return self.account.responses.bound(self._limits.max_unread_bytes, UNREAD_SETTING)
+
+    def forget_unread(self, connection: _Evictable) -> None:
+        """Stop counting the unread responses of a connection."""
+        self.unread.update(connection, 0)
+        self.member_bytes.pop(connection, None)
 
     def reason_to_refuse_client(self) -> str:
         """Return why another client cannot be served; empty if it can."""

@@ -33,6 +33,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -40,7 +41,7 @@ import msgpack
 from raftkv.errors import OutcomeUnknown
 from raftkv.interfaces import Consistency, Result
 from raftkv.key_text import escaped_key
-from raftkv.kvstore.commands import OK, RANGE, TXN
+from raftkv.kvstore.commands import MAX_READ_BYTES, OK, RANGE, RECORD_BYTES, TXN
 from raftkv.protocols.framing import MIB, FrameLimits, pack
 from raftkv.protocols.rpc_port.rpc_errors import encode_error
 
@@ -69,8 +70,11 @@ MAX_STALE_MS: Final = 31_536_000_000  #: one year
 MAX_ITEMS: Final = 1024  #: commands of one WRITE, keys of one GET
 MAX_REQUEST_ID: Final = 2**63
 
-#: The default for both sides; a node can have others on its own port.
+#: The default for both sides of a client's connection; a node can have others on its own port.
 RPC_LIMITS: Final = FrameLimits(max_message_bytes=8 * MIB, max_array_length=MAX_ITEMS, max_map_length=256)
+#: Between members, whatever their settings: a longer array would close the connection, which all clients of a follower
+#: share. No result has more records, and no transaction as many operations.
+NODE_LIMITS: Final = replace(RPC_LIMITS, max_array_length=MAX_READ_BYTES // RECORD_BYTES)
 
 # (RESULT, request id, ((OK, revision),)) with all numbers as 8 bytes; msgpack accepts these also for small numbers.
 _WRITTEN: Final = struct.Struct(">3sQ4sQ")
