@@ -42,12 +42,14 @@ class _Change(NamedTuple):
 
     :ivar new: ``None`` if it has left the file.
     :ivar is_conflict: whether it also differs from the last apply, or has a lease.
+    :ivar can_be_kept: whether it is a conflict for which the file has the applied value, or none.
     """
 
     key: str
     old: Record | None
     new: bytes | None
     is_conflict: bool
+    can_be_kept: bool
 
     def fields(self) -> dict[str, Any]:
         """Return it for ``--json``."""
@@ -100,17 +102,19 @@ def _digests_in(record: Record) -> dict[str, str]:
 class _Plan:
     """The difference between a file and a prefix at one revision.
 
+    :ivar kept: the conflicts that ``--keep`` leaves; they are not among the changes.
     :ivar others: the first keys of the prefix that are neither in the file nor applied.
     :ivar adopted: the number of keys that had changed in another way, and equal the file.
     """
 
-    def __init__(self, client: KVClient, prefix: str, values: Mapping[str, bytes]) -> None:
+    def __init__(self, client: KVClient, prefix: str, values: Mapping[str, bytes], *, keep: bool) -> None:
         self._record_key = f"{prefix.removesuffix('/')}.applied"
         page = client.page(start=self._record_key, end=f"{self._record_key}\0")  # unlike get, it has a revision
         self.revision = page.revision
         self.record_revision = page.records[0].mod_revision if page.records else 0
         applied = _digests_in(page.records[0]) if page.records else {}
         self._digests = {name: _digest(value) for name, value in values.items()}
+        self._record_differs = self._digests != applied
         stored: dict[str, Record] = {}
         self.others: list[str] = []
         self.other_count = self.adopted = 0
@@ -121,19 +125,22 @@ class _Plan:
                 self.other_count += 1
                 self.others += [record.key] if self.other_count <= _LISTED_KEYS else []
         self.changes: list[_Change] = []
+        self.kept: list[_Change] = []
         for name in sorted(values.keys() | applied.keys()):
             old, new = stored.get(name), values.get(name)
             digest = None if old is None else _digest(old.value)
             has_lease = old is not None and bool(old.lease)
             if has_lease or new != (None if old is None else old.value):
                 is_conflict = has_lease or digest != applied.get(name)
-                self.changes.append(_Change(key=prefix + name, old=old, new=new, is_conflict=is_conflict))
+                can_be_kept = is_conflict and (new is None or self._digests[name] == applied.get(name))
+                change = _Change(key=prefix + name, old=old, new=new, is_conflict=is_conflict, can_be_kept=can_be_kept)
+                (self.kept if keep and can_be_kept else self.changes).append(change)
             elif digest != applied.get(name):
                 self.adopted += 1
 
     def write(self, client: KVClient, lock: Fence | None) -> bool:
         """Write the changes and the record; return false if one of these keys has changed since the read."""
-        if not self.changes and not self.adopted:
+        if not self.changes and not self._record_differs:
             return True
         revisions = {each.key: each.old.mod_revision if each.old else 0 for each in self.changes}
         revisions[self._record_key] = self.record_revision
@@ -152,12 +159,20 @@ class _Plan:
 
     def fields(self) -> dict[str, Any]:
         """Return it for ``--json``."""
-        changes, others = [each.fields() for each in self.changes], list(map(fields_of_key, self.others))
-        return {"changes": changes, "adopted": self.adopted, "others": others, "other_count": self.other_count}
+        return {
+            "changes": [each.fields() for each in self.changes],
+            "kept": [each.fields() for each in self.kept],
+            "adopted": self.adopted,
+            "others": [fields_of_key(key) for key in self.others],
+            "other_count": self.other_count,
+        }
 
     def diff(self) -> str:
         """Return it for people."""
         lines = [line for change in self.changes for line in change.lines()]
+        for each in self.kept:
+            reason = "has a lease" if each.old and each.old.lease else "changed in another way"
+            lines.append(f"= {one_line(each.key)}: {reason}, kept")
         lines += [f"? {one_line(key)}: not from the file, kept" for key in self.others]
         if unlisted := self.other_count - len(self.others):
             lines.append(f"? and {counted(unlisted, 'more key')}")
@@ -168,17 +183,23 @@ class _Plan:
 @click.argument("file", type=click.File("rb"))
 @click.argument("prefix", callback=check_text, shell_complete=complete_key)
 @click.option("--dry-run", is_flag=True, help="Only print the changes. It checks no limit, quota or right to write.")
+@click.option("--keep", is_flag=True, help="Leave each key with a ! as it is, unless the file has a new value for it.")
 @click.option("--force", is_flag=True, help="Also reset all keys that were changed in another way (!).")
 @lock_option
 @cluster_command
-def apply(calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, force: bool, lock: Fence | None) -> None:
+def apply(
+    calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, keep: bool, force: bool, lock: Fence | None
+) -> None:
     """Make the keys below PREFIX equal to FILE, in one revision. FILE is a map in YAML or JSON; - is standard input.
 
     \b
     Each name becomes a key, and the changes are printed with their values:
-      +  added      !  changed in another way since the last apply, or has a lease
-      ~  replaced   ?  never applied, and so never deleted
+      +  added
+      ~  replaced
       -  deleted, since it has left the file
+      !  changed in another way since the last apply, or has a lease
+      =  likewise, and left as it is by --keep
+      ?  never applied, and so never deleted
 
     If a key has a !, nothing is written, and the exit status is 3. After any error, the command can be repeated.
 
@@ -190,6 +211,8 @@ def apply(calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, forc
     """
     if not prefix.endswith("/"):
         raise click.UsageError("PREFIX must end with a slash, such as shop/settings/.")
+    if keep and force:
+        raise click.UsageError("Give either --keep or --force.")
     name = getattr(file, "name", "<stdin>")
     values = values_in(read_input(file, name, expected="map"), name)
     plan = None
@@ -198,11 +221,11 @@ def apply(calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, forc
             for _ in range(_ATTEMPTS):
                 plan = None  # after a failed read, the diff of an earlier attempt would be wrong
                 try:
-                    plan = _Plan(client, prefix, values)
+                    plan = _Plan(client, prefix, values, keep=keep)
                 except Compacted:
                     continue
                 if not force and (conflicts := [each for each in plan.changes if each.is_conflict]):
-                    raise _conflict_failure(conflicts, calls, is_first=not plan.record_revision)
+                    raise _conflict_failure(conflicts, calls, is_first=not plan.record_revision, keep=keep)
                 if dry_run or plan.write(client, lock):
                     break
             else:
@@ -215,9 +238,10 @@ def apply(calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, forc
             click.echo("" if calls.as_json else plan.diff(), nl=False)
         raise failure from None
     adopted = f", {counted(plan.adopted, 'key')} adopted" if plan.adopted else ""
+    kept = f", {counted(len(plan.kept), 'key')} kept" if plan.kept else ""
     outcome = "dry run" if dry_run else f"revision {plan.revision}"
     document = {**plan.fields(), "revision": plan.revision, "dry_run": dry_run}
-    calls.show(document, f"{plan.diff()}{counted(len(plan.changes), 'change')}{adopted}, {outcome}")
+    calls.show(document, f"{plan.diff()}{counted(len(plan.changes), 'change')}{adopted}{kept}, {outcome}")
 
 
 def _words(calls: ClusterCalls, *words: str) -> str:
@@ -226,7 +250,7 @@ def _words(calls: ClusterCalls, *words: str) -> str:
     return one_line(shlex.join([*words, *namespace]))
 
 
-def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls, *, is_first: bool) -> Failure:
+def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls, *, is_first: bool, keep: bool) -> Failure:
     when = "before this first apply" if is_first else "since the last apply"
     problem = f"{counted(len(conflicts), 'key')} (!) changed in another way {when}"
     has_lease = any(each.old and each.old.lease for each in conflicts if each.new is not None)
@@ -235,6 +259,10 @@ def _conflict_failure(conflicts: list[_Change], calls: ClusterCalls, *, is_first
         command = _words(calls, "raftkv", "delete", left[0], *typed_cluster_options())
         for_others = "" if len(left) == len(conflicts) else f"{advice if has_lease else 'edit the file'}; "
         advice = f"{for_others}for a key that has left the file, run: {command}"
+    if keep:  # --force would also reset the kept keys
+        advice = "edit the file, since --keep leaves no key for which it has a new value"
+    elif all(each.can_be_kept for each in conflicts):
+        advice = f"use --keep to apply only the other keys; otherwise, {advice}"
     return Failure(f"{problem}, so nothing was written", "conflict", exit_code=CONDITION_STATUS, advice=advice)
 
 

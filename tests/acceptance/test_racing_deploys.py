@@ -21,7 +21,9 @@ SWITCHES = ("a", "b", "c")
 class RacingDeployTests(CommandTestCase):
     """Each run of a deploy has a file of its own, which changes, adds and deletes keys.
 
-    The operator sets a key that all files have, and later adds that value to them, which ends the conflict.
+    The operator sets a key that all files have, and later adds that value to them, which ends the conflict. It also
+    sets the key ``kept``, which no file changes, and later restores it. Meanwhile, only the deploys with ``--keep``
+    succeed, which are two of the three.
 
     :ivar adopted: the operator's values that new files have.
     :ivar runs: by the name of a run: its file, its exit status, and the document that it has printed.
@@ -40,26 +42,31 @@ class RacingDeployTests(CommandTestCase):
         self.runs: dict[str, tuple[dict[str, str], int, dict]] = {}
         self.manual_revisions: set[int] = set()
 
-    def deploy(self, name: str) -> None:
+    def deploy(self, name: str, *options: str) -> None:
         for number in count():
             run = f"{name}-{number}"
-            file = {"run": run, "same": "1", f"only/{run}": run, **dict.fromkeys(SWITCHES, run), **self.adopted}
-            done = self.raftkv("apply", "-", PREFIX, "--json", data=json.dumps(file))
+            file = {"run": run, "kept": "1", f"only/{run}": run, **dict.fromkeys(SWITCHES, run), **self.adopted}
+            done = self.raftkv("apply", "-", PREFIX, "--json", *options, data=json.dumps(file))
             self.runs[run] = (file, done.returncode, json.loads(done.stdout or done.stderr.splitlines()[-1]))
             if self.stop.is_set():
                 return
 
     def operate(self) -> None:
         chance = random.Random(1)
+        self.wait_for_applies(1)
         for number in count():
             if self.stop.wait(chance.uniform(0, 2)):
                 return
             switch, value = chance.choice(SWITCHES), f"manual-{number}"
-            self.manual_revisions.add(self.client.set(PREFIX + switch, value).revision)
+            self.write("kept", "1" if number % 2 else "off")
+            self.write(switch, value)
             self.stop.wait(chance.uniform(0, 1))
             self.adopted = {switch: value}
             self.wait_for_applies(1, having=value)
             self.adopted = {}
+
+    def write(self, name: str, value: str) -> None:
+        self.manual_revisions.add(self.client.set(PREFIX + name, value).revision)
 
     def wait_for_applies(self, number: int, having: str = "1") -> None:
         """Wait until more runs have succeeded with a value in their file."""
@@ -90,7 +97,8 @@ class RacingDeployTests(CommandTestCase):
     def test_race(self) -> None:
         """Apart from the operator's writes, each revision equals one file, and no such write is undone."""
         with ThreadPoolExecutor(4) as pool:
-            workers = [pool.submit(self.operate), *(pool.submit(self.deploy, name) for name in "xyz")]
+            workers = [pool.submit(self.operate), pool.submit(self.deploy, "plain")]
+            workers += [pool.submit(self.deploy, name, "--keep") for name in "xy"]
             try:
                 self.disturb()
             finally:
@@ -104,8 +112,12 @@ class RacingDeployTests(CommandTestCase):
             elif document["error"]["outcome"] == "not_applied":
                 self.assertNotIn(run, written)
         outcomes = Counter(each["error"]["code"] if status else "applied" for _, status, each in self.runs.values())
-        print(f"\n{dict(outcomes)}, {len(self.manual_revisions)} writes of the operator")
+        kept = sum(not status and bool(each["kept"]) for _, status, each in self.runs.values())
+        print(
+            f"\n{dict(outcomes)}, {kept} applied with a kept key, {len(self.manual_revisions)} writes of the operator"
+        )
         self.assertGreater(outcomes["conflict"], 0)
+        self.assertGreater(kept, 0)
 
     def check_history(self) -> dict[str, int]:
         """Check each revision, and return the revision of each run that has written."""
@@ -130,7 +142,7 @@ class RacingDeployTests(CommandTestCase):
             self.assertEqual({name: state[name] for name in manual}, manual, f"revision {revision} undoes a write")
             self.assertEqual(state, file | manual, f"revision {revision} is not one file")
             manual = {name: value for name, value in manual.items() if file[name] != value}
-            for name in manual:  # only a key that the run did not have to change can be written while it runs
+            for name in manual.keys() - {"kept"}:  # only a key that the run did not change can be written while it runs
                 self.assertRegex(file[name], "^manual-", f"revision {revision} ignores a conflict")
             self.assertNotIn(state["run"], written)
             written[state["run"]] = revision

@@ -35,4 +35,10 @@ MUTANTS = (
         "is_conflict = has_lease or digest != applied.get(name)",
         "is_conflict = has_lease",
     ),
+    _mutant(
+        "apply-keeps-a-key-that-the-file-changes",
+        "--keep never skips a new value of the file.",
+        "can_be_kept = is_conflict and (new is None or self._digests[name] == applied.get(name))",
+        "can_be_kept = is_conflict",
+    ),
 )

@@ -188,6 +188,85 @@ class ConflictTests(ApplyTestCase):
         self.assertIn("raftkv delete p/b\n", output)
 
 
+class KeepTests(ApplyTestCase):
+    """``--keep``, after an operator has turned payments off."""
+
+    def setUp(self):
+        super().setUp()
+        self.apply("payments: on\nsize: 60")
+        self.client.set("p/payments", "off")
+
+    def test_other_keys(self):
+        """A deploy and its rollback leave the switch, and a run without the option still reports it."""
+        output = self.apply("payments: on\nsize: 50", "--keep")
+        diff = "~ p/size: 60 -> 50\n= p/payments: changed in another way, kept\n"
+        self.assertEqual(output, diff + "1 change, 1 key kept, revision 3\n")
+        self.apply("payments: on\nsize: 60", "--keep")
+        self.assertEqual(self.content(), {"payments": "off", "size": "60"})
+        self.assertEqual(self.client.get_record("p/payments").mod_revision, 2)
+        self.assertIn("! p/payments: off -> on\n", self.apply("payments: on\nsize: 60", status=3))
+
+    def test_switch_back(self):
+        """After the operator has restored the applied value, the file can change that key again."""
+        self.apply("payments: on\nsize: 50", "--keep")
+        self.client.set("p/payments", "on")
+        self.assertEqual(self.apply("payments: new\nsize: 50"), "~ p/payments: on -> new\n1 change, revision 5\n")
+
+    def test_nothing_to_write(self):
+        """An unchanged file writes nothing, and neither does a dry run."""
+        self.assertIn("\n0 changes, 1 key kept, revision 2\n", self.apply("payments: on\nsize: 60", "--keep"))
+        self.assertIn("\n1 change, 1 key kept, dry run\n", self.apply("{}", "--keep", "--dry-run"))
+        self.assertEqual(self.revision(), 2)
+
+    def test_deleted_key(self):
+        """A key that was deleted in another way stays deleted."""
+        self.client.delete("p/payments")
+        self.assertIn("= p/payments: ", self.apply("payments: on\nsize: 50", "--keep"))
+        self.assertEqual(self.content(), {"size": "50"})
+
+    def test_lease(self):
+        """A key keeps its lease, also if it has the applied value."""
+        self.client.set("p/payments", "on", ttl=60)
+        self.assertIn("= p/payments: has a lease, kept\n", self.apply("payments: on\nsize: 50", "--keep"))
+        self.store.advance(100)
+        self.assertEqual(self.content(), {"size": "50"})
+
+    def test_name_has_left_the_file(self):
+        """The key stays and leaves the record, even without other changes. A rollback does not overwrite it."""
+        self.assertIn("= p/payments: ", self.apply("size: 60", "--keep"))
+        self.assertEqual(self.apply("size: 60"), "? p/payments: not from the file, kept\n0 changes, revision 3\n")
+        self.assertIn("! p/payments: off -> on\n", self.apply("payments: on\nsize: 60", "--keep", status=3))
+
+    def test_file_changes_the_key(self):
+        """That is a conflict. The advice is not --force, which would also reset the kept keys."""
+        self.client.set("p/size", "70")
+        output = self.apply("payments: on\nsize: 50", "--keep", status=3)
+        self.assertRegex(output, r"^! p/size: 70 -> 50\n= p/payments: .*\nError: 1 key \(!\).*edit the file")
+        self.assertNotIn("--force", output)
+
+    def test_first_apply(self):
+        """An existing value that differs from the first file is a conflict."""
+        self.client.set("q/a", "1")
+        self.assertIn("! q/a: 1 -> 2\n", self.apply("a: 2", "--keep", prefix="q/", status=3))
+
+    def test_advice(self):
+        """A conflict advises the option first if the command would succeed with it, and otherwise not at all."""
+        for text in ("payments: on\nsize: 50", "size: 50"):
+            self.assertIn("nothing was written; use --keep", self.apply(text, status=3))
+        self.client.set("p/size", "70")
+        self.assertNotIn("--keep", self.apply("payments: on\nsize: 50", status=3))
+
+    def test_json(self):
+        """The kept keys are listed apart from the changes."""
+        document = json.loads(self.apply("payments: on\nsize: 50", "--keep", "--json"))
+        self.assertEqual(document["changes"], [{"key": "p/size", "old": "60", "new": "50", "conflict": False}])
+        self.assertEqual(document["kept"], [{"key": "p/payments", "old": "off", "new": "on", "conflict": True}])
+
+    def test_force(self):
+        """The two options exclude each other."""
+        self.assertIn("either --keep or --force", self.apply("{}", "--keep", "--force", status=2))
+
+
 class RaceTests(ApplyTestCase):
     def before(self, method, *actions):
         """Run an action before each of the next calls of a method of the client."""
@@ -218,6 +297,15 @@ class RaceTests(ApplyTestCase):
         self.race("a: 2\nb: 1")
         self.assertEqual(self.content(), {"a": "2", "b": "manual"})
         self.assertIn("! p/b: manual -> 1", self.apply("a: 2\nb: 1", status=3))
+
+    def test_racing_write_with_keep(self):
+        """A write between the read and the transaction is kept if the file deletes its key, and else a conflict."""
+        self.apply("a: 1\nb: 1")
+        self.before("transaction", lambda: self.client.set("p/a", "manual"))
+        self.assertIn("= p/a: ", self.race("b: 2", "--keep"))
+        self.before("transaction", lambda: self.client.set("p/b", "manual"))
+        self.race("b: 3", "--keep", status=3)
+        self.assertEqual(self.content(), {"a": "manual", "b": "manual"})
 
     def test_racing_apply(self):
         """The later of two applies deletes the keys of the earlier one, and prints only what it has written."""
@@ -288,7 +376,7 @@ class OutputTests(ApplyTestCase):
         self.client.set("p/other", "")
         changes = [{"key": "p/a", "old": "1", "conflict": False}, {"key": "p/c", "new": "", "conflict": False}]
         rest = {"adopted": 0, "others": [{"key": "p/other"}], "other_count": 1, "revision": 3, "dry_run": False}
-        self.assertEqual(json.loads(self.apply("b: 1\nc: ''", "--json")), {"changes": changes, **rest})
+        self.assertEqual(json.loads(self.apply("b: 1\nc: ''", "--json")), {"changes": changes, "kept": [], **rest})
         self.client.set("p/b", b"\xff")
         refusal = json.loads(self.apply("b: 1\nc: ''", "--json", status=3))
         self.assertEqual(refusal["changes"], [{"key": "p/b", "old_base64": "/w==", "new": "1", "conflict": True}])
@@ -300,6 +388,7 @@ class OutputTests(ApplyTestCase):
         outputs = [self.apply(json.dumps({name: name, "long": long}))]
         self.client.put_many({f"p/{name}": b"\x9b\r", f"p/other{name}": ""})
         outputs += [self.apply(json.dumps({"long": long + name}), *more, status=3) for more in ((), ("--json",))]
+        outputs.append(self.apply(json.dumps({"long": long}), "--keep"))
         for output in outputs:
             self.assertTrue(output.replace("\n", "").isprintable(), output)
         self.assertIn("+ p/\\x1b[2J\\n\\u202e: (none) -> \\x1b[2J\\n\\u202e\n", outputs[0])
