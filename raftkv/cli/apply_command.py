@@ -203,8 +203,8 @@ def apply(
 
     If a key has a !, nothing is written, and the exit status is 3. After any error, the command can be repeated.
 
-    A scalar is stored as written, and a list or map as one JSON value. A PREFIX has one file: a second file deletes the
-    keys of the first.
+    A scalar is stored as written, but ~, Null and NULL as null. A list or map becomes one JSON value. A PREFIX has one
+    file: a second file deletes the keys of the first.
 
     The record of the applied keys is beside the prefix: for shop/settings/, in the key shop/settings.applied. So an
     export must include it, as that of shop/ does, and the user needs the rights to read and write it.

@@ -23,9 +23,14 @@ MAX_DEPTH: Final = 64  #: of lists and maps
 
 _LOADER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # the first is faster, and takes tabs between words
 _NULLS: Final = ("", "~", "null", "Null", "NULL")
+_BOOLEANS: Final = ("True", "TRUE", "False", "FALSE")  # of both YAML 1.1 and 1.2, beside those of JSON
 _JSON_WORD: Final = re.compile(r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[\[\]{}]|[^\s,:\[\]{}]+')
-_JSON_START: Final = re.compile(r'\s*\{\s*["/]')
+_COMMENT: Final = r"//[^\n]*+|/\*(?>.*?\*/)"
+_JSON_START: Final = re.compile(rf'\s*\{{\s*["/]|(?:\s*+(?:{_COMMENT}))++\s*\{{', re.DOTALL)
+_TEXT: Final = r'"(?:[^"\\]++|\\.)*+"?'  # also without its end, or the search would take quadratic time
+#: Each finds what is ignored in JSON, or else in its group what is skipped during the search.
+_JSON_EXTRAS: Final = (rf"{_COMMENT}|({_TEXT}|/\*.*)", rf",(?=\s*+[\]}}])|({_TEXT}|[\[{{]\s*+,)")
 _CONFLICT_MARKER: Final = re.compile(r"^(<{7}|>{7})( |$)", re.MULTILINE)
 #: YAML forbids these characters, or silently takes them for the end of a line.
 _UNSAFE: Final = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ufffe\uffff]")
@@ -73,6 +78,8 @@ class _Value:
             return "{" + ", ".join(f"{_quoted(name)}: {item.as_json()}" for name, item in self.content.items()) + "}"
         if self.is_plain and self.content in _NULLS:
             return "null"
+        if self.is_plain and self.content in _BOOLEANS:
+            return self.content.lower()
         return self.content if self.is_plain and _JSON_WORD.fullmatch(self.content) else _quoted(self.content)
 
 
@@ -91,7 +98,7 @@ def values_in(data: bytes, file_name: str) -> dict[str, bytes]:
             raise _Mistake(len(text), f"invalid {error.encoding.upper()}; save the file in UTF-8") from None
         if marker := _CONFLICT_MARKER.search(text):
             raise _Mistake(marker.start(), "a conflict marker of git; finish the merge")
-        # JSON is checked strictly: YAML would take a comment or a missing comma for a part of a value.
+        # JSON has its own parser: YAML would take a comment or a missing comma for a part of a value.
         is_json = _JSON_START.match(text) or (file_name.lower().endswith(".json") and text.strip())
         return _Reader(_json_events(text) if is_json else _yaml_events(text)).values()
     except _Mistake as mistake:
@@ -132,11 +139,12 @@ def _yaml_events(text: str) -> Iterator[Any]:
 
 def _json_events(text: str) -> Iterator[Any]:
     """Yield the same events for JSON. PyYAML would refuse surrogate pairs, long names and some characters."""
+    for pattern in _JSON_EXTRAS:  # comments and then trailing commas become spaces, so that positions stay
+        text = re.sub(pattern, lambda found: found[1] or " " * len(found[0]), text, flags=re.DOTALL)
     try:
         json.loads(text, parse_int=str)
     except json.JSONDecodeError as error:
-        cause = "a comment, which only YAML can have" if text.startswith(("//", "/*"), error.pos) else error.msg
-        cause = "a comma after the last item" if re.search(r",\s*[\]}]\Z", text[: error.pos + 1]) else cause
+        cause = "a comment without its end" if text.startswith("/*", error.pos) else error.msg
         raise _Mistake(error.pos, f"invalid JSON: {cause.removesuffix(' at')}") from None
     except RecursionError:
         raise _Mistake(0, f"more than {MAX_DEPTH} levels of lists and maps") from None

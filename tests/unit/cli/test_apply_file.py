@@ -42,10 +42,16 @@ class ValueTests(FileTestCase):
         self.assertEqual(read("a:\n- ~\n-\n- k:\n- 'null'\n- ''"), {"a": '[null, null, {"k": null}, "null", ""]'})
 
     def test_types_within_lists(self):
-        """Only JSON's numbers and words keep their types, and numbers also their spelling."""
-        found = read("a: [1.10, -2e3, true, false, '1', no, True, 01, +1, 1., 12:30, 2026-01-02]")["a"]
-        expected = '[1.10, -2e3, true, false, "1", "no", "True", "01", "+1", "1.", "12:30", "2026-01-02"]'
+        """JSON's numbers and words keep their types, and numbers also their spelling."""
+        found = read("a: [1.10, -2e3, true, false, '1', no, 01, +1, 1., 12:30, 2026-01-02]")["a"]
+        expected = '[1.10, -2e3, true, false, "1", "no", "01", "+1", "1.", "12:30", "2026-01-02"]'
         self.assertEqual(found, expected)
+
+    def test_booleans(self):
+        """Within a list or map, each boolean of YAML 1.2 is one. A name, or a key's whole value, stays as written."""
+        found = read("a: &a False\nb: {True: *a}\nc: [True, TRUE, FALSE, 'False', fAlse, Off, NO]")
+        items = '[true, true, false, "False", "fAlse", "Off", "NO"]'
+        self.assertEqual(found, {"a": "False", "b": '{"True": false}', "c": items})
 
     def test_maps(self):
         """A map keeps its order, and each name is a text."""
@@ -76,6 +82,20 @@ class ValueTests(FileTestCase):
             found = read(json.dumps(document, **options))
             self.assertEqual({name: json.loads(value) for name, value in found.items()}, document)
         self.assertEqual(read('{"a":1.10,"b":[' + "9" * 5000 + "]}"), {"a": "1.10", "b": f"[{'9' * 5000}]"})
+
+    def test_json_with_comments(self):
+        """Comments and trailing commas change no value, wherever they are and whatever the file's name."""
+        for start in ("", "// Note: it's \"{\n", "/* a: 1\n*/ // b\n\n"):
+            text = start + '{ // c\n"a": 1/* "d */, "b": [2, /* e, */ ], /**/ "c": {"k": 3,}, // f\n} // g'
+            for name in ("<stdin>", "f.json"):
+                self.assertEqual(read(text, name), {"a": "1", "b": "[2]", "c": '{"k": 3}'})
+        self.assertEqual(read("// all gone\n{}"), {})
+
+    def test_comment_within_text(self):
+        """The same characters stay within a text of JSON, and anywhere in YAML."""
+        document = {"//": "http://host/*/x/*", "a": '\\", ] // */', "b": "\\", "c": "/* ,} */"}
+        self.assertEqual(read(json.dumps(document)), document)
+        self.assertEqual(read("/*: x // y\n//b: {k: /*z*/}"), {"/*": "x // y", "//b": '{"k": "/*z*/"}'})
 
     def test_empty_map(self):
         """An empty map has no values."""
@@ -127,10 +147,15 @@ class MistakeTests(FileTestCase):
         """Malformed JSON is refused, although YAML would find a meaning in it."""
         for text, line, cause in (
             ('{"a": 1,\n"a": 2}', 2, "repeated name"),
-            ('{\n"a": 1 // seconds\n}', 2, "invalid JSON: a comment"),
-            ('{\n// seconds\n"a": 1}', 2, "invalid JSON"),
+            ('{\n"a": 1 # seconds\n}', 2, "invalid JSON"),
+            ('/*\n*/ {"a": 1,\n"a": 2}', 3, "repeated name"),
+            ('{"a": 1}\n/* "b": 2}', 2, "a comment without its end"),
+            ('{"a":\n1/**/2}', 2, "invalid JSON"),
             ('{"a": [1\n2]}', 2, "invalid JSON"),
-            ('{"a": [1,\n]}', "[12]", "(?i:comma)"),
+            ('{"a": [ /**/\n,]}', 2, "invalid JSON"),
+            ('{"a": {\n,}}', 2, "invalid JSON"),
+            ('{"a":\n[1,,]}', 2, "invalid JSON"),
+            ('{\n"a": ,}', 2, "invalid JSON"),
             ('{"flags": [1,\n2', 2, "invalid JSON"),
             ('{\n"a": "\\ud83d"}', 2, "surrogate"),
         ):

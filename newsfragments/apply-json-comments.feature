@@ -1,0 +1,1 @@
+``raftkv apply`` reads JSON with comments and trailing commas.
