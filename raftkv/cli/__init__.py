@@ -19,8 +19,8 @@ from typing import Any
 import click
 
 from raftkv import __version__
-from raftkv.cli.failures import AS_JSON, JSONFailure, failure_of, refuse_on_windows
-from raftkv.cli.printing import cleanup_at_sigterm
+from raftkv.cli.failures import AS_JSON, Failure, JSONFailure, failure_of, refuse_on_windows
+from raftkv.cli.printing import STANDARD_OUTPUT, cleanup_at_sigterm, with_complete_writes
 from raftkv.node_urls import variables_for_tests
 
 #: By section of the help and by name: the module of a command, and its summary.
@@ -113,6 +113,10 @@ class LazyCommands(click.Group):
         """Run a command as the program of this process."""
         gc.set_threshold(_YOUNG_CONTAINERS)
         atexit.register(gc.freeze)  # or Python would search all modules for garbage before it exits
+        if sys.stdout is sys.__stdout__ and sys.stdout is not None:
+            sys.stdout = with_complete_writes(sys.stdout, STANDARD_OUTPUT)
+        if sys.stderr is sys.__stderr__ and sys.stderr is not None:
+            sys.stderr = with_complete_writes(sys.stderr, "standard error")
         # Linux drops a signal for the first process of a container, unless that has a handler.
         with cleanup_at_sigterm(["SIGTERM"]) if os.getpid() == 1 else nullcontext():
             return self.main(*args, windows_expand_args=False, **kwargs)  # "*" and "~" in keys and values are text
@@ -179,7 +183,9 @@ class LazyCommands(click.Group):
             elif isinstance(error, click.ClickException):
                 shown = error
             elif isinstance(error, OSError) and not isinstance(error, BrokenPipeError):  # click handles that one
-                shown = click.ClickException(f"{error.filename}: {error.strerror}" if error.filename else str(error))
+                message = f"{error.filename}: {error.strerror}" if error.filename else str(error)
+                outcome = "unknown" if error.filename == STANDARD_OUTPUT else "not_applied"  # a result follows a write
+                shown = Failure(message, "failed", outcome=outcome)
             elif isinstance(error, MemoryError):  # parsing takes many times the size of the input
                 shown = click.ClickException("the command has run out of memory; is its input the right file?")
             else:

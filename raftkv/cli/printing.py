@@ -5,11 +5,12 @@ Keys, values and names come from other users, so control characters in them are 
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, TextIO
 
 import click
 
@@ -17,6 +18,38 @@ from raftkv.key_text import encode_key, escaped_key, key_fields
 
 if TYPE_CHECKING:
     from raftkv.client import Record
+
+STANDARD_OUTPUT = "standard output"  #: the file's name in an ``OSError``
+
+
+class _CompleteWrites(io.FileIO):
+    """Writes all data or raises an error. A plain raw file may write only a part, and its callers ignore the count."""
+
+    def write(self, data: Any) -> int:
+        rest = memoryview(data)
+        try:
+            while rest:
+                if (count := super().write(rest)) is None:  # non-blocking; other processes share that flag
+                    import select
+
+                    select.select([], [self], [])
+                rest = rest[count:]
+        except OSError as error:
+            error.filename = self.name
+            raise
+        return len(data)
+
+
+def with_complete_writes(stream: TextIO, name: str) -> TextIO:
+    """Return a replacement for a standard stream that loses no output, with or without ``PYTHONUNBUFFERED``."""
+    stream.flush()
+    if sys.platform == "win32":  # a console needs its own kind of file, and select() takes only sockets
+        return open(stream.fileno(), "w", 1, stream.encoding, stream.errors, closefd=False)
+    file = _CompleteWrites(
+        stream.fileno(), "w", closefd=False
+    )  # without a buffer, no write is left to fail at the exit
+    file.name = name
+    return io.TextIOWrapper(file, stream.encoding, stream.errors, write_through=True)
 
 
 def record_fields(record: Record, *, with_value: bool = True) -> dict[str, Any]:

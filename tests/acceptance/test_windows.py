@@ -116,6 +116,18 @@ class WindowsTests(FunctionalTestCase):
         (self.folder / "a" / "binary").touch()
         self.assertEqual(self.raftkv("get", "a/*").strip(), b"star")  # a key is no pattern for files
 
+    def test_unbuffered(self) -> None:
+        """Values and lines are the same with and without ``PYTHONUNBUFFERED``, and a watch prints at once."""
+        value = bytes(range(256)) * 1000
+        self.client.set("a/big", value)
+        revision = self.client.set("a/small", "1").revision
+        for unbuffered in ("1", ""):
+            self.variables["PYTHONUNBUFFERED"] = unbuffered
+            self.assertEqual(self.raftkv("get", "a/big"), value)
+            self.assertRegex(self.raftkv("set", "other", "1"), rb"\Arevision \d+\r\n\Z")
+            watch = self.start("-m", "raftkv.cli", "watch", "a/small", f"--from-revision={revision}")
+            self.assertEqual(watch.stdout.readline().split()[1:], [b"put", b"a/small", b"1"])
+
     def test_other_commands(self) -> None:
         """Each other command loads, or says in one line that it cannot work. So do the fixtures."""
         names = {name for section in COMMANDS.values() for name in section} - NOT_ON_WINDOWS
