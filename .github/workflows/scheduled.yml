@@ -24,6 +24,8 @@ jobs:
             command: make simulate SEEDS=2000 FLAGS="--all --start $((2100000000 + 2000 * GITHUB_RUN_NUMBER))"
           - name: planted bugs
             command: make planted
+          - name: mutants # each run has another sample; --only NAME repeats one
+            command: make mutants FLAGS="--sample 100"
     container:
       image: debian:12 # the tests use its packages
       options: --privileged --init # they mount small disks, and create networks

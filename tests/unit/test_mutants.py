@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import io
 import json
+import re
 import tempfile
+from contextlib import redirect_stdout
+from dataclasses import replace
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tools.mutants.__main__ import main
 from tests.tools.mutants.catalogue import CHAPTERS, MUTANTS, SUITES
 from tests.tools.mutants.checks import Catch
 from tests.tools.mutants.mutant import Edit, Mutant, StaleMutant
 from tests.tools.mutants.report import as_markdown, as_text, is_as_expected, summary
-from tests.tools.mutants.runner import ROOT, ResultFile, Verdict
+from tests.tools.mutants.runner import ROOT, MutantRunner, ResultFile, Verdict
 
 MUTANT = Mutant(
     name="example",
@@ -34,6 +39,25 @@ class CatalogueTests(SynchronousTestCase):
         for mutant in MUTANTS:
             for file, source in mutant.mutated(ROOT).items():
                 compile(source, file, "exec")
+
+    def test_use_existing_attributes(self) -> None:
+        """A mutant does not use a method or attribute that is gone, which would only make it crash."""
+        words = {word for path in ROOT.glob("raftkv/**/*.py") for word in re.findall(r"\w+", path.read_text())}
+        for mutant in MUTANTS:
+            text = "\n".join(edit.new for edit in mutant.edits)
+            used, own = set(re.findall(r"\.([A-Za-z_]\w*)", text)), set(re.findall(r"\.(\w+) = ", text))
+            if gone := (used & mutant.new_names) - own - words:
+                self.fail(f"adapt {mutant.name} in {mutant.definition()}: raftkv/ has no {', '.join(gone)}")
+
+    def test_sample(self) -> None:
+        """A sample has the given number of different mutants, and none that is known to survive."""
+        catchable = {mutant.name for mutant in MUTANTS if not mutant.survives_because}
+        for size in (5, len(MUTANTS)):
+            with redirect_stdout(io.StringIO()) as output:
+                main(["--sample", str(size), "--list"])
+            names = {line.partition(":")[0] for line in output.getvalue().splitlines()}
+            self.assertEqual(len(names), min(size, len(catchable)))
+            self.assertLessEqual(names, catchable)
 
     def test_stay_in_their_part(self) -> None:
         """A mutant whose text is gone does not change similar text elsewhere, such as in the simulator's model."""
@@ -102,6 +126,50 @@ class MutantTests(SynchronousTestCase):
         self.assertIn("adapt log-not-synced in tests/tools/mutants/durability.py", str(error))
 
 
+class RunTests(SynchronousTestCase):
+    """Runs trial on a small package, whose one test expects 42."""
+
+    FILES = (
+        ("raftkv/__init__.py", ""),
+        ("raftkv/server/node.py", ""),
+        ("raftkv/raft/answer.py", "def same(value):\n    return value\ndef answer():\n    return 42\n"),
+        ("tests/__init__.py", ""),
+        (
+            "tests/test_answer.py",
+            "from twisted.trial.unittest import TestCase\nfrom raftkv.raft.answer import answer\n"
+            "class Tests(TestCase):\n    timeout = 0\n    def test_it(self):\n        found = answer()\n"
+            "        return found if hasattr(found, 'addCallback') else self.assertEqual(found, 42)\n",
+        ),
+    )
+
+    def run_mutant(self, new: str) -> Verdict:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        root = Path(folder.name)
+        for name, text in self.FILES:
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_text(text)
+        mutant = replace(MUTANT, edits=(replace(MUTANT.edits[0], new=new),), hints=("tests.test_answer",))
+        return MutantRunner(seeds=0, root=root).run([mutant], ResultFile(None), progress=lambda line: None)["example"]
+
+    def test_behaviour(self) -> None:
+        """A wrong result is a catch, and so is the use of a ``None``."""
+        for new in ("return same(41)", "return same(None).real"):
+            self.assertEqual(self.run_mutant(new).catch, Catch(by="hint", check="tests.test_answer.Tests.test_it"))
+
+    def test_missing_name(self) -> None:
+        """A mutant is not caught if it crashes for a name or an argument that does not exist."""
+        for new in ("return same.gone()", "return gone", "return same(gone=1)", "return same()"):
+            found = self.run_mutant(new)
+            self.assertIsNone(found.catch, new)
+            self.assertIn("does not fit the source", found.broken)
+
+    def test_limit_of_one_test(self) -> None:
+        """A test that only exceeds trial's limit is a time-out."""
+        found = self.run_mutant("from twisted.internet.defer import Deferred; return Deferred()")
+        self.assertEqual(found.catch, Catch(by="hint", check="tests.test_answer.Tests.test_it", timed_out=True))
+
+
 class MemoryTests(SynchronousTestCase):
     def test_catches_are_remembered(self) -> None:
         """A resumed run skips caught mutants, and repeats those that survived or could not be run."""
@@ -134,6 +202,13 @@ class ReportTests(SynchronousTestCase):
         self.assertIn("1 known to change nothing that is promised, 1 survived", summary((MUTANT, known), verdicts))
         self.assertTrue(is_as_expected(known, verdicts["known"]))
         self.assertFalse(is_as_expected(known, verdict(known, Catch(by="suite", check="tests.unit.raft"))))
+
+    def test_time_outs(self) -> None:
+        """A time-out does not count as caught, and is listed apart."""
+        verdicts = {each.name: verdict(each, Catch(by="hint", check="x", timed_out=True)) for each in MUTANTS}
+        text = as_text(MUTANTS[:1], verdicts)
+        self.assertRegex(text, rf"\ntimed out: {MUTANTS[0].name}\n1 mutants: 0 caught .*, 1 timed out, ")
+        self.assertIn(f"## Time-outs\n\n- `{MUTANTS[0].name}`\n", as_markdown(verdicts))
 
     def test_broken_is_no_catch(self) -> None:
         """A mutant that cannot even be imported proves nothing."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import random
 import signal
 import sys
 from pathlib import Path
@@ -19,7 +20,7 @@ def main(arguments: list[str] | None = None) -> int:
     """Run the command line. :return: the exit status: 1 if a mutant survived unexpectedly, 2 if the tests could not
     run."""
     options = _parse(arguments)
-    mutants = _chosen(options.only)
+    mutants = _chosen(options.only, options.sample)
     if options.list:
         for mutant in mutants:
             print(f"{mutant.name}: {mutant.rule} ({mutant.reference})")
@@ -44,7 +45,9 @@ def main(arguments: list[str] | None = None) -> int:
 
 def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.tools.mutants", description=__doc__)
-    parser.add_argument("--only", metavar="NAME", action="append", help="test only this mutant (may be repeated)")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--only", metavar="NAME", action="append", help="test only this mutant (may be repeated)")
+    choice.add_argument("--sample", metavar="N", type=int, help="test N random mutants, without the known survivors")
     parser.add_argument("--list", action="store_true", help="list the mutants and exit")
     parser.add_argument("--seeds", type=int, default=2000, help="simulated seeds for each mutant (default: 2000)")
     parser.add_argument("--simulation-only", action="store_true", help="skip the unit tests")
@@ -54,12 +57,17 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     form.add_argument("--json", action="store_true", help="print the results as JSON")
     form.add_argument("--markdown", action="store_true", help="print the table as Markdown; needs all mutants")
     options = parser.parse_args(arguments)
-    if options.markdown and options.only:
+    if options.markdown and (options.only or options.sample):
         parser.error("--markdown needs all mutants")
+    if options.sample is not None and options.sample < 1:
+        parser.error("--sample needs at least 1")
     return options
 
 
-def _chosen(names: list[str] | None) -> list[Mutant]:
+def _chosen(names: list[str] | None, sample: int | None) -> list[Mutant]:
+    if sample:
+        catchable = [mutant for mutant in MUTANTS if not mutant.survives_because]
+        return random.sample(catchable, min(sample, len(catchable)))
     if not names:
         return list(MUTANTS)
     unknown = set(names) - {mutant.name for mutant in MUTANTS}

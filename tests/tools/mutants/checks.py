@@ -1,7 +1,8 @@
 """Runs tests and simulations against a copy of the source, and decides whether they have detected a mutant. The
 directed tests run first, then all tests of the part, and then the simulation with more and more seeds; the first
-failure ends the check. A run that exceeds its time limit counts as a failure. The memory of each run is limited, so
-that an endless one cannot affect the machine."""
+failure ends the check. A failure for a name that the mutant uses, and that the source lacks, proves nothing. A
+time-out also ends the check, and is reported apart. The memory of each run is limited, so that an endless one cannot
+affect the machine."""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,10 +29,17 @@ MEMORY_LIMIT_KIB = 4 * 1024 * 1024
 
 _TEST_ID = re.compile(r"^(tests(?:\.\w+)+)$", re.MULTILINE)
 _FAILED_SEED = re.compile(r"^seed (\d+) failed: (.*)$")
+_TEST_TIMED_OUT = re.compile(r"TimeoutError: .* still running at ")  # trial's limit for one test
+#: Python's messages for a name or a signature that does not exist. ``None`` instead of an object is a behaviour.
+_MISSING_NAME = re.compile(
+    r"(?:name (?='\w+' is not defined)|(?<!'NoneType' object) has no attribute |cannot import name |No module named "
+    r"|cannot access (?:local|free) variable |unexpected keyword argument )'(?:\w+\.)*(\w+)'"
+    r"|\b(\w+)(?:\.__init__)?\(\) (?:missing \d+ required|takes .* given)"
+)
 
 
 class BrokenCopy(Exception):
-    """The copy cannot be imported, or the tests would use other code, so that a failure proves nothing."""
+    """A failure proves nothing: the copy cannot be imported, the mutant only crashes, or the tests use other code."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,9 +98,11 @@ class Copy:
 
     :param root: of the copy.
     :param running: told of every command.
+    :param new_names: those of the mutant in it.
     """
 
-    def __init__(self, root: Path, running: Running) -> None:
+    def __init__(self, root: Path, running: Running, new_names: Set[str] = frozenset()) -> None:
+        self._new_names = new_names
         self._root = root
         self._running = running
 
@@ -113,6 +123,7 @@ class Copy:
 
         :param names: of modules or packages.
         :param by: what to call the stage.
+        :raises BrokenCopy: the mutant only crashes.
         """
         command = [sys.executable, "-m", "twisted.trial", "--exitfirst", "--temp-directory=_trial_temp", *names]
         outcome = self._run(command, TRIAL_LIMIT_SECONDS)
@@ -121,7 +132,8 @@ class Copy:
         if outcome.status == 0:
             return None
         failed = _TEST_ID.findall(outcome.output)
-        return Catch(by=by, check=failed[-1] if failed else outcome.last_line())
+        check = failed[-1] if failed else outcome.last_line()
+        return Catch(by=by, check=check, timed_out=bool(_TEST_TIMED_OUT.search(outcome.output)))
 
     def try_seeds(self, seeds: int) -> Catch | None:
         """Simulate seeds until one fails."""
@@ -150,10 +162,14 @@ class Copy:
             stderr=subprocess.STDOUT,
         )
         try:
-            return _Run(process, limit_seconds, until)
+            outcome = _Run(process, limit_seconds, until)
         finally:
             _end(process)  # where it was not waited for, somebody gave up
             self._running.forget(process)
+        for found in _MISSING_NAME.finditer(outcome.output) if outcome.status else ():
+            if (found[1] or found[2]) in self._new_names:
+                raise BrokenCopy(f"its own edit does not fit the source: {found[0].strip()}")
+        return outcome
 
 
 class _Run:

@@ -6,8 +6,13 @@ Knows text and files; not Raft, and not how tests are run.
 from __future__ import annotations
 
 import hashlib
+import re
 from dataclasses import dataclass
 from pathlib import Path
+
+
+def _words(text: str) -> set[str]:
+    return set(re.findall(r"\w+", text))
 
 
 class StaleMutant(Exception):
@@ -65,6 +70,11 @@ class Mutant:
         """A short text that differs between any two changes."""
         parts = [part for edit in self.edits for part in (edit.old, edit.new)]
         return hashlib.blake2b("\0".join(parts).encode(), digest_size=8).hexdigest()
+
+    @property
+    def new_names(self) -> set[str]:
+        """The words that its edits add. Unlike the replaced text, they can be gone from the source unnoticed."""
+        return {name for edit in self.edits for name in _words(edit.new) - _words(edit.old)}
 
     @property
     def part(self) -> str:

@@ -14,12 +14,12 @@ _HEAD = """\
 
 Each mutant breaks one rule of Raft, of durability, of sessions or of reads by a small change to a copy of the source.
 The table names the first check that fails: the tests that should notice, then all tests of that part, then simulated
-seeds. A run that does not end within its time limit counts as caught.
+seeds. A run that does not end within its time limit is listed apart, and does not count as caught.
 """
 
 
 def is_as_expected(mutant: Mutant, verdict: Verdict) -> bool:
-    """Return whether the result is as expected: caught, unless the mutant is known to be equivalent."""
+    """Return whether the result is as expected: a catch or a time-out, unless the mutant is known to be equivalent."""
     return verdict.survived if mutant.survives_because else verdict.catch is not None
 
 
@@ -33,9 +33,13 @@ def count(mutants: Iterable[Mutant], verdicts: Mapping[str, Verdict]) -> Counter
         elif verdict.catch is None:
             counts["equivalent" if mutant.survives_because else "survived"] += 1
         else:
-            counts[verdict.catch.by] += 1
-            counts["timed out"] += verdict.catch.timed_out
+            counts["timed out" if verdict.catch.timed_out else verdict.catch.by] += 1
     return counts
+
+
+def timed_out(mutants: Iterable[Mutant], verdicts: Mapping[str, Verdict]) -> list[str]:
+    """Return the names of the mutants whose check did not end. A busy machine can cause that too."""
+    return [mutant.name for mutant in mutants if (catch := verdicts[mutant.name].catch) and catch.timed_out]
 
 
 def summary(mutants: Iterable[Mutant], verdicts: Mapping[str, Verdict]) -> str:
@@ -45,8 +49,8 @@ def summary(mutants: Iterable[Mutant], verdicts: Mapping[str, Verdict]) -> str:
     caught = counts["hint"] + counts["suite"] + counts["simulation"]
     parts = [
         f"{len(mutants)} mutants: {caught} caught ({counts['hint']} by the tests that were to notice, "
-        f"{counts['suite']} by others of the part, {counts['simulation']} by the simulation, "
-        f"{counts['timed out']} of all these by time-out)",
+        f"{counts['suite']} by others of the part, {counts['simulation']} by the simulation)",
+        f"{counts['timed out']} timed out",
         f"{counts['equivalent']} known to change nothing that is promised",
         f"{counts['survived']} survived",
     ]
@@ -74,6 +78,8 @@ def as_text(mutants: Iterable[Mutant], verdicts: Mapping[str, Verdict]) -> str:
         lines.append(f"    {how_caught(verdict)} ({verdict.seconds} s)")
         if mutant.survives_because:
             lines.append(f"    known to survive: {mutant.survives_because}")
+    if late := timed_out(mutants, verdicts):
+        lines.append(f"timed out: {' '.join(late)}")
     unexpected = [mutant.name for mutant in mutants if not is_as_expected(mutant, verdicts[mutant.name])]
     if unexpected:
         lines.append(f"not as it should be: {' '.join(unexpected)}")
@@ -90,6 +96,8 @@ def as_markdown(verdicts: Mapping[str, Verdict]) -> str:
             "| The rule that is broken | From | Mutant | Caught by | Seconds |\n| --- | --- | --- | --- | ---: |"
         )
         parts[-1] += "".join(f"\n{_row(mutant, verdicts[mutant.name])}" for mutant in mutants) + "\n"
+    if late := timed_out(everything, verdicts):
+        parts += ["## Time-outs\n", "".join(f"- `{name}`\n" for name in late)]
     known = [mutant for mutant in everything if mutant.survives_because]
     if known:
         parts.append("## Survivors that break no promise\n")

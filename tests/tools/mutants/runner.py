@@ -170,7 +170,7 @@ class MutantRunner:
         catch, broken = None, ""
         with _copied(pristine, as_links=True) as root:
             changed = mutant.apply(root)
-            copy = Copy(root, self._running)
+            copy = Copy(root, self._running, mutant.new_names)
             try:
                 copy.make_sure_of_imports(changed)
                 catch = first_catch(copy, mutant, seeds=self._seeds, directed=self._directed)
@@ -210,5 +210,5 @@ def describe(verdict: Verdict) -> str:
         return f"{verdict.name} says nothing: {verdict.broken} ({verdict.seconds} s)"
     if verdict.catch is None:
         return f"{verdict.name} SURVIVED, {verdict.seeds} seeds ({verdict.seconds} s)"
-    how = "time-out of " if verdict.catch.timed_out else ""
-    return f"{verdict.name} is caught by {how}{verdict.catch.check} ({verdict.seconds} s)"
+    how = "times out in" if verdict.catch.timed_out else "is caught by"
+    return f"{verdict.name} {how} {verdict.catch.check} ({verdict.seconds} s)"

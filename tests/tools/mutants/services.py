@@ -42,7 +42,7 @@ MUTANTS = (
             Edit(
                 PROPOSALS,
                 "            self._proposed[entry.index] = _Proposed(entry.term, writes)\n",
-                "            self._share_out(batch, [(0, entry.index)] * len(commands))\n",
+                "            self._answer_each(writes, [(0, entry.index)] * len(commands))\n",
             ),
         ),
         hints=PROPOSAL_TESTS,
