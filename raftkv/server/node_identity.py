@@ -30,13 +30,12 @@ from raftkv.persistence.data_directory import (
     open_directory,
     store_joined,
 )
-from raftkv.persistence.file_access import encode_note, read_note, read_whole, write_note
+from raftkv.persistence.file_access import read_note, write_note
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.node import RaftNode
 
 _log = Logger()
-_NEW_NOTE = {"account_conditions": True}
 
 
 def has_begun(disk: IDisk) -> bool:
@@ -113,8 +112,8 @@ def joined_cluster(disk: IDisk) -> Joined | None:
 
 
 def allows_account_conditions(disk: IDisk) -> bool:
-    """Return whether the file ``new`` lets a condition on an account raise the level. Up to 0.8.1, it has no field."""
-    return disk.exists(NEW_FILE) and read_whole(disk, NEW_FILE) == encode_note(_NEW_NOTE)
+    """Return whether the file ``new`` lets a condition on an account raise the level."""
+    return disk.exists(NEW_FILE)
 
 
 def load_or_create_identity(
@@ -133,7 +132,7 @@ def load_or_create_identity(
                 f"raft.join: {config.node_id} has not joined its cluster yet; its data directory is empty"
             )
         if joined is None or joined.is_founder or joined.is_new:
-            write_note(disk, NEW_FILE, _NEW_NOTE)
+            write_note(disk, NEW_FILE, {})
         if joined is None or joined.is_founder or joined.bounds_answers:
             write_note(disk, BOUNDS_FILE, {})
         if joined is not None and not joined.is_founder and config.discovery_source:

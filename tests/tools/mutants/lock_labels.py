@@ -34,9 +34,9 @@ MUTANTS = (
     ),
     Mutant(
         name="account-condition-raises-any-level",
-        rule="The condition of a change of accounts does not raise the feature level of an upgraded cluster.",
+        rule="The condition of a change of accounts does not raise the feature level without the file 'new'.",
         reference="our design",
-        edits=(Edit("raftkv/server/node.py", "lambda: allows_conditions and ", "lambda: "),),
+        edits=(Edit("raftkv/server/replica.py", "self._parts.may_raise_for_accounts() or", "True or"),),
         hints=ACCOUNT_TESTS,
     ),
     Mutant(
@@ -44,6 +44,13 @@ MUTANTS = (
         rule="The store compares the roles or rights that a change replaces.",
         reference="our design",
         edits=(Edit(MANAGEMENT, "account_commands.if_unchanged(command, replaced)", "command"),),
+        hints=ACCOUNT_TESTS,
+    ),
+    Mutant(
+        name="account-condition-on-a-lagging-node",
+        rule="A node catches up before it compares the roles or rights that a change replaces.",
+        reference="our design",
+        edits=(Edit(MANAGEMENT, "if (error := await self._confirmed()) is not None:  # the client", "if False:  #"),),
         hints=ACCOUNT_TESTS,
     ),
 )

@@ -138,21 +138,49 @@ class NewClusterTests(ConditionTestCase):
 
 
 class UpgradedClusterTests(ConditionTestCase):
-    """The data directories are those of release 0.8.1."""
+    """An earlier release has bootstrapped the cluster."""
 
-    def setUp(self):
-        super().setUp()
+    def start_with_file(self, note):
+        """Restart all nodes with this content of the file ``new``; ``None``: without the file."""
         for node in self.cluster.nodes.values():
-            write_note(node.disk, NEW_FILE, {})
+            node.disk.remove(NEW_FILE)
+            node.disk.sync_folder("")
+            if note is not None:
+                write_note(node.disk, NEW_FILE, note)
         self.restart_all()
 
+    def test_file_without_field(self):
+        """With the file of 0.8.1, the first condition raises the level, and one of three changes succeeds."""
+        self.start_with_file({})
+        self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
+        self.assertEqual(self.level(), 4)
+
+    def test_file_with_field(self):
+        """The file of 0.9.0, which has a field, means the same."""
+        self.start_with_file({"account_conditions": True})
+        self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
+        self.assertEqual(self.level(), 4)
+
     def test_level_stays(self):
-        """A condition raises no level, and the receiving node still compares it."""
+        """Without the file, a condition raises no level, and the receiving node still compares it."""
+        self.start_with_file(None)
         self.control(f"PUT {ROLE}", with_grant(self.role, "a"))
         self.control(f"PUT {ROLE}", with_grant(self.role, "b"), 409)
         self.assertEqual(self.level(), 2)
 
+    def test_lagging_node(self):
+        """A node that has missed a change catches up before it compares, so older values fail and newer ones hold."""
+        self.start_with_file(None)
+        self.node = next(node for node in self.nodes.values() if node is not self.leader)
+        self.isolate()
+        changed = self.expect(200, f"PUT {ROLE}", body={"cluster": []}, peer=CONTROL, node=self.leader)
+        sent = [self.begin(f"PUT {ROLE}", body=with_grant(role, "a"), peer=CONTROL) for role in (self.role, changed)]
+        self.cluster.network.heal()
+        self.assertEqual([self.finish(each).status for each in sent], [409, 200])
+        self.assertEqual(self.control(f"GET {ROLE}")["cluster"], [])
+
     def test_at_level_4(self):
         """Once another feature has raised the level, the store compares."""
+        self.start_with_file(None)
         self.control("POST /v1/locks/a", {"label": "on"})
         self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
