@@ -201,7 +201,10 @@ _etcd_namespace = click.option(
 def add_user(calls: ClusterCalls, /, name: str, no_password: bool, **fields: Any) -> None:
     """Add a user. The password is asked for, or read from standard input."""
     _require_new(calls, "user", name)
-    _put(calls, "user", name, {**fields, "password": None if no_password else read_password(is_new=True)})
+    if not no_password:
+        fields["password"] = read_password(is_new=True)
+        _require_new(calls, "user", name)  # the prompt may have waited for long, and the PUT would replace a user
+    _put(calls, "user", name, fields)
 
 
 @user.command("set")

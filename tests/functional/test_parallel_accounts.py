@@ -15,24 +15,29 @@ def as_administrator(node):
     return {"RAFTKV_ADDRESSES": node.url, "RAFTKV_TOKEN": token}
 
 
+def assert_parallel_grants(test, nodes):
+    """Add twenty grants at once to the role ``app``, and check that all stay."""
+    commands = [
+        test.spawn("role", "set", "app", "--grant", f"read:{number}/", "--timeout", "60", "-a", node.url)
+        for number, node in enumerate((nodes * 7)[:20])
+    ]
+    for command in commands:
+        test.assertEqual(command.wait(120), 0, command.stdout.read())
+    (role,) = test.documents("role show app")
+    test.assertCountEqual([grant["prefix"] for grant in role["grants"]], [f"{number}/" for number in range(20)])
+
+
 class ParallelTests(CommandTestCase):
     def test_grants(self):
         """Twenty parallel grants through three nodes of a fresh cluster all stay."""
         nodes = self.make_cluster(**STEADY)
         self.variables = as_administrator(nodes[0])
         self.call("role add app")
-        commands = [
-            self.spawn("role", "set", "app", "--grant", f"read:{number}/", "--timeout", "60", "-a", node.url)
-            for number, node in enumerate((nodes * 7)[:20])
-        ]
-        for command in commands:
-            self.assertEqual(command.wait(120), 0, command.stdout.read())
-        (role,) = self.documents("role show app")
-        self.assertCountEqual([grant["prefix"] for grant in role["grants"]], [f"{number}/" for number in range(20)])
+        assert_parallel_grants(self, nodes)
 
 
 class InterruptedTests(CommandTestCase):
-    """Another command runs between the read and the write of ``user set``."""
+    """Another command runs between the read and the write of a command."""
 
     def setUp(self):
         super().setUp()
@@ -65,6 +70,35 @@ class InterruptedTests(CommandTestCase):
         self.during_prompt("user remove bob")
         self.assertIn("there is no user", self.call("user set bob --password", status=1))
         self.call("user show bob", status=1)
+
+    def test_added_user(self):
+        """``user add`` fails, and changes nothing, if that user was added during its prompt."""
+        (added,) = self.documents("user show bob")
+        self.call("user remove bob")
+        self.during_prompt("user add bob --no-password --role admin")
+        self.assertIn("the user 'bob' exists", self.call("user add bob --role app", status=1))
+        self.assertEqual(self.documents("user show bob"), [added])
+
+    def test_existing_user(self):
+        """``user add`` asks for no password if the user exists already."""
+        prompts = self.during_prompt("user list")
+        self.assertIn("the user 'bob' exists", self.call("user add bob", status=1))
+        self.assertEqual(prompts, [])
+
+    def test_removed_right(self):
+        """``role set`` does not bring back a right to the cluster that was removed after its read."""
+        self.call("role set app --cluster admin")
+        put, removals = user_commands._put, [{"cluster": []}]
+
+        def put_after_removal(calls, kind, name, fields):
+            if removals:
+                self.nodes[0].control("PUT", "/v1/auth/roles/app", removals.pop())
+            put(calls, kind, name, fields)
+
+        self.patch(user_commands, "_put", put_after_removal)
+        (role,) = self.documents("role set app --grant read:a/")
+        self.assertEqual(role["cluster"], [])
+        self.assertEqual([grant["prefix"] for grant in role["grants"]], ["a/"])
 
     def test_endless_conflicts(self):
         """The command fails after its time limit if each attempt meets another change."""
@@ -107,8 +141,29 @@ class ReleaseTests(MixedClusterTestCase, CommandTestCase):
         self.assert_same_state(nodes)
 
     def test_upgraded(self):
-        """In a cluster that the release has bootstrapped, the commands raise no level."""
+        """In a cluster that the release has bootstrapped, parallel grants all stay; the way back stays open."""
+        nodes = self.make_mixed_cluster(size=3, released=3, **STEADY)
+        self.variables = as_administrator(nodes[0])
+        self.call("role add app")
+        for node in nodes:
+            self.restart_with(node, None)
+        assert_parallel_grants(self, nodes)
+        self.assertEqual(nodes[0].status()["feature_level"], 4)
+        for node in nodes:
+            self.restart_with(node, self.release)
+        self.call("role set app --grant read:back/")
+        self.assertEqual(len(self.documents("role show app")[0]["grants"]), 21)
+        self.assert_same_state(nodes)
+
+    def test_half_upgraded(self):
+        """The commands raise the level of the release's cluster while one of its nodes is still a member."""
         upgraded, _ = nodes = self.make_mixed_cluster(size=2, released=2, **STEADY)
         self.restart_with(upgraded, None)
         self.grant_through_each(nodes)
-        self.assertEqual(upgraded.status()["feature_level"], 2)
+        self.assertEqual(upgraded.status()["feature_level"], 4)
+
+
+class FileWithFieldTests(ReleaseTests):
+    """Release 0.9.0 writes a field into the file ``new``."""
+
+    release = "887d700f"
