@@ -5,6 +5,7 @@ highest number in use has to stay below that. Otherwise the response to a write 
 while a thousand later writes complete.
 
 A cluster keeps a limited number of sessions, each for an hour. So a new client continues the session of a closed one.
+Otherwise it draws its ID at its first write, since the process may be copied before that, from an image of its memory.
 """
 
 from __future__ import annotations
@@ -59,11 +60,12 @@ class ClientSession:
     :param window: the maximum distance between numbers in use.
     :param owner: see :func:`session_owner`; ``None``, or entropy of the user: the session is only for this client.
     :ivar is_doubtful: set it when a write ends with an unknown outcome.
-    :ivar client_id: in hexadecimal, as in the header ``X-Client-Id``.
+    :ivar client_id: in hexadecimal, as in the header ``X-Client-Id``; empty until the session has been used.
     """
 
     def __init__(self, *, entropy: Callable[[int], bytes], window: int = SESSION_WINDOW, owner: object = None) -> None:
-        self.client_id = entropy(_ID_BYTES).hex()
+        self.client_id = ""
+        self._entropy = entropy
         self._window = window
         self._next = 1
         self.is_doubtful = False
@@ -99,6 +101,8 @@ class ClientSession:
         number = self._next
         if number - self._lowest >= self._window:
             return None
+        if not self.client_id:
+            self._draw_id()
         self._next = number + 1
         self._under_way.add(number)
         return number
@@ -110,10 +114,15 @@ class ClientSession:
         """
         if self._next + count - self._lowest > self._window:
             return None
+        if not self.client_id:
+            self._draw_id()
         numbers = range(self._next, self._next + count)
         self._next += count
         self._under_way.update(numbers)
         return numbers
+
+    def _draw_id(self) -> None:
+        self.client_id = self._entropy(_ID_BYTES).hex()
 
     def give_back(self, number: int) -> None:
         """Release a number. Nothing may be sent with it after that."""

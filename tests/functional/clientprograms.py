@@ -13,6 +13,7 @@ import multiprocessing
 import os
 import random
 import signal
+import socket
 import sys
 import threading
 import time
@@ -20,6 +21,7 @@ import traceback
 import warnings
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import raftkv.client.aio
@@ -72,6 +74,7 @@ def wait(pid: int) -> int:
 def without_hooks() -> Any:
     """Fork like a server written in C, without Python's hooks for forks."""
     client.get("calls")
+    client._engine.runtime._worker.end_if_idle()  # its thread could hold the interpreter's lock at the fork
     children = []
     for _ in range(3):
         pid = ctypes.PyDLL(None).fork()
@@ -81,6 +84,37 @@ def without_hooks() -> Any:
             os._exit(0)
         children.append(pid)
     return [wait(pid) for pid in children], client.get("calls"), client.get("locked")
+
+
+def copies() -> Any:
+    """Count with each kind of client in copies of this process, which have its pid and run no hooks."""
+    from raftkv.client import KVClient, NativeClient
+
+    with_asyncio = raftkv.client.aio.KVClient(URL, timeout=60)
+    with_twisted = KVClient(URL, timeout=60), NativeClient(os.environ["RAFTKV_RPC"], timeout=60)
+
+    async def count_with_twisted(_: object) -> None:
+        for each in with_twisted:
+            await each.increment("calls")
+
+    def restored() -> None:
+        from twisted.internet.task import react
+
+        worker = client._engine.runtime._worker
+        for old, new in zip((worker._alarm, worker._bell), socket.socketpair(), strict=True):
+            new.setblocking(False)
+            os.dup2(new.fileno(), old.fileno())  # unlike a fork, a restore shares no sockets
+        count()
+        asyncio.run(with_asyncio.increment("calls"))
+        react(count_with_twisted)
+
+    os.getpid = partial(int, os.getpid())
+    children = []
+    for _ in range(3):
+        if (pid := ctypes.PyDLL(None).fork()) == 0:
+            restored()  # it exits
+        children.append(pid)
+    return [wait(pid) for pid in children]
 
 
 class SoftTimeLimit(Exception):
@@ -220,6 +254,7 @@ PROGRAMS: dict[str, Callable[[], Any]] = {
     "fork": lambda: pool("fork"),
     "spawn": lambda: pool("spawn"),
     "without hooks": without_hooks,
+    "copies": copies,
     "interrupted": interrupted,
     "loops": loops,
     "reactors": reactors,

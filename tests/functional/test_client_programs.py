@@ -57,8 +57,13 @@ class ClientProgramTests(FunctionalTestCase):
         self.assertEqual(self.counted(), ("40", "40"))
 
     def test_fork_without_hooks(self) -> None:
-        """The same in the children of a server that forks without Python's hooks, such as uWSGI."""
+        """The same in the children of a server that forks an idle client without Python's hooks."""
         self.assertEqual(self.run_program("without hooks"), [[[0, 0, 0], "15", "15"]])
+
+    def test_copies_of_an_image(self) -> None:
+        """The writes of all copies of one memory image are applied, with each kind of client."""
+        self.assertEqual(self.run_program("copies"), [[0, 0, 0]])
+        self.assertEqual(self.counted(), ("12", "3"))
 
     def test_reactors(self) -> None:
         """Twisted clients work in each child that starts the reactor, and raise a clear error otherwise."""

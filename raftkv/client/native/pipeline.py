@@ -243,7 +243,6 @@ class Pipeline:
     ) -> None:
         self._route = route
         self._session = session
-        self._client_id = session.client_id.encode("ascii")
         self._policy = policy
         self._random = random
         self._reactor = reactor
@@ -347,18 +346,19 @@ class Pipeline:
 
     def _number(self, request: NativeRequest) -> bool:
         """Assign sequence numbers to a write; return ``False`` if the window is full."""
-        client_id, items = self._client_id, request.items
+        session, items = self._session, request.items
         if len(items) == 1:
-            number = self._session.take()
+            number = session.take()
             if number is None:
                 return False
             request.numbers = (number,)  # released when the request ends, in any way
-            request.commands = (in_session(client_id, number, items[0], pack=pack),)
+            request.commands = (in_session(session.client_id.encode(), number, items[0], pack=pack),)
             return True
-        numbers = self._session.take_many(len(items))
+        numbers = session.take_many(len(items))
         if numbers is None:
             return False
         request.numbers = numbers
+        client_id = session.client_id.encode()
         request.commands = tuple(
             in_session(client_id, number, command, pack=pack) for number, command in zip(numbers, items, strict=True)
         )

@@ -22,6 +22,13 @@ MUTANTS = (
         hints=("tests.unit.client.test_outcomes",),
     ),
     Mutant(
+        name="id-drawn-before-first-write",
+        rule="Copies of a process that has not written have different client IDs.",
+        reference="our design",
+        edits=(Edit("raftkv/client/session.py", "self._window = window", "self._window = window; self._draw_id()"),),
+        hints=("tests.unit.client.test_continued_sessions",),
+    ),
+    Mutant(
         name="every-without-fence",
         rule="A former leader cannot store the end of a periodic job.",
         reference="our design",

@@ -1,14 +1,16 @@
-"""A new client continues the session of a closed one."""
+"""A new client continues the session of a closed one, or draws an id at its first write."""
 
 from __future__ import annotations
 
 import os
 import ssl
 import time
+from dataclasses import make_dataclass
 
-from raftkv.client import process, session
+from raftkv.client import NativeClient, process, session
 from raftkv.errors import OutcomeUnknown
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+from tests.unit.client.native_cases import A, NativeTestCase
 
 
 class SessionTests(FlavouredTestCase):
@@ -71,6 +73,20 @@ class SessionTests(FlavouredTestCase):
         self.patch(session, "wall_seconds", lambda: time.time() + 60)
         self.assertNotEqual(self.block()[0], first)
 
+    def test_id_is_drawn_at_first_write(self):
+        """Reads, a cache and settings draw no id that copies of the process would share. Later writes keep the id."""
+        drawn = b"image"
+        client = self.make(entropy=lambda _: drawn)
+        self.run_call(lambda: client.get_many(["a", "b"]))
+        self.enter(client.cache(""))
+        self.enter(client.settings("", make_dataclass("Settings", [("n", int, 0)])))
+        drawn = b"copy"
+        self.write(client)
+        drawn = b"later"
+        self.write(client)
+        numbers = [seen.number for seen in self.cluster.seen if seen.number[0]]
+        self.assertEqual(numbers, [(b"copy".hex(), "1"), (b"copy".hex(), "2")])
+
     def test_fork(self):
         """A child gets neither the parent's closed sessions, nor those of inherited clients that it closes."""
         parents = {self.block()[0]}
@@ -79,6 +95,21 @@ class SessionTests(FlavouredTestCase):
         self.patch(process, "_process", process.Process())
         self.run_call(inherited.close)
         self.assertNotIn(self.block()[0], parents)
+
+
+class NativeTests(NativeTestCase):
+    def test_id_is_drawn_at_first_write(self):
+        """Clients that are equal until they have read get their own sessions, for single writes and for many."""
+        drawn = b"image"
+        options = {"reactor": self.clock, "connect": self.network.endpoint, "entropy": lambda _: drawn}
+        copies = [NativeClient(A, **options) for _ in range(4)]
+        self.clients += copies
+        for client in copies:
+            self.run_call(client.get("n"))
+        for number, client in enumerate(copies):
+            drawn = b"copy %d" % number
+            self.run_call(client.set(f"{number}a", "") if number < 2 else client.put_many({f"{number}a": "", "b": ""}))
+        self.assertEqual(self.run_call(self.client.count()), 5)
 
 
 in_all_flavours(globals(), SessionTests)

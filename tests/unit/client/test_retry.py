@@ -42,6 +42,7 @@ class SessionTests(SynchronousTestCase):
 
     def test_id(self) -> None:
         """The id is random, and long enough that no two clients ever share one."""
+        self.session.take()
         self.assertEqual(self.session.client_id, "01" * 16)
 
     def test_window_is_a_distance(self) -> None:
