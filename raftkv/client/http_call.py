@@ -17,8 +17,8 @@ from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute
 from raftkv.client.operations import Operation
-from raftkv.client.results import CertificateRefused, ClientClosed, NotReached
-from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route
+from raftkv.client.results import CertificateRefused, ClientClosed, NotReached, UnexpectedAnswer
+from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route, worth_retrying
 from raftkv.client.session import ClientSession, session_owner
 from raftkv.errors import KeyNotFound, Outcome, OutcomeUnknown, RaftKVError, RequestTimeout, Unauthenticated
 from raftkv.tls import ClientTls
@@ -279,6 +279,9 @@ class HTTPCall(Generic[T]):
                     self._core.token = None
                 has_waited = bool(self._operation.wait_seconds) and now - self._sent > _ACCEPTED_SECONDS
                 return self._retries.unauthenticated(error, was_accepted=has_waited)
+            # A proxy can replace a large response by an error of any status.
+            if isinstance(error, UnexpectedAnswer) and self._shorten() and not worth_retrying(error):
+                return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
             return self._retries.failed(now, error, maybe_received=error.outcome == "unknown", answered=True)
         if self._operation.is_write and not self._operation.wait_seconds:
             self._core.write_answered(now - self._sent)

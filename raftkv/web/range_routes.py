@@ -6,6 +6,7 @@ in pieces as fast as the client reads, so that it neither fills the memory nor b
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Final
@@ -19,7 +20,7 @@ from raftkv.key_text import base64_text, escaped_key, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.read_results import RangePage
 from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.range_reads import RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
+from raftkv.reading.range_reads import STEP_BYTES, RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
@@ -32,6 +33,7 @@ from raftkv.web.request_parameters import (
     consistency_of,
     flag_of,
     max_stale_of,
+    number,
     number_of,
     range_of,
     text_of,
@@ -60,6 +62,8 @@ class RangeRoutes:
             count_only=flag_of(parameters, "count_only"),
             token=parameters.get("continue"),
         )
+        budget = exchange.headers.get(b"x-raft-page-bytes")
+        max_bytes = sys.maxsize if budget is None else number("X-Raft-Page-Bytes", budget)
         ranges = RangeReads(exchange.access, self._tokens, self._turns)
         position = ranges.position_of(question)
         consistency = consistency_of(parameters)
@@ -72,7 +76,7 @@ class RangeRoutes:
                     raise error
                 if consistency == "stale":
                     staleness = staleness_header(exchange.access.staleness())
-                self._answer(exchange, ranges, question, position, staleness)
+                self._answer(exchange, ranges, question, position, max_bytes, staleness)
             except Exception as problem:
                 fail(exchange, problem, staleness)
 
@@ -113,11 +117,13 @@ class RangeRoutes:
         ranges: RangeReads,
         question: RangeQuery,
         position: RangePosition | None,
+        max_bytes: int,
         headers: Headers,
     ) -> None:
         document = RangeDocument(
             ranges.begin(question, position),
             limit=question.limit,
+            max_bytes=max_bytes,
             seal=partial(ranges.seal, question.request),
         )
         pieces = document.count_alone() if question.count_only else document.pieces()
@@ -209,13 +215,16 @@ class RangeDocument:
     has them in Base64.
 
     :param limit: of records and folders together; 0 for all.
+    :param max_bytes: of the records' JSON; the last ones may exceed it. It is ignored with a delimiter, since all
+        passes have to end at the same key.
     :param seal: returns the ``continue`` token for a position.
     :ivar is_done: whether the last piece has been created.
     """
 
-    def __init__(self, steps: RangeSteps, *, limit: int, seal: Callable[[RangePosition], str]) -> None:
+    def __init__(self, steps: RangeSteps, *, limit: int, max_bytes: int, seal: Callable[[RangePosition], str]) -> None:
         self._steps = steps
         self._limit = limit
+        self._max_bytes = sys.maxsize if steps.request.delimiter else max_bytes
         self._seal = seal
         self._has_binary_folder = False
         self.is_done = False
@@ -249,20 +258,21 @@ class RangeDocument:
     def _list(self, render: _Render, out: list[bytes]) -> Generator[bytes, None, bytes | None]:
         """Add the records, or the folders, to ``out``, and yield and clear its content after each page.
 
-        :return: where the next request continues; ``None`` if the limit was not reached.
+        :return: where the next request continues; ``None`` at the end of the range.
         """
-        steps, left = self._steps, self._limit
+        steps, left, bytes_left = self._steps, self._limit, self._max_bytes
         place = steps.beginning
         separator = b""
         while True:
-            page = steps.page(place, left)
+            page = steps.page(place, left, min(bytes_left, STEP_BYTES))
             listed = render(page, steps.request)
             if listed:
                 out += (separator, listed)
                 separator = b","
             found = len(page.items) + len(page.folders)
             place = page.next
-            if place is None or (left and found == left):
+            bytes_left -= len(listed)
+            if place is None or (left and found == left) or bytes_left <= 0:
                 return place
             left -= found if left else 0
             yield b"".join(out)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import NoReturn
+from typing import Final, NoReturn
 
 from raftkv.client.answers import Answer, Fields, fields_of
 from raftkv.client.model import Counter, DeletedRange, Event, EventType, Page
@@ -37,7 +37,9 @@ from raftkv.client.results import (
 from raftkv.client.validation import EXISTS, LATEST, CheckedFence, Condition, Edges, Reading, positive, range_edges
 from raftkv.errors import BadRequest
 
+PAGE_BYTES: Final = 2 * 1024 * 1024  #: at which a page ends, if the client has chosen its size
 _JSON_ONLY: Mapping[str, str] = {"Accept": "application/json"}
+_WITH_BUDGET: Mapping[str, str] = {**_JSON_ONLY, "X-Raft-Page-Bytes": str(PAGE_BYTES)}
 
 
 def put(
@@ -192,7 +194,7 @@ def page(
 ) -> Operation[Page]:
     """Read a page of a range.
 
-    :param may_shrink: whether one record is enough if the page is too large.
+    :param may_shrink: whether the node may end it at :data:`PAGE_BYTES`, and one record is enough after a failure.
     """
     query: Query = [] if continue_from is None else [("continue", continue_from)]
     query += [(name, "true") for name, given in (("reverse", reverse), ("keys_only", keys_only)) if given]
@@ -207,7 +209,7 @@ def page(
         method="GET",
         target=target(limit),
         short_target=target(1) if may_shrink and limit != 1 else "",
-        headers=_JSON_ONLY,
+        headers=_WITH_BUDGET if may_shrink else _JSON_ONLY,
         read=lambda answer: read_page(fields_of(answer), with_values=not keys_only),
         prefer_leader=reading.consistency != "stale",
     )

@@ -36,7 +36,7 @@ class Operation(Generic[T_co]):
     """A request, and how to read its response.
 
     :ivar target: path and query, percent-encoded.
-    :ivar short_target: replaces ``target`` after a response that was too large or too late; empty if nothing may.
+    :ivar short_target: replaces ``target`` after a large or late response, or a proxy's error; empty if nothing may.
     :ivar read: returns the result of a successful response.
     :ivar is_write: whether it can change the store.
     :ivar sessioned: whether it is sent with a sequence number, with which the server applies it only once.

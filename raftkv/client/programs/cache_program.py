@@ -433,12 +433,13 @@ class CacheProgram:
         has_time = deadline == math.inf  # to begin again with one record after a late page, or after a silent node
 
         def read_page(limit: int, token: str | None) -> Awaitable[Page]:
+            read = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=True)
             timeout = self._timeout
             if not has_time:
+                read = replace(read, short_target="")
                 timeout = min(deadline - engine.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
                 if timeout <= 0:
                     raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
-            read = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=has_time)
             if authorization:
                 read = replace(read, headers={**read.headers, "Authorization": authorization}, is_login=True)
             return engine.call(read, timeout_seconds=timeout, stop=stop)

@@ -1,6 +1,7 @@
 """Reads a range whose page size the user has left open: chooses the size of each page from the previous one.
 
-If a page is too large for a response or for an attempt's time, its call asks for one record instead; see
+The node ends a page at a budget of bytes; nodes before 0.10.0 rely on this estimate alone. If a page is too large for a
+response, a proxy or an attempt's time, its call asks for one record instead; see
 :attr:`raftkv.client.operations.Operation.short_target`. ``docs/decisions/clients.md`` has the reasons for these rules.
 """
 
@@ -12,12 +13,12 @@ from dataclasses import replace
 from typing import Final, TypeAlias
 
 from raftkv.client.model import Page
+from raftkv.client.operations.key_operations import PAGE_BYTES
 from raftkv.client.programs.iteration import Iteration
 
 ReadPage: TypeAlias = Callable[[int, str | None], Awaitable[Page]]  #: given the limit, and the previous page's ``next``
 
 _LARGEST_PAGE: Final = 4000  #: records, whose decoding holds an event loop for about 10 ms
-_PAGE_BYTES: Final = 2 * 1024 * 1024  # of keys and values
 _QUICK_SHARE: Final = 0.1  # of the time for a second attempt
 _SLOW_READER_SECONDS: Final = 0.1  # since the last page; a reader that never waits holds its event loop as long
 
@@ -26,7 +27,7 @@ def next_limit(page: Page, largest: int) -> int:
     """Return the limit of the page after this one: at most twice its length, and fewer records if they are large."""
     length = len(page.records) + len(page.folders)
     size_bytes = 1 + sum([len(record.key) + len(record.value) for record in page.records])
-    return max(1, min(largest, 2 * length, length * _PAGE_BYTES // size_bytes))
+    return max(1, min(largest, 2 * length, length * PAGE_BYTES // size_bytes))
 
 
 class SizedPages(Iteration[Page]):

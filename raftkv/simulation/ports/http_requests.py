@@ -94,9 +94,9 @@ def read(query: Query, consistency: Consistency, max_stale_seconds: float | None
     }
 
     async def request(node: NodeConnections) -> Any:
-        async def get(path: str, **parameters: object) -> Any:
+        async def get(path: str, *headers: str, **parameters: object) -> Any:
             route = f"GET {target(path, **parameters, **reading)}"
-            status, document = await node.http().request(route)
+            status, document = await node.http().request(route, headers)
             if status == 200:
                 return document
             if document["error"]["code"] in ("key_not_found", "lease_not_found"):
@@ -104,7 +104,10 @@ def read(query: Query, consistency: Consistency, max_stale_seconds: float | None
             raise error_of(status, document, route, "compacted", "future_revision")
 
         async def page(arguments: dict[str, Any]) -> Page:
-            found = await get("/v1/kv", **of_range, **arguments)
+            if arguments["limit"] == 1 and "delimiter" not in of_range and "continue" not in arguments:
+                found = await get("/v1/kv", "X-Raft-Page-Bytes: 1", **of_range)  # has the effect of that limit
+            else:
+                found = await get("/v1/kv", **of_range, **arguments)
             return _items_of(found), _keys_of(found, "folders"), found["continue"]
 
         match query:

@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl
 from twisted.internet.defer import Deferred
 
 from raftkv import errors
-from raftkv.client import Record, UnexpectedAnswer
+from raftkv.client import Get, Put, Record, UnexpectedAnswer
 from raftkv.client.deferred.http_transport import HTTPTransport
 from raftkv.client.http_connections import Connections
 from raftkv.kvstore import commands
@@ -111,6 +111,49 @@ class LinkTests(ClientTestCase):
         self.read(self.client.export_lines())
         self.assertEqual(self.limits, [8, 1, 1, 2, 4, 8])
 
+    def test_bytes_of_keys(self) -> None:
+        """Keys count too, which are all that a page of ``keys`` has."""
+        call = Deferred.fromCoroutine(listed(self.client.keys()))
+        kvs = [{"key": f"{number:02000}", **NUMBERS} for number in range(1000)]
+        self.treq.last.answer(200, {"kvs": kvs, "count": 1001, "continue": "next", "revision": 2})
+        self.assertIn("limit=1048&", self.treq.last.url)
+        self.treq.last.answer(200, {"kvs": kvs[:1], "count": 1001, "continue": None, "revision": 2})
+        self.successResultOf(call)
+
+    def test_error_of_proxy(self) -> None:
+        """If a proxy refuses a large response, the same call asks for one record."""
+        self.sizes = [0] * 3
+        for status in (500, 502):
+            call = Deferred.fromCoroutine(listed(self.client.range()))
+            self.treq.last.answer(status, b"<h1>The response is too large</h1>")
+            self.clock.advance(0)
+            self.assertNoResult(call)
+            for _ in range(2):
+                self.serve(self.treq.last)
+            self.assertEqual(self.limits[-2:], [1, 2])
+            self.assertEqual(len(self.successResultOf(call)), 3)
+
+    def test_lasting_error_of_proxy(self) -> None:
+        """If it refuses one record too, or a page of a given size, the caller gets its error."""
+        for page_size, limits in ((None, ["limit=500", "limit=1"]), (700, ["limit=700"])):
+            self.treq.sent.clear()
+            call = self.client.range(page_size=page_size).__anext__()
+            while not call.called:
+                self.treq.last.answer(500, b"<h1>Internal error</h1>")
+                self.clock.advance(0)
+            self.error_of(call, UnexpectedAnswer)
+            self.assertEqual([url.partition("?")[2] for url in self.treq.urls], limits)
+
+    def test_refusal_of_node(self) -> None:
+        """A node's own error shrinks no page."""
+        self.sizes = [0] * 3
+        call = Deferred.fromCoroutine(listed(self.client.range()))
+        self.treq.last.refuse(503, "no_leader")
+        self.clock.advance(0)
+        self.serve(self.treq.last)
+        self.assertEqual(self.limits, [500])
+        self.successResultOf(call)
+
     def test_given_size(self) -> None:
         """A size that the user gives stays, and so does the default of ``pages``."""
         self.sizes = [0] * 1200
@@ -186,6 +229,15 @@ class LinkTests(ClientTestCase):
         while not starting.called:
             self.serve(self.treq.last)
         self.assertEqual(self.stale_limits(), ["1000"] * 3)
+
+    def test_stale_copy_has_budget(self) -> None:
+        """Its pages are bounded in bytes like any other."""
+        self.sizes = [0] * 3
+        self.client.cache("", start_within=2).start()
+        self.clock.advance(1)
+        self.assertIn("stale", self.treq.last.url)
+        self.assertEqual(self.treq.last.headers.get("X-Raft-Page-Bytes"), str(2 * 1024**2))
+        self.serve(self.treq.last)
 
     def test_outage(self) -> None:
         """A shorter page does not extend the caller's limit."""
@@ -275,6 +327,44 @@ class LargeValueTests(FlavouredTestCase):
         self.assertRegex(str(error), "the response is too large.*page_size")
         self.assertEqual(self.limits(), ["16"])
 
+    def test_write(self) -> None:
+        """A write whose response is too large is repeated, so that its error says that it was applied."""
+        operations = [Put("w", ""), Get("z0"), Get("z1")]
+        self.fails(errors.AnswerNotKept, lambda: self.client.transaction(success=operations))
+
+
+class BudgetTests(FlavouredTestCase):
+    """Large values after small ones, which the client cannot foresee."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        for number, size in enumerate([0] * 8 + [600_000] * 6):
+            self.cluster.apply(commands.put(b"%02d" % number, b"x" * size))
+
+    def requests(self) -> int:
+        return sum(seen.line == "GET /v1/kv" for seen in self.cluster.seen)
+
+    def test_export(self) -> None:
+        """A page ends with the record that reaches 2 MiB."""
+        totals: list[int] = []
+        self.all_of(self.client.export_lines(progress=lambda done, _: totals.append(done)))
+        self.assertEqual(totals, [8, 12, 14])
+
+    def test_range(self) -> None:
+        """So does the first page of a range."""
+        self.assertEqual([int(record.key) for record in self.all_of(self.client.range())], list(range(14)))
+        self.assertEqual(self.requests(), 2)
+
+    def test_cache(self) -> None:
+        """So does that of a cache."""
+        self.assertEqual(len(self.enter(self.client.cache(""))), 14)
+        self.assertEqual(self.requests(), 2)
+
+    def test_given_size(self) -> None:
+        """A page whose size the user gives is complete."""
+        self.assertEqual(len(self.all_of(self.client.range(page_size=14))), 14)
+        self.assertEqual(self.requests(), 1)
+
 
 class NativeTests(NativeTestCase):
     """The RPC port limits its responses itself."""
@@ -291,4 +381,4 @@ class NativeTests(NativeTestCase):
         self.assertEqual(len(self.run_call(Deferred.fromCoroutine(listed(self.client.range())))), 6)
 
 
-in_all_flavours(globals(), LargeValueTests)
+in_all_flavours(globals(), LargeValueTests, BudgetTests)

@@ -250,11 +250,11 @@ class BigRangeTestCase(RangeTestCase):
 
     keys = tuple(f"k/{number:05}" for number in range(2_500))
 
-    def stream(self, target: str) -> Any:
+    def stream(self, target: str, *headers: str) -> Any:
         """Return the document of an answer in pieces, from both servers the same."""
         self.each(ApiServer.hang_up)
         self.each(ApiServer.connect)
-        self.each(lambda server: server.connection.dataReceived(request("GET", target)))
+        self.each(lambda server: server.connection.dataReceived(request("GET", target, *headers)))
         documents = [self.drawn(server) for server in self.servers]
         self.assertEqual(documents[0], documents[1])
         return documents[0]
@@ -373,6 +373,52 @@ class StreamTests(BigRangeTestCase):
         self.assertEqual(counted, {"count": 2499, "revision": 2499})
         backwards = self.stream("/v1/kv?prefix=n/&revision=2600&reverse=true")
         self.assertEqual((len(backwards["kvs"]), backwards["count"]), (100, 100))
+
+
+class BudgetTests(BigRangeTestCase):
+    """A header bounds the size of a page."""
+
+    keys = ("a", "b", "c/1", "d")
+
+    def page(self, query: str, size_bytes: int) -> Any:
+        return self.ask_json("GET", f"/v1/kv?{query}", f"X-Raft-Page-Bytes: {size_bytes}")
+
+    def test_one_record(self) -> None:
+        """The smallest budget gives one record, and the pages have each key once, in any order and at any revision."""
+        self.apply(commands.delete(b"b"))
+        for query, keys in (
+            ("limit=9", ["a", "c/1", "d"]),
+            ("keys_only=true", ["a", "c/1", "d"]),
+            ("reverse=true", ["d", "c/1", "a"]),
+            ("revision=3", ["a", "b", "c/1"]),
+            ("revision=3&reverse=true", ["c/1", "b", "a"]),
+        ):
+            pages = [self.page(query, 1)]
+            while token := pages[-1]["continue"]:
+                pages.append(self.page(f"{query}&continue={token}", 1))
+            self.assertEqual([[each["key"] for each in page["kvs"]] for page in pages], [[key] for key in keys], query)
+
+    def test_limit_comes_first(self) -> None:
+        """Within its budget, a page is the same as without one."""
+        for query in ("limit=2", ""):
+            self.assertEqual(self.page(query, 1000), self.range(query))
+
+    def test_json_counts(self) -> None:
+        """The budget counts all pieces as they are sent, in which a value can be six times as long."""
+        self.apply(*[commands.put(b"z%d" % number, bytes(70_000)) for number in range(9)])
+        page = self.stream("/v1/kv?prefix=z", "X-Raft-Page-Bytes: 1000000")
+        self.assertEqual(len(page["kvs"]), 3)
+        self.assertEqual(page["count"], 9)
+
+    def test_folders(self) -> None:
+        """A page with folders ignores the budget, since its passes have to end at the same key."""
+        self.assertEqual(self.page("delimiter=/", 1), self.range("delimiter=/"))
+
+    def test_invalid(self) -> None:
+        """The budget is a positive number."""
+        for text in ("0", "-1", "2MiB", "1, 1", "", "9" * 30):
+            response = self.ask("GET", "/v1/kv", f"X-Raft-Page-Bytes: {text}")
+            self.assert_refused(response, 400, "bad_request", "X-Raft-Page-Bytes")
 
 
 class PastTests(RangeTestCase):
