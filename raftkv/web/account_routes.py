@@ -15,6 +15,7 @@ from raftkv.access.account_management import Document
 from raftkv.access.authorizer import Authorizer, RouteRight
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
+from raftkv.interfaces import INode
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.web.api_schemas import MAX_TOKEN_SECONDS, account_requests
 from raftkv.web.conditional_requests import refuse_conditions
@@ -74,7 +75,8 @@ def _operation(
 class AccountRoutes:
     """Serves ``/v1/auth``, ``/v1/namespaces`` and ``/v1/audit``."""
 
-    def __init__(self, authorizer: Authorizer, limits: Limits) -> None:
+    def __init__(self, node: INode, authorizer: Authorizer, limits: Limits) -> None:
+        self._node = node
         self._limits = limits
         self._authorizer = authorizer
         self._management = authorizer.management
@@ -86,12 +88,18 @@ class AccountRoutes:
         wants_cookie = flag_field(body, "cookie")
         user, password = text_field(body, "user"), text_field(body, "password")
         session = await self._authorizer.login(exchange.peer, user, password, has_left=exchange.has_left)
-        return _with_cookie(exchange, session, session["token"]) if wants_cookie else session
+        return self._with_cookie(exchange, session, session["token"]) if wants_cookie else session
 
     @app.route("/v1/auth/logout", methods=["POST"])
     @_operation("Revoke the token of the request", right="login", response="Empty")
     async def logout(self, exchange: Exchange, parameters: Parameters, body: Document) -> HttpResponse:
-        return _with_cookie(exchange, await self._management.end_session(exchange.access), "")
+        return self._with_cookie(exchange, await self._management.end_session(exchange.access), "")
+
+    def _with_cookie(self, exchange: Exchange, document: Document, token: str) -> HttpResponse:
+        response = json_response(document)
+        is_tls = exchange.peer.is_tls or exchange.headers.get(b"origin", b"").startswith(b"https:")  # or of a proxy
+        cookie = cookie_header(token, self._node.leadership().history_id, is_tls=is_tls)
+        return response._replace(headers=(*response.headers, cookie))
 
     @app.route("/v1/auth/self", methods=["GET"])
     @_operation("Read the caller's rights", right="login", response="OwnRights")
@@ -240,9 +248,3 @@ def _optional_name(body: Document, field: str) -> str:
     if body.get(field) == "":
         raise BadRequest(f"{field}: must not be empty; omit it for the default")
     return _optional(body, field)
-
-
-def _with_cookie(exchange: Exchange, document: Document, token: str) -> HttpResponse:
-    response = json_response(document)
-    is_tls = exchange.peer.is_tls or exchange.headers.get(b"origin", b"").startswith(b"https:")  # or that of a proxy
-    return response._replace(headers=(*response.headers, cookie_header(token, is_tls=is_tls)))

@@ -46,7 +46,13 @@ from raftkv.web.lock_routes import ElectionRoutes, LockRoutes
 from raftkv.web.openapi import OpenApiRoute
 from raftkv.web.prometheus_metrics import CounterMetric, RequestMetrics, make_registry
 from raftkv.web.range_routes import EmptyKeyRoutes, RangeRoutes
-from raftkv.web.request_credentials import NAMESPACE_PATH, cookie_header, credentials_of, split_namespace
+from raftkv.web.request_credentials import (
+    NAMESPACE_PATH,
+    cookie_credentials,
+    cookie_header,
+    credentials_of,
+    split_namespace,
+)
 from raftkv.web.request_observer import RequestObserver
 from raftkv.web.request_parameters import check_origin, query_parameters
 from raftkv.web.routes import HttpRoute, RouteMethod
@@ -98,6 +104,7 @@ class Api:
         :param hosts: ``None`` if any ``Host`` is accepted.
         :param reload: reads the configuration again.
         """
+        self._node = node
         self._hosts = hosts
         self.etcd = etcd
         self.authorizer = authorizer
@@ -132,7 +139,7 @@ class Api:
             DashboardRoutes(node, node_routes.ready),
             MemberRoutes(node),
             SnapshotRoutes(backups),
-            AccountRoutes(authorizer, limits),
+            AccountRoutes(node, authorizer, limits),
             description,
         )
         description.described = routes
@@ -195,15 +202,19 @@ class Api:
                 raise NotFound("etcd's API serves the etcd_namespace of the user, without /ns/NAME")
             namespace, exchange.path = split_namespace(exchange.path)
         if right != "etcd":
-            has_credentials = b"authorization" in headers or (b"cookie" in headers and right != "public")
-            credentials = credentials_of(headers) if has_credentials else NO_CREDENTIALS
+            if b"authorization" in headers:
+                credentials = credentials_of(headers)
+            elif b"cookie" in headers and right != "public":
+                credentials = cookie_credentials(headers, self._node.leadership().history_id)
+            else:
+                credentials = NO_CREDENTIALS
             access = self.authorizer.readmit(exchange.peer, credentials, namespace) if right == "keys" else None
             if access is None:
                 self.authorizer.admit(
                     exchange.peer,
                     credentials,
                     right,
-                    partial(_admitted, method, exchange, credentials),
+                    partial(_admitted, self._node, method, exchange, credentials),
                     namespace=namespace,
                     action=f"{exchange.method.decode('ascii')} {exchange.route}",
                     is_stale="consistency" in method.query and b"consistency=stale" in exchange.query.split(b"&"),
@@ -239,10 +250,13 @@ class Api:
             raise body_too_large(len(exchange.body), limit, setting)
 
 
-def _admitted(method: RouteMethod, exchange: Exchange, credentials: Credentials, outcome: Access | RaftKVError) -> None:
+def _admitted(
+    node: INode, method: RouteMethod, exchange: Exchange, credentials: Credentials, outcome: Access | RaftKVError
+) -> None:
     if isinstance(outcome, RaftKVError):
         is_dead_cookie = credentials.is_cookie and isinstance(outcome, Unauthenticated)
-        fail(exchange, outcome, (cookie_header("", is_tls=exchange.peer.is_tls),) if is_dead_cookie else ())
+        history_id, is_tls = node.leadership().history_id, exchange.peer.is_tls
+        fail(exchange, outcome, (cookie_header("", history_id, is_tls=is_tls),) if is_dead_cookie else ())
         return
     exchange.access = outcome
     try:

@@ -6,14 +6,13 @@ import re
 from base64 import b64decode
 from collections.abc import Mapping
 from typing import Final
+from zlib import crc32
 
 from raftkv.access.credentials import MALFORMED_CREDENTIALS, NO_CREDENTIALS, Credentials
 from raftkv.errors import Forbidden
 
 NAMESPACE_PATH: Final = b"/ns/"
 
-_COOKIE_NAME: Final = b"raftkv_token"
-_COOKIE: Final = re.compile(rb"(?:^|[;,] ?)%b=([^;,]+)" % _COOKIE_NAME)
 _NAMESPACE: Final = re.compile(rb"%b([a-z0-9._-]{1,64})(?=/)" % NAMESPACE_PATH)
 # A token of digits is that of a lock.
 _SECRET: Final = re.compile(rb"rkv_[\w-]{43}|(?<=password=)[^&]+|(?<=token=)(?![0-9]+(?:&|$))[^&]+", re.IGNORECASE)
@@ -31,15 +30,18 @@ def split_namespace(path: bytes) -> tuple[str, bytes]:
 
 
 def credentials_of(headers: Mapping[bytes, bytes]) -> Credentials:
-    """Return the credentials in ``Authorization``, or else in the cookie of a page of this node.
+    """Return the credentials in ``Authorization``."""
+    return _authorization(headers[b"authorization"]) if b"authorization" in headers else NO_CREDENTIALS
+
+
+def cookie_credentials(headers: Mapping[bytes, bytes], history_id: str) -> Credentials:
+    """Return the credentials in the cookie of a page of this cluster.
 
     The caller has compared ``Origin`` with ``Host``. ``SameSite`` alone admits pages of other ports and subdomains.
 
     :raises Forbidden: another page has made the browser send the cookie.
     """
-    if b"authorization" in headers:
-        return _authorization(headers[b"authorization"])
-    cookie = _COOKIE.search(headers.get(b"cookie", b""))
+    cookie = re.search(rb"(?:^|[;,] ?)%b=([^;,]+)" % _cookie_name(history_id), headers[b"cookie"])
     if cookie is None:
         return NO_CREDENTIALS
     site = headers.get(b"sec-fetch-site", b"same-origin" if b"origin" in headers else b"none")
@@ -66,7 +68,12 @@ def _authorization(header: bytes) -> Credentials:
     return Credentials(user=user, password=password) if is_valid else MALFORMED_CREDENTIALS
 
 
-def cookie_header(token: str, *, is_tls: bool) -> tuple[bytes, bytes]:
+def _cookie_name(history_id: str) -> bytes:
+    """Return a name for each cluster: the ports of a host share their cookies, and equal files give one cluster id."""
+    return b"raftkv_token_%08x" % crc32(history_id.encode())
+
+
+def cookie_header(token: str, history_id: str, *, is_tls: bool) -> tuple[bytes, bytes]:
     """Return the header that stores a token until the browser is closed, or deletes it if ``token`` is empty."""
     attributes = b"Path=/; HttpOnly; SameSite=Strict" + b"; Secure" * is_tls + (b"" if token else b"; Max-Age=0")
-    return b"Set-Cookie", b"%b=%b; %b" % (_COOKIE_NAME, token.encode("ascii"), attributes)
+    return b"Set-Cookie", b"%b=%b; %b" % (_cookie_name(history_id), token.encode("ascii"), attributes)

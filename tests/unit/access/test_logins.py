@@ -89,6 +89,18 @@ class CredentialTests(ServedClusterTestCase):
             self.assertEqual(response.status, status)
             self.assertIn(b"Max-Age=0", response.headers[b"Set-Cookie"])
 
+    def test_cookie_of_another_cluster(self) -> None:
+        """A cookie is valid on each node, and a cluster with another history neither reads nor deletes it."""
+        cookie = self.ask(LOGIN, body={**ROOT, "cookie": True}).headers[b"Set-Cookie"].decode()
+        headers = f"Cookie: {cookie.partition(';')[0]}", "Sec-Fetch-Site: same-origin"
+        for node in self.nodes.values():
+            self.expect(200, SELF, *headers, node=node)
+        other = replace(self.node.replica.leadership(), history_id="other")
+        self.patch(self.node.replica, "leadership", lambda: other)
+        response = self.ask(SELF, *headers)
+        self.assertEqual(response.status, 401)
+        self.assertNotIn(b"Set-Cookie", response.headers)
+
     def test_plain_text(self) -> None:
         """Secrets from another machine need TLS, unless plain text is chosen."""
         plain, token = ConnectionFacts(host="192.0.2.1"), self.user("app")
