@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import signal
+from unittest import skipUnless
 
 import grpc
 
+from tests.functional.browser import Browser
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
+from tests.functional.proxies import NGINX, ProxyTestCase
 
 _CHOOSE_EMPTY_FILE = """(() => {
     const chosen = new DataTransfer(), field = document.querySelector("input[type=file]");
@@ -229,8 +232,55 @@ class DashboardTests(DashboardTestCase):
         self.see_no("does not answer")
 
 
+@skipUnless(NGINX, "nginx is not installed")
+class ProxyTests(DashboardTestCase, ProxyTestCase):
+    """The dashboard behind nginx."""
+
+    def test_restart(self) -> None:
+        """During the proxy's errors, a page says that it gets no changes. Afterwards, it gets those it has missed."""
+        node = self.started()
+        port = self.run_nginx("proxy_set_header Host $http_host;", node)
+        browser = self.open(node)
+        for place in ("keys/a", "watches"):
+            browser.visit(f"http://127.0.0.1:{port}/#{place}")
+            self.wait_until(lambda seen=f"seen in {place}": node.set("a", seen) and seen in self.text(), "a change")
+            node.set("a", "no read is under way")
+            self.see("no read is under way")
+            node.kill()
+            browser.problems.clear()
+            self.wait_until(lambda: browser.run("1") and "v1/watch?" in str(_bad_gateways(browser)), "the proxy's 502")
+            self.see("Changes do not reach this page")
+            node.start()
+            self.wait_ready(node)
+            node.set("a", "missed")
+            self.see("missed")
+            self.see_no("Changes do not reach this page")
+
+
+def _bad_gateways(browser: Browser) -> list[object]:
+    return [problem for problem in browser.problems if "status of 502" in str(problem)]
+
+
 class LoginTests(DashboardTestCase):
-    """The dashboard of a closed cluster with TLS."""
+    """The dashboard of a closed cluster."""
+
+    def test_second_cluster(self) -> None:
+        """Neither a visit, a login nor a logout at a cluster on another port ends the login to the first."""
+        first, second = self.make_node(), self.make_node("n2")
+        for node in (first, second):
+            node.start()
+            self.wait_ready(node)
+            node.control("PUT", "/v1/auth/users/alice", {"roles": ["admin"], "password": PASSWORD})
+            node.control("POST", "/v1/auth/close")
+        browser = self.open(first)
+        self.log_in("alice")
+        self.see("Log out")
+        browser.add_tab(f"{second.url}/")
+        self.log_in("alice")
+        self.click("Log out")
+        self.see("Log in")
+        browser.show_tab(0)
+        self.assertEqual(browser.run("fetch('v1/auth/self').then(({status}) => status)"), 200)
 
     def test_accounts(self) -> None:
         """An administrator sets up a user, who sees only what the role allows, and nothing once disabled."""

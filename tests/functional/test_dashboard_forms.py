@@ -96,6 +96,14 @@ class AccountTests(FormTestCase):
         self.click("Accounts")
         self.see("0.125")
 
+    def test_password_manager(self) -> None:
+        """The last text field before a password, which a password manager takes for the user, has the edited user."""
+        self.begin(FORMS["user"])
+        fields = "[...document.querySelector('form.fields').elements]"
+        field = f"{fields}[{fields}.findIndex((one) => one.type === 'password') - 1]"
+        self.assertEqual(self.browser.run(f"{field}.value"), self.name)
+        self.assertEqual(self.browser.run(f"{field}.autocomplete"), "username")
+
     def test_logout(self) -> None:
         """A logout asks once before it discards a value."""
         self.begin(FORMS["key"])
@@ -167,7 +175,10 @@ class KeyTests(DashboardTestCase):
         self.see("5 bytes", "saved")
         self.browser.show_tab(0)
         self.see("saved")
-        self.assertEqual(self.browser.run("document.querySelectorAll('.changes li').length"), 2)
+        self.write("PUT", "b", b"at once")
+        self.see("at once")
+        times = self.browser.run("[...document.querySelectorAll('.changes time')].map((one) => one.innerText)")
+        self.assertEqual([time.startswith("before ") for time in times], [False, True, False])
 
         self.browser.show_tab(1)
         self.write("PUT", "b", b"compacted")
@@ -246,6 +257,59 @@ class KeyTests(DashboardTestCase):
         self.see("The value was saved.")
         self.assertEqual(self.node.get("a"), "mine")
         self.assertEqual(self.node.get("b"), "of b")
+
+    def test_invisible_end(self) -> None:
+        """An invisible character at the end of a value is named, and no other one."""
+        self.go("keys/a", "of a")
+        for value, head in (
+            ("off\n", "4 bytes, text, ends with ↵"),
+            ("off\u00a0", "5 bytes, text, ends with U+00A0"),
+            ("o\nff 🙂", "9 bytes, text"),
+        ):
+            self.write("PUT", "a", value.encode())
+            self.wait_for(f"document.querySelector('.value-head span').innerText === {head!r}")
+
+    def test_page_after_delete(self) -> None:
+        """After a delete, the tree and the search stay on their page, or on the last one that is left."""
+        for first in (0, 101):
+            puts = [{"op": "put", "key": f"many/{number:03}", "value": ""} for number in range(first, first + 101)]
+            self.node.request("POST", "/v1/txn", {"success": puts})
+
+        def delete(label: str, page: str) -> None:
+            self.click(label)
+            self.wait_for(f"document.querySelector('.key-name')?.innerText.endsWith({label!r})")
+            self.click("Delete")
+            self.see("Delete this key?")
+            self.click("Delete")
+            lines = "document.querySelector('.tree').innerText.split('\\n')"
+            self.wait_for(f"!{lines}.includes({label!r}) && {lines}.includes({page!r})")
+
+        self.click("Keys", "many/")
+        for first in ("000", "050", "100", "150"):
+            self.see(first)
+            self.click("Next")
+        delete("201", "Page 5")
+        self.fill("Show keys", "many")
+        for page in range(1, 5):
+            self.see(f"Page {page}", "matches")
+            self.click("Next")
+        delete("many/200", "Page 4")
+
+    def test_silent_watch(self) -> None:
+        """A watch whose connection is silent is reported, and opened again."""
+        self.browser.run(
+            """const [Real, later] = [EventSource, setTimeout];
+            window.isSilent = true;
+            window.setTimeout = (call, ms) => later(call, isSilent && ms === 15000 ? 20 : ms);
+            window.EventSource = function (url) {
+                return isSilent ? {addEventListener() {}, close() {}} : new Real(url);
+            }"""
+        )
+        self.go("keys/a", "of a", "Changes do not reach this page")
+        self.write("PUT", "a", b"missed")
+        self.browser.run("isSilent = false")
+        self.see("missed")
+        self.see_no("Changes do not reach this page")
 
     def test_refused_write(self) -> None:
         """A write that the node refuses leaves no lease behind."""

@@ -45,6 +45,7 @@ function Checks({ label, names, value = [], set }) {
 /** Return a function that connects a control to a field of a document. */
 const fieldsOf = (document, set) => (name) => ({ value: document[name], set: (value) => set({ ...document, [name]: value }) });
 
+/** A password manager takes the last text field before a password for the user's name, so a hidden one has that name. */
 export function UserFields({ field }) {
   const { data: roles = [], error } = useRepeated(() => readAccounts("role"), 0, []);
   const [password, certificates, namespace] = ["password", "certificates", "etcd_namespace"].map(field);
@@ -55,6 +56,7 @@ export function UserFields({ field }) {
     <${Limit} label="Requests per second" ...${DECIMAL} ...${field("requests_per_second")} />
     ${field("name").value !== "anonymous" &&
     html`
+      <input hidden readonly autocomplete="username" value=${field("name").value} />
       <${Field}
         label="Password"
         type="password"

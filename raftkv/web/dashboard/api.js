@@ -6,6 +6,8 @@ import { keyField, toUrl, withExactKeys } from "./binary_keys.js";
 const TIMEOUT_MS = 15_000;
 const MAX_POLLS = 20; // for the last delete of a key
 const LIMITED_PAUSE_MS = 2000; // within that search
+const RECONNECT_MS = 2000;
+const PROGRESS_SECONDS = 5; // of a watch, which is lost after a silence of TIMEOUT_MS
 const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
 
 /**
@@ -34,6 +36,7 @@ function urlOf(path, query) {
 }
 
 async function request(method, path, query = {}, body) {
+  const outcome = method === "GET" ? "not_applied" : "unknown"; // without a response of the node
   let response, text;
   try {
     // Relative, so that the page also works below a path of a proxy.
@@ -45,14 +48,14 @@ async function request(method, path, query = {}, body) {
     });
     text = await response.text();
   } catch {
-    throw new ApiError("The node does not answer.", { outcome: method === "GET" ? "not_applied" : "unknown" });
+    throw new ApiError("The node does not answer.", { outcome });
   }
   if (response.ok && path === "metrics") return text;
   let document;
   try {
     document = JSON.parse(text, (name, value, parsed) => withExactKeys(name, readLarge(name, value, parsed)));
   } catch {
-    throw new ApiError(`Unexpected response with status ${response.status}, perhaps of a proxy.`);
+    throw new ApiError(`Unexpected response with status ${response.status}, perhaps of a proxy.`, { outcome });
   }
   if (response.ok) return document;
   const { message, ...error } = document.error ?? {};
@@ -244,19 +247,34 @@ export const revokeLease = (lease) => request("DELETE", scoped(`v1/leases/${leas
 export const releaseLock = (name, token) => request("DELETE", scoped(`v1/locks/${encodeURIComponent(name)}`), { token });
 
 /**
- * Watch keys until the returned function is called. The browser reconnects and resumes by itself.
+ * Watch keys until the returned function is called. The page reconnects, since a browser gives up after a proxy's error.
  *
- * @param onEvent called with the type of each event, such as `put`, its document, and the last complete revision.
+ * @param onEvent called with the type of each event, such as `put`, and its document. The type `lost` says that no events
+ *   arrive until the next `progress`. In the document, `next` is the revision at which to resume, and `isLate` says that
+ *   the change was made before this connection.
  */
-export function watch(query, onEvent) {
-  let source;
-  const open = (from) => {
-    source = new EventSource(urlOf(scoped("v1/watch"), { ...query, from_revision: from }));
-    for (const type of ["put", "delete", "progress", "compacted", "overflow"])
-      source.addEventListener(type, (event) => onEvent(type, JSON.parse(event.data, withExactKeys), Number(event.lastEventId)));
-    // The next events are gone, and the browser would not connect again.
-    source.addEventListener("compacted", ({ data }) => (source.close(), open(from && JSON.parse(data).compact_revision)));
+export function watch({ from_revision: next, ...query }, onEvent) {
+  const path = scoped("v1/watch");
+  let source, timer, isStopped;
+  const schedule = (call, ms) => (clearTimeout(timer), (timer = setTimeout(call, ms)));
+  const open = async () => {
+    const present = next ? (await get(path, { ...query, poll: 0 })).revision : 0;
+    if (isStopped) return;
+    next &&= Math.min(next, present + 1); // a restored cluster has an earlier revision
+    source = new EventSource(urlOf(path, { ...query, from_revision: next, progress: PROGRESS_SECONDS }));
+    source.onerror = lost;
+    schedule(lost, TIMEOUT_MS);
+    for (const type of ["put", "delete", "progress", "compacted"])
+      source.addEventListener(type, ({ data, lastEventId }) => {
+        const found = JSON.parse(data, withExactKeys);
+        next = found.compact_revision ?? (lastEventId ? Number(lastEventId) + 1 : next);
+        onEvent(type, { ...found, next, isLate: found.kv?.mod_revision <= present });
+        if (type === "compacted") reopen(0);
+        else schedule(lost, TIMEOUT_MS);
+      });
   };
-  open(query.from_revision);
-  return () => source.close();
+  const reopen = (ms) => (source?.close(), schedule(() => open().catch(lost), ms));
+  const lost = () => isStopped || (reopen(RECONNECT_MS), onEvent("lost", { next }));
+  open().catch(lost);
+  return () => ((isStopped = true), clearTimeout(timer), source?.close());
 }

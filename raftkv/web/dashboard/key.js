@@ -6,7 +6,7 @@ import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
 import { useRepeated, whileVisible } from "./live.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
-import { ask, DECIMAL, Failure, mayDiscard, Message, say, Text } from "./widgets.js";
+import { ask, DECIMAL, Failure, mayDiscard, Message, NotLive, say, signOf, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 const SHOWN_CHARACTERS = 20_000;
@@ -34,6 +34,7 @@ function Value({ record }) {
     return text === undefined ? hexLines(part) : indented ? coloured(part) : part;
   }, [text, data, isWhole]);
   const kind = text === undefined ? "binary" : indented ? "JSON" : "text";
+  const last = record.value?.slice(-1).match(/[\s\p{Cc}\p{Cf}]/u)?.[0];
   const file = () => {
     const link = document.createElement("a");
     link.href = URL.createObjectURL(new Blob([data]));
@@ -44,7 +45,7 @@ function Value({ record }) {
   return html`
     <div class="value">
       <div class="value-head">
-        <span>${bytes(data.length)}, ${kind}</span>
+        <span>${bytes(data.length)}, ${kind}${last && html`, ends with ${signOf(last)}`}</span>
         ${indented && html`<button type="button" class="quiet" onClick=${() => setRaw(!isRaw)}>${isRaw ? "Indent" : "As stored"}</button>`}
         <button type="button" class="quiet" onClick=${file}>Download</button>
       </div>
@@ -284,18 +285,21 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
   const { data: record, error, reload } = useRepeated(() => readKey(name), 0, [name]);
   const [draft, setDraft] = useState(null); // the value that is edited, and the revision that it replaces
   const [deletes, setDeletes] = useState(0);
+  const [isLost, setLost] = useState(false);
   const follow = () => {
     let hasBegun = false; // a change between the first read and the start of a watch has no event
     return watch({ key: name, prev_kv: false }, (type) => {
-      if (type !== "progress" || !hasBegun) reload();
+      setLost(type === "lost");
+      if (type === "progress" ? !hasBegun : type !== "lost") reload();
       if (type === "delete") setDeletes((count) => count + 1);
-      hasBegun = type !== "compacted";
+      hasBegun = !["compacted", "lost"].includes(type);
     });
   };
   useEffect(() => whileVisible(follow), [name]);
   if (error && !draft) return html`<${Failure} error=${error} />`;
   if (record === undefined) return html`<p class="note">Reading…</p>`;
   const title = html`<h2 class="key-name"><${Text} value=${name} /></h2>`;
+  const notices = isLost && html`<${NotLive} />`;
   if (draft) {
     const done = (saved) => {
       setDraft(null);
@@ -306,7 +310,7 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
     };
     const isChanged = (record?.mod_revision ?? 0) !== draft.base;
     return html`
-      ${title} ${isChanged && html`<${Message} kind="warning">Another client has ${record ? "set" : "deleted"} this key since you began to edit.</${Message}>`}
+      ${title} ${notices} ${isChanged && html`<${Message} kind="warning">Another client has ${record ? "set" : "deleted"} this key since you began to edit.</${Message}>`}
       <${KeyForm} name=${name} record=${draft.record} base=${draft.base} onDone=${done} />
     `;
   }
@@ -315,6 +319,7 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
   if (!record)
     return html`
       <div class="detail-head">${title} ${mayWrite && html`<button type="button" onClick=${() => edit({ value: "" })}>Create it</button>`}</div>
+      ${notices}
       <p>This key does not exist, or was deleted.</p>
       <${LastValue} name=${name} deletes=${deletes} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
       <${DeletedValues} />
@@ -336,6 +341,7 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
         <button type="button" class="danger" onClick=${remove}>Delete</button>
       </div>`}
     </div>
+    ${notices}
     <dl class="facts">
       <div><dt>Changed at revision</dt><dd>${number(record.mod_revision)} ${mayAudit && html`<${Written} key=${record.mod_revision} revision=${record.mod_revision} />`}</dd></div>
       <div><dt>Created at revision</dt><dd>${number(record.create_revision)}</dd></div>

@@ -40,13 +40,15 @@ async function advance(search, ranges, pattern) {
 }
 
 /** The keys of some ranges whose names contain `part`, in upper or lower case. */
-export function Matches({ ranges, part, selected }) {
+export function Matches({ ranges, part, tree: { pages, selected } }) {
   const pattern = useMemo(() => new RegExp(part.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "iu"), [part]);
   const [search, setSearch] = useState(BEGINNING);
-  const [page, setPage] = useState(1);
+  const [chosen, choose] = useState(pages.get(part) ?? 1);
+  const setPage = (page) => (pages.set(part, page), choose(page));
   const [pause, setPause] = useState(null); // by the user, or with an error
   const { matches, searched, total } = search;
   const isComplete = search.place === ranges.length;
+  const page = isComplete ? Math.min(chosen, Math.ceil(matches.length / PAGE_LENGTH) || 1) : chosen;
   const hasNext = matches.length > page * PAGE_LENGTH;
   const isRunning = !isComplete && !hasNext && !pause;
   useEffect(() => {

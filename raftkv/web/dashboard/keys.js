@@ -8,21 +8,29 @@ import { Matches } from "./key_search.js";
 import { usePages } from "./live.js";
 import { narrowed, queryOf } from "./rights.js";
 import { Empty, Failure, Pager, Text } from "./widgets.js";
-import { html, useEffect, useRef, useState } from "./vendor/preact.js";
+import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 /**
  * One level of the tree.
  *
  * @param range of its keys; `parent` is the prefix that is not repeated in their names.
- * @param tree what all levels share: the selected key and the open folders.
+ * @param tree what all levels share: the selected key, the open folders, and the page of each list.
  */
 function Level({ range, parent, tree }) {
   const { prefix } = range; // without one, a folder could extend beyond the range
   const pages = usePages(readKeys, { ...queryOf(range), delimiter: prefix === undefined ? null : "/", keys_only: true }, 0);
   const isOld = pages.error?.code === "compacted"; // the revision of the first page
   useEffect(() => isOld && pages.restart(), [isOld]);
+  // A token continues at its old revision, so a new list pages forward to where the previous one was.
+  const [isReturning, setReturning] = useState(tree.pages.get(JSON.stringify(range)) > 1);
+  useEffect(() => {
+    if (!pages.data) return;
+    if (isReturning && pages.next && pages.page < tree.pages.get(JSON.stringify(range))) return pages.next();
+    tree.pages.set(JSON.stringify(range), pages.page);
+    setReturning(false);
+  }, [pages.data]);
   if (pages.error && !isOld) return html`<${Failure} error=${pages.error} />`;
-  if (!pages.data) return html`<p class="note">Reading…</p>`;
+  if (!pages.data || isReturning) return html`<p class="note">Reading…</p>`;
   const { folders = [], kvs, count } = pages.data;
   if (!count && prefix === undefined) return null;
   if (!count) return html`<p class="note">${prefix ? html`No key starts with <${Text} value=${prefix} />` : "There are no keys yet."}</p>`;
@@ -93,7 +101,7 @@ export function Keys({ item: selected, rights }) {
   const [wanted, setWanted] = useState("");
   const [typed, setTyped] = useState("");
   const [refreshes, setRefreshes] = useState(0);
-  const tree = { open: useRef(new Set()).current, selected };
+  const tree = { open: useRef(new Set()).current, pages: useMemo(() => new Map(), [wanted]), selected };
   const [prefix, part] = isByPrefix ? [wanted, ""] : ["", wanted];
   const roots = rights.ranges("read").flatMap((range) => narrowed(range, prefix) ?? []);
   useEffect(() => {
@@ -136,7 +144,7 @@ export function Keys({ item: selected, rights }) {
         </div>
         <div class="tree-levels" ref=${levels} onKeyDown=${moveInTree}>
           ${part
-            ? html`<${Matches} key=${JSON.stringify([refreshes, roots, part])} ranges=${roots} part=${part} selected=${selected} />`
+            ? html`<${Matches} key=${JSON.stringify([refreshes, roots, part])} ranges=${roots} part=${part} tree=${tree} />`
             : roots.map((range) => html`<${Level} key=${JSON.stringify([refreshes, range])} range=${range} parent="" tree=${tree} />`)}
           ${!roots.length && html`<p class="note">You may not read keys that start with <${Text} value=${prefix} /></p>`}
         </div>

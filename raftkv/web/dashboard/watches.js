@@ -5,7 +5,7 @@ import { readWatches, watch } from "./api.js";
 import { duration, number, plural } from "./format.js";
 import { PAGE_LENGTH, useRepeated, whileVisible } from "./live.js";
 import { narrowed, Range, useRange } from "./rights.js";
-import { Empty, Failure, Table, Text } from "./widgets.js";
+import { Empty, Failure, NotLive, Table, Text } from "./widgets.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
 const MAX_EVENTS = 100;
@@ -18,6 +18,7 @@ function Changes({ rights }) {
   const [isRunning, setRunning] = useState(true);
   const [events, setEvents] = useState([]);
   const [skipped, setSkipped] = useState(0);
+  const [isLost, setLost] = useState(false);
   const fresh = useRef([]);
   const range = narrowed(permitted, prefix);
   useEffect(() => setEvents([]), [JSON.stringify(range)]);
@@ -30,12 +31,13 @@ function Changes({ rights }) {
       setSkipped((count) => count + Math.max(0, added.length - MAX_EVENTS));
     }, SHOW_MS);
     let stop, next; // `next` is the revision at which a tab continues after it was hidden
-    const received = (type, { kv }, revision) => {
-      if (kv) fresh.current.push({ type, kv, at: new Date() });
-      if (revision) next = revision + 1;
+    const received = (type, event) => {
+      if (event.kv) fresh.current.push({ ...event, type, at: new Date() });
+      next = event.next;
+      setLost(type === "lost");
     };
     const start = setTimeout(() => (stop = whileVisible(() => watch({ ...range, prev_kv: false, from_revision: next }, received))), 300);
-    return () => (clearInterval(show), clearTimeout(start), stop?.());
+    return () => (clearInterval(show), clearTimeout(start), stop?.(), setLost(false));
   }, [JSON.stringify(range), isRunning]);
   return html`
     <section aria-labelledby="changes">
@@ -54,13 +56,14 @@ function Changes({ rights }) {
         />
         <button type="button" aria-pressed=${!isRunning} onClick=${() => setRunning(!isRunning)}>${isRunning ? "Pause" : "Continue"}</button>
       </div>
+      ${isLost && html`<${NotLive} />`}
       ${events.length
         ? html`
             <ol class="changes">
               ${events.map(
-                ({ type, kv, at }) => html`
+                ({ type, kv, at, isLate }) => html`
                   <li key=${`${kv.mod_revision} ${kv.key}`}>
-                    <time title="When this page received it" datetime=${at.toISOString()}>${at.toLocaleTimeString("en-GB")}</time>
+                    <time title="When this page received it" datetime=${at.toISOString()}>${isLate && "before "}${at.toLocaleTimeString("en-GB")}</time>
                     <span class="badge ${type}">${type === "put" ? "set" : "deleted"}</span>
                     <a href=${linkTo("keys", kv.key)}><${Text} value=${kv.key} /></a>
                     <span class="preview">${type === "put" && html`<${Text} value=${(kv.value ?? "binary").slice(0, 80)} />`}</span>

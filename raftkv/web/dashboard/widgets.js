@@ -10,10 +10,10 @@ const NAMES = { "\n": "↵", "\t": "⇥", " ": "␣" };
 const codePoint = (character) =>
   byteOf(character) ? `\\x${byteOf(character).toString(16)}` : `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
 
-const visible = (text) =>
-  text.split(HIDDEN).map((part, place) =>
-    place % 2 ? html`<span class="hidden-character" title=${codePoint(part)}>${NAMES[part] ?? codePoint(part)}</span>` : part,
-  );
+/** Return a sign for an invisible character. */
+export const signOf = (character) => html`<span class="hidden-character" title=${codePoint(character)}>${NAMES[character] ?? codePoint(character)}</span>`;
+
+const visible = (text) => text.split(HIDDEN).map((part, place) => (place % 2 ? signOf(part) : part));
 
 /**
  * A user's text on one line. It cannot change what stands beside it, and invisible characters are shown.
@@ -40,6 +40,8 @@ export const Failure = ({ error }) =>
   html`<${Message}>
     ${error.message} ${error.isUnknown && "The change may have been applied, or may still be, so a repeat can apply it twice."}
   </${Message}>`;
+
+export const NotLive = () => html`<${Message} kind="warning">Changes do not reach this page at the moment. It tries again.</${Message}>`;
 
 export const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
 
