@@ -32,7 +32,9 @@ _SLOW_LOG_WRITE_SECONDS: Final = 0.1
 _MOST_OPEN_FILES: Final = 0.8  # share of the limit
 _LEAST_FREE_SPACE: Final = 0.1  # share of the disk, but not more than the next one
 _ENOUGH_FREE_BYTES: Final = 10 * _GIB
+_MOST_OF_QUOTA: Final = 0.9  # not 1, since a write can be too large for the bytes that are left
 _SHOWN_SLOW_REQUESTS: Final = 10
+_SHOWN_QUOTAS: Final = 10
 _RECORD_BYTES: Final = 350  # memory of a key besides its name and value, with the reserve for its delete
 _SMALLEST_KEY_BYTES: Final = 3  # there are millions of these
 
@@ -125,6 +127,23 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _machines(answers)
     yield from _slow_requests(answers)
     yield from _pauses(answers)
+
+
+def check_full_quotas(namespaces: Mapping[str, Counter[str]]) -> Iterator[Finding]:
+    """Yield a warning with the quotas that are full or nearly full, the fullest first.
+
+    :param namespaces: by name, the numbers in their documents.
+    """
+    shares = {
+        f"{name} uses {used:,} of {quota:,} (--max-{resource.replace('_', '-')})": used / quota
+        for name, numbers in namespaces.items()
+        for resource, used in numbers.items()
+        if (quota := numbers[f"max_{resource}"]) and used / quota > _MOST_OF_QUOTA
+    }
+    if full := sorted(shares, key=shares.__getitem__, reverse=True):
+        more = f"; and {len(full) - _SHOWN_QUOTAS} more" if len(full) > _SHOWN_QUOTAS else ""
+        advice = "requests that exceed a quota are refused; raise it with raftkv namespace set, or use less"
+        yield warning("full quotas", "; ".join(full[:_SHOWN_QUOTAS]) + more, advice)
 
 
 def check_quotas(namespaces: Mapping[str, Counter[str]], statuses: Mapping[str, Any]) -> Iterator[Finding]:

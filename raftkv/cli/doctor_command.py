@@ -18,6 +18,7 @@ from raftkv.cli.cluster_checks import (
     TOLERANCE_CHECK,
     Finding,
     check_cluster,
+    check_full_quotas,
     check_quotas,
     check_tolerance,
     problem,
@@ -45,8 +46,8 @@ def doctor(calls: ClusterCalls, config: str | None) -> None:
 
     Says first whether the cluster can lose a node now. Checks the progress of the voters, the members, the leader,
     versions, ports between the nodes, alarms, clocks, the speed and space of the disks, open files, and whether the
-    quotas fit into the memory. With several addresses, it also checks that they lead to one cluster. The exit status
-    is 1 if there is a problem; warnings, such as a voter that is catching up, do not count.
+    quotas are full, and fit into the memory. With several addresses, it also checks that they lead to one cluster. The
+    exit status is 1 if there is a problem; warnings, such as a voter that is catching up, do not count.
     """
     findings = [*(_machine(calls, config) if config is not None else ()), *_cluster(calls, is_alone=config is None)]
     findings.sort(key=lambda finding: finding.check != TOLERANCE_CHECK)
@@ -113,7 +114,9 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         reported = {finding.check for finding in given}
         yield from (finding for finding in check_cluster(cluster, statuses) if finding.check not in reported)
         if cluster.get("leader") and any(each and each.get("feature_level") for each in statuses.values()):
-            yield from check_quotas(_namespaces(calls), statuses)
+            namespaces = _namespaces(calls)
+            yield from check_full_quotas(namespaces)
+            yield from check_quotas(namespaces, statuses)
     elif not given:
         reason = _get(calls, "/health/ready", with_errors=True).get("error", {}).get("message", "no reason is known")
         yield waiting_node("the node", reason)

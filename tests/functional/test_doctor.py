@@ -44,6 +44,21 @@ class DoctorTests(ClosedNodeTestCase):
             self.assertEqual(node.control("PUT", "/v1/namespaces/blue", quotas).status, 200)
             self.assertEqual(self.doctor("-a", node.url)[1].get("quotas", {}).get("result"), result)
 
+    def test_full_quota(self) -> None:
+        """A user with only ``monitor`` is told which quota refuses writes. That is a warning, and no problem."""
+        node = self.closed_node()
+        self.administer("PUT", "/v1/namespaces/shop", {"max_keys": 1})
+        self.administer("PUT", "/v1/auth/roles/monitor", {"cluster": ["monitor"]})
+        self.administer("PUT", "/v1/auth/users/mona", {"roles": ["monitor"]})
+        token = run_here(self.folder, "token", "add", "mona", "-a", "unix:data/n1/control.sock").stdout
+        (self.folder / "token").write_text(token)
+        options = ("-a", node.url, "--ca", "certs/ca.crt", "--token-file", "token")
+        self.assertNotIn("full quotas", self.doctor(*options)[1])
+        self.administer("PUT", "/ns/shop/v1/kv/a", b"v")
+        self.assertEqual(node.control("PUT", "/ns/shop/v1/kv/b", b"v").status, 507)
+        report = run_here(self.folder, "doctor", *options).stdout
+        self.assertRegex(report, r"warning +full quotas: shop uses 1 of 1 \(--max-keys\)\n")
+
     def test_frozen_node(self) -> None:
         """A node that was suspended says so, in its log and as a warning."""
         [node] = self.make_cluster(1)

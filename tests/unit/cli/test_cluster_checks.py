@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, check_cluster, check_quotas
+from raftkv.cli.cluster_checks import LOST_MAJORITY_ADVICE, check_cluster, check_full_quotas, check_quotas
 from raftkv.errors import PROCESS_SILENT
 
 CLUSTER = {"leader": "a", "term": 7}
@@ -194,6 +194,22 @@ class ClusterChecksTests(SynchronousTestCase):
         """Nodes that do not report figures about their machine are checked for the rest."""
         old = {"version": "0.1", "alarms": []}
         self.assertEqual(list(self.found(a=old, b=old)), ["members", "leader", "versions", "ports", "alarms"])
+
+
+class FullQuotaTests(SynchronousTestCase):
+    """The use of each quota."""
+
+    def test_threshold(self) -> None:
+        """A quota is named above 90 %, the fullest first. A resource without a quota is never full."""
+        shop = Counter(keys=90, max_keys=100, lock_bytes=1900, max_lock_bytes=2000, leases=5)
+        [found] = check_full_quotas({"shop": shop, "blue": Counter(watches=3, max_watches=3)})
+        self.assertEqual(found.message, "blue uses 3 of 3 (--max-watches); shop uses 1,900 of 2,000 (--max-lock-bytes)")
+        self.assertEqual(list(check_full_quotas({"shop": Counter(keys=90, max_keys=100)})), [])
+
+    def test_many(self) -> None:
+        """Ten quotas are named, and the others are counted."""
+        [found] = check_full_quotas({f"n{number}": Counter(keys=1, max_keys=1) for number in range(1000)})
+        self.assertRegex(found.message, r"n9 uses 1 of 1 \(--max-keys\); and 990 more$")
 
 
 class QuotaChecksTests(SynchronousTestCase):
