@@ -12,8 +12,9 @@ from functools import partial
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.web.metric_descriptions import METRICS
-from tests.functional.manual_commands import commands_of
-from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment
+from tests.functional.grafana_page import PAGE, filled_in, tiles
+from tests.functional.manual_commands import guide
+from tests.functional.processes import RAFTKV, FunctionalTestCase, environment
 from tests.functional.prometheus import FILES, PrometheusTestCase
 
 PROMTOOL = shutil.which("promtool")
@@ -68,23 +69,22 @@ class PrometheusTests(PrometheusTestCase):
         self.assertEqual(done.returncode, 0, done)
 
     def test_scraped(self) -> None:
-        """Each query of the Grafana dashboard has data from a closed node with TLS, whose loss fires alerts."""
+        """Each query of the Grafana dashboard has data from a closed node with TLS, whose loss makes it red."""
         node = self.closed_node(limits={"maxLeases": 1})
         self.administer("PUT", "/v1/kv/k?ttl=600", b"v")  # raises an alarm
-        section = (ROOT / "docs" / "monitoring.md").read_text().partition("## Prometheus")[2]
-        script = [
-            f'raftkv() {{ {shlex.join(RAFTKV)} "$@"; }}',
-            *(one.text for one in commands_of(section.splitlines())),
-        ]
+        self.administer("PUT", "/v1/namespaces/shop", {"max_keys": 10})
+        script = [f'raftkv() {{ {shlex.join(RAFTKV)} "$@"; }}', *guide("monitoring.md", "Prometheus and Grafana")]
         variables = environment({"RAFTKV_ADDRESSES": "unix:data/n1/control.sock"})
         subprocess.run(
             ["bash", "-ec", "\n".join(script)], cwd=self.folder, env=variables, capture_output=True, check=True
         )
         self.scrape([node], minute_ms=100)
-        for panel in json.loads((ROOT / "deploy" / "grafana" / "raftkv.json").read_text())["panels"]:
+        for panel in PAGE["panels"]:
             for target in panel["targets"]:
-                query = target["expr"].replace("$job", "raftkv").replace("$__rate_interval", "1m")
+                query = filled_in(target["expr"], "raftkv", "")
                 first, *_ = self.wait_until(partial(self.query, query), query)
                 self.assertLessEqual(set(re.findall(r"{{(\w+)}}", target["legendFormat"])), set(first))
         node.kill()
         self.wait_until(lambda: self.firing() == {"NodeDown", "NoLeader", "NoBackup"}, "the alerts")
+        shown = tiles(self.samples, "raftkv", "")
+        self.assertEqual({color for tile in shown.values() for color in tile.values()}, {"red", "text"}, shown)

@@ -125,7 +125,8 @@ class OperationsPagesTests(FunctionalTestCase):
         self.wait_ready(*nodes)
         self.open_page("monitoring.md")
         self.run_next(nodes[0], status=1)
-        scraper_account = self.commands  # later: the first account needs all members
+        # Later, since the first account needs all members. tests/acceptance/test_pod_monitor.py runs kubectl.
+        scraper_account = [command for command in self.commands if "kubectl" not in command.text]
         self.open_page("membership.md")
         while self.commands:
             self.run_next(nodes[0])

@@ -30,11 +30,11 @@ class CaseTests(SynchronousTestCase):
 
     def test_all_rules(self) -> None:
         """Each alert rule is expected to fire in a test."""
-        path = "tests/acceptance/test_alerts.py"
-        tests = (ROOT / path).read_text()
+        paths = ["tests/acceptance/test_alerts.py", "tests/acceptance/test_incidents.py"]
+        tests = "".join((ROOT / path).read_text() for path in paths)
         for name in re.findall(r"alert: Raftkv(\w+)", (ROOT / "deploy/prometheus/alerts.yml").read_text()):
-            if not re.search(rf'self\.expect\(.*"{name}"', tests):
-                self.fail(f"add a test to {path} that expects the alert {name}")
+            if not re.search(rf'(self\.expect\(|alerts ?=).*"{name}"', tests):
+                self.fail(f"add a test to {' or '.join(paths)} that expects the alert {name}")
 
     def test_all_examples(self) -> None:
         """Each example has a test, unless it is a test itself."""
