@@ -7,7 +7,7 @@ from random import Random
 from raftkv.kvstore.account_commands import MAX_GRANT_BYTES, MAX_LIST_LENGTH
 from raftkv.persistence.data_directory import NEW_FILE
 from raftkv.persistence.file_access import write_note
-from tests.support.served_cluster import CONTROL, ServedClusterTestCase
+from tests.support.served_cluster import CONTROL, HASH_SECONDS, PASSWORD, ServedClusterTestCase
 
 ROLE, USER = "/v1/auth/roles/app", "/v1/auth/users/bob"
 
@@ -169,15 +169,18 @@ class UpgradedClusterTests(ConditionTestCase):
         self.assertEqual(self.level(), 2)
 
     def test_lagging_node(self):
-        """A node that has missed a change catches up before it compares, so older values fail and newer ones hold."""
+        """A node that misses a change while it hashes a password catches up before it compares."""
         self.start_with_file(None)
         self.node = next(node for node in self.nodes.values() if node is not self.leader)
+        body = {"password": PASSWORD, "roles": ["admin", "app"], "replaces": {"roles": ["admin"]}}
+        sent = self.begin(f"PUT {USER}", body=body, peer=CONTROL)
+        self.advance(HASH_SECONDS / 2)
         self.isolate()
-        changed = self.expect(200, f"PUT {ROLE}", body={"cluster": []}, peer=CONTROL, node=self.leader)
-        sent = [self.begin(f"PUT {ROLE}", body=with_grant(role, "a"), peer=CONTROL) for role in (self.role, changed)]
+        changed = self.expect(200, f"PUT {USER}", body={"roles": []}, peer=CONTROL, node=self.leader)
+        self.advance(HASH_SECONDS)
         self.cluster.network.heal()
-        self.assertEqual([self.finish(each).status for each in sent], [409, 200])
-        self.assertEqual(self.control(f"GET {ROLE}")["cluster"], [])
+        self.assertEqual(self.finish(sent).status, 409)
+        self.assertEqual(self.control(f"GET {USER}"), changed)
 
     def test_at_level_4(self):
         """Once another feature has raised the level, the store compares."""
