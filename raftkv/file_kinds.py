@@ -19,7 +19,12 @@ FileKind = Literal["backup", "dump", "configuration", "accounts", "map", "other"
 BEGINNING_BYTES: Final = 64 * 1024  #: suffice to recognize a file
 MAX_TEXT_BYTES: Final = 64 * 1024 * 1024  #: of a file or line that is read whole
 TOO_LARGE: Final = f"has more than {MAX_TEXT_BYTES >> 20} MiB, so this is probably the wrong file"
+NOT_CONTENT: Final = "the path of a file, not its content"  #: follows "expected" in an error
 
+#: PEM, also in base64; several lines; a token; a line of a key file.
+_CONTENT: Final = r"-----BEGIN|LS0tLS1CRUdJT|\n.|rkv_[\w-]{43}|^[\w.-]+ ([\w+/-]{43}=?|[0-9a-fA-F]{64})$"
+#: ``user:password``, but no drive; JSON; a token, also Consul's; a key without its id. A new file may have such a name.
+_LIKELY_CONTENT: Final = r"^([^/\\:]{2,}:|\{|rkv_|([0-9a-fA-F-]{36}|[0-9a-fA-F]{64}|[\w+/-]{43}=)$)"
 _MAX_SECRET_BYTES: Final = 8192
 _MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
 _YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")  # NUL is half of a character in UTF-16
@@ -58,6 +63,17 @@ _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
     ("configuration", _LINE + rb"raft:", "the configuration of a node; use 'raftkv run FILE', or the option --config"),
     ("accounts", _LINE + rb"(users|roles|namespaces):", "a file of accounts; use 'raftkv auth apply FILE'"),
 )
+
+
+def is_content(path: str | os.PathLike[str], *, must_exist: bool = True) -> bool:
+    """Return whether a path looks like the content of a file, which may be a secret; an error must not quote it.
+
+    :param must_exist: false for a file that may be created, so that only certain cases count.
+    """
+    text = os.fsdecode(path).strip()
+    return not os.path.lexists(path) and bool(
+        re.search(_CONTENT, text) or (must_exist and re.search(_LIKELY_CONTENT, text))
+    )
 
 
 def pieces_of(file: IO[bytes], *, one_line: bool = False) -> Iterator[bytes]:

@@ -31,6 +31,7 @@ with quick_imports():
     )
     from raftkv.daemon.service_user import ServiceUser
     from raftkv.errors import ConfigurationError, StorageError
+    from raftkv.file_kinds import NOT_CONTENT, is_content
     from raftkv.log_lines.hidden_keys import without_keys
     from raftkv.persistence.data_directory import load_joined, load_meta
     from raftkv.persistence.disk import LocalDisk
@@ -81,6 +82,9 @@ class Options(usage.Options):
             )
         if self["memory-shared-by"] < 1:
             raise SystemExit(f"raftkv: --memory-shared-by: found {self['memory-shared-by']}, expected at least 1")
+        for option in ("data-dir", "tls-dir"):
+            if is_content(self[option] or "", must_exist=False):
+                raise SystemExit(f"raftkv: --{option}: expected {NOT_CONTENT}")
         try:
             self.user = ServiceUser.from_options(self.parent or {})
             if self["config"] is None:

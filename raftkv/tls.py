@@ -10,9 +10,11 @@ import os
 import re
 import ssl
 import stat
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
+
+from raftkv.file_kinds import NOT_CONTENT, is_content
 
 FilePath: TypeAlias = str | os.PathLike[str]
 
@@ -75,6 +77,13 @@ def ssl_problem(error: OSError) -> str:
     return str(getattr(error, "reason", None) or error.strerror or error).lower().replace("_", " ")
 
 
+def refuse_content(paths: Mapping[str, FilePath | None]) -> None:
+    """Raise :exc:`ValueError` with the name of an argument that has the content of a file instead of its path."""
+    for name, path in paths.items():
+        if path and is_content(path):
+            raise ValueError(f"{name}: expected {NOT_CONTENT}")
+
+
 class ClientTls:
     """The TLS of a client. It verifies certificates and host names, and is pickled as the names of its files.
 
@@ -98,6 +107,7 @@ class ClientTls:
         adds_to_system: bool = False,
     ) -> None:
         given = {"ca": ca, "cert": cert, "key": key}
+        refuse_content(given)
         self.files = {
             name: os.path.abspath(os.path.expanduser(path)) for name, path in given.items() if path is not None
         }

@@ -21,6 +21,7 @@ import click
 from raftkv import __version__
 from raftkv.cli.failures import AS_JSON, Failure, JSONFailure, failure_of, refuse_on_windows
 from raftkv.cli.printing import STANDARD_OUTPUT, cleanup_at_sigterm, with_complete_writes
+from raftkv.file_kinds import NOT_CONTENT
 from raftkv.node_urls import variables_for_tests
 
 #: By section of the help and by name: the module of a command, and its summary.
@@ -180,6 +181,8 @@ class LazyCommands(click.Group):
                 error, raftkv_errors.ConfigurationError | raftkv_errors.StorageError
             ):
                 shown = click.ClickException(str(error))
+            elif isinstance(error, click.NoSuchOption) and "-----BEGIN" in error.option_name:
+                shown = click.UsageError(f"expected {NOT_CONTENT}", error.ctx)
             elif isinstance(error, click.ClickException):
                 shown = error
             elif isinstance(error, OSError) and not isinstance(error, BrokenPipeError):  # click handles that one

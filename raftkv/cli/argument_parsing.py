@@ -12,6 +12,8 @@ from typing import Any, ClassVar
 
 import click
 
+from raftkv.file_kinds import NOT_CONTENT, is_content, read_input
+
 _LONG_OPTION = re.compile(r"--[A-Za-z]")
 
 
@@ -95,7 +97,24 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic 
         return seconds
 
 
-class InputFile(click.Path):
+class _NoContent(click.ParamType):  # type: ignore[type-arg]  # likewise
+    """Refuses the content of a file in the place of its path, since later errors would print that secret."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and is_content(value, must_exist=False):
+            self.fail(f"expected {NOT_CONTENT}", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+class GivenPath(_NoContent, click.Path):
+    """The path of any file or folder."""
+
+
+class OpenedFile(_NoContent, click.File):
+    """A file that click opens."""
+
+
+class InputFile(GivenPath):
     """The path of a file that a command reads; see :func:`input_path`."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -110,13 +129,13 @@ def read_standard_input(*, one_line: bool = False) -> bytes:
 
     :raises OSError: it is far too large.
     """
-    from raftkv.file_kinds import read_input
-
     return read_input(sys.stdin.buffer, "standard input", one_line=one_line)
 
 
 def input_path(path: str) -> str:
     """Return a path as it is; for ``-``, that of a private copy of standard input, until the command ends."""
+    if is_content(path):
+        raise click.BadParameter(f"expected {NOT_CONTENT}")
     if path != "-":
         return path
     from tempfile import TemporaryFile

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.argument_parsing import InputFile, check_text, read_password
+from raftkv.cli.argument_parsing import GivenPath, InputFile, check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.connection_settings import TOKEN_VARIABLE, store_token, stored_token
 from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
@@ -163,7 +163,7 @@ def apply(calls: ClusterCalls, file: str) -> None:
     "--archive",
     "archives",
     multiple=True,
-    type=click.Path(exists=True, file_okay=False),
+    type=GivenPath(exists=True, file_okay=False),
     help="Read this log archive instead of the cluster. Can be repeated.",
 )
 @key_file_option

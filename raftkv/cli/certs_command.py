@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 from cryptography import x509
 
-from raftkv.cli.argument_parsing import input_path
+from raftkv.cli.argument_parsing import GivenPath, input_path
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, print_table
@@ -22,6 +22,7 @@ from raftkv.config.node_config import DEFAULT_NODE_NAME
 from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import connect_socket
 from raftkv.errors import ConfigurationError
+from raftkv.file_kinds import is_content
 from raftkv.tls import ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
 from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
@@ -77,7 +78,7 @@ def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
         if report.warning:
             click.echo(f"warning: {report.warning}", err=True)
 
-    kind = click.Path(file_okay=False, path_type=Path)
+    kind = GivenPath(file_okay=False, path_type=Path)
     option = click.option(
         "--dir", "folder", type=kind, help=f"Folder of the files.  [default: {_FOLDER}, or an existing {_LOCAL_FOLDER}]"
     )
@@ -200,7 +201,7 @@ def _nodes(arguments: Sequence[str]) -> Iterator[_WantedNode]:
     found: dict[str, _WantedNode] = {}
     for argument in arguments:
         node_id, equals, listed = argument.partition("=")
-        if equals and not Path(argument).exists():
+        if equals and not is_content(argument, must_exist=False) and not Path(argument).exists():
             hosts, node = listed.replace(",", " ").split(), _WantedNode(node_id, [])
         else:
             config = load_config(input_path(argument))

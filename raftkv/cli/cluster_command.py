@@ -24,6 +24,7 @@ from typing import Any
 
 import click
 
+from raftkv.cli.argument_parsing import GivenPath
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.first_node import NoNodeAnswers, connect
@@ -45,11 +46,11 @@ _TIMEOUT_SECONDS = 0.5
 
 
 @click.command()
-@click.argument("configs", nargs=-1, type=click.Path(dir_okay=False))
+@click.argument("configs", nargs=-1, type=GivenPath(dir_okay=False))
 @click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Number of nodes, without CONFIGS.  [default: 3]")
 @click.option(
     "--data-dir",
-    type=click.Path(file_okay=False),
+    type=GivenPath(file_okay=False),
     help=f"Folder for data and configuration files, without CONFIGS.  [default: {_DATA_DIR}]",
 )
 @click.option("--tls", is_flag=True, help="Create certificates in the folder of --data-dir, and use TLS on all ports.")

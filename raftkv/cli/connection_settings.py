@@ -17,7 +17,7 @@ import click
 from raftkv.cli.argument_parsing import InputFile, check_text
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, replacing_file
-from raftkv.file_kinds import read_secret
+from raftkv.file_kinds import is_content, read_secret
 
 if TYPE_CHECKING:
     from raftkv.tls import ClientTls
@@ -114,7 +114,6 @@ def connection_options(command: Callable[..., None]) -> Callable[..., None]:
         ("ca", "ca_file", "Use TLS, and trust this CA."),
     ):
         variable = f"RAFTKV_{option.upper().replace('-', '_')}"
-        # Click would repeat a token that is given instead of its file in the error.
         file = InputFile(exists=name != "token_file", dir_okay=False)
         command = click.option(f"--{option}", name, type=file, envvar=variable, show_envvar=True, help=text)(command)
     return namespace(command)
@@ -133,7 +132,7 @@ def take_settings(options: dict[str, Any]) -> ConnectionSettings:
         try:
             token = read_secret(token_file)
         except OSError as error:
-            path = "" if "rkv_" in token_file else f" {token_file}"  # it may be the token itself
+            path = "" if is_content(token_file) else f" {token_file}"  # it may be the token itself
             raise click.UsageError(f"--token-file{path}: {error.strerror}") from None
     if token is not None and not re.fullmatch(r"[!-~]+", token):
         raise click.UsageError(f"{token_file or TOKEN_VARIABLE}: expected only a token, which begins with rkv_")

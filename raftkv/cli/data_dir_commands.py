@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.argument_parsing import GivenPath, check_text
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
@@ -27,7 +27,7 @@ from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.log_record import LogRecord
 from raftkv.persistence.segmented_log import LogSettings
 
-_directory = click.argument("data_dir", type=click.Path(file_okay=False))
+_directory = click.argument("data_dir", type=GivenPath(file_okay=False))
 bump_revision_option = click.option(
     "--bump-revision",
     "margin",
@@ -168,7 +168,7 @@ def _record_line(line: dict[str, Any]) -> str:
 
 
 @click.command()
-@click.argument("data_dir", type=click.Path(file_okay=False))
+@click.argument("data_dir", type=GivenPath(file_okay=False))
 @click.option("--force-new-cluster", is_flag=True, required=True, help="Confirm that a new cluster is to be made.")
 @click.option("--node-id", callback=check_text, required=True, help="Node that the data directory belongs to.")
 @click.option(

@@ -8,6 +8,7 @@ from typing import IO
 
 import click
 
+from raftkv.cli.argument_parsing import GivenPath, OpenedFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.export_output import ExportOutput
@@ -32,7 +33,7 @@ _skip_leased = click.option(
 @click.option(
     "-o",
     "--output",
-    type=click.Path(dir_okay=False),
+    type=GivenPath(dir_okay=False),
     default="-",
     help="Write this file; it is replaced only by a complete export.",
 )
@@ -66,7 +67,7 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None, 
 
 
 @click.command("import")
-@click.argument("file", type=click.File("rb"), default="-")
+@click.argument("file", type=OpenedFile("rb"), default="-")
 @click.option("--allow-empty", is_flag=True, help="Accept a dump of etcdctl in which all values are empty.")
 @_skip_leased
 @lock_option

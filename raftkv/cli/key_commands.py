@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import click
 
-from raftkv.cli.argument_parsing import DashedArguments, Duration, read_standard_input
+from raftkv.cli.argument_parsing import DashedArguments, Duration, GivenPath, read_standard_input
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure
@@ -115,7 +115,7 @@ def _read_patiently(
 @click.command("set", cls=DashedArguments)
 @click.argument("key", shell_complete=complete_key)
 @click.argument("value", required=False)
-@click.option("--file", type=click.Path(dir_okay=False), help="Read the value from this file.")
+@click.option("--file", type=GivenPath(dir_okay=False), help="Read the value from this file.")
 @click.option(
     "--ttl",
     type=Duration(),

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.cli.argument_parsing import InputFile, input_path
+from raftkv.cli.argument_parsing import GivenPath, InputFile, input_path
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.printing import json_line
 from raftkv.persistence.key_file import (
@@ -27,7 +27,7 @@ from raftkv.persistence.key_file import (
 if TYPE_CHECKING:
     from raftkv.persistence.file_cipher import Keyring
 
-_file = click.argument("file", type=click.Path(dir_okay=False))
+_file = click.argument("file", type=GivenPath(dir_okay=False))
 key_file_option = click.option(
     "--key-file", "keys_path", type=InputFile(), metavar="FILE", help="File with the keys, if the data is encrypted."
 )

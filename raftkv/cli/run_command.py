@@ -8,20 +8,20 @@ from collections.abc import Callable
 
 import click
 
-from raftkv.cli.argument_parsing import InputFile
+from raftkv.cli.argument_parsing import GivenPath, InputFile
 
 
 @click.command()
 @click.argument("config", required=False, type=InputFile(dir_okay=False))
 @click.option(
-    "--data-dir", type=click.Path(file_okay=False), help="Instead of CONFIG: run a cluster of one with its data here."
+    "--data-dir", type=GivenPath(file_okay=False), help="Instead of CONFIG: run a cluster of one with its data here."
 )
 @click.option(
     "--http-addr",
     metavar="HOST:PORT",
     help="With --data-dir: address of the HTTP server. The next two ports are used as well.  [default: 127.0.0.1:8080]",
 )
-@click.option("--tls-dir", type=click.Path(file_okay=False), help="tls.dir, unless CONFIG has settings for TLS.")
+@click.option("--tls-dir", type=GivenPath(file_okay=False), help="tls.dir, unless CONFIG has settings for TLS.")
 @click.option(
     "--memory-shared-by",
     type=click.IntRange(1),
@@ -29,7 +29,7 @@ from raftkv.cli.argument_parsing import InputFile
     help="Number of nodes that share the machine's memory equally, unless CONFIG has limits.maxMemoryBytes.",
 )
 @click.option(
-    "--logfile", type=click.Path(dir_okay=False), help="Write the log to this file.  [default: standard output]"
+    "--logfile", type=GivenPath(dir_okay=False), help="Write the log to this file.  [default: standard output]"
 )
 @click.option("--json", "as_json", is_flag=True, help="Write the log, and errors of the start, as JSON.")
 def run(

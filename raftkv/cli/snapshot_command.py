@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.argument_parsing import InputFile, check_text
+from raftkv.cli.argument_parsing import GivenPath, InputFile, check_text
 from raftkv.cli.backup_download import DownloadedBackup, fetch, report
 from raftkv.cli.client_calls import ClusterCalls, cluster_options, json_option, take_calls
 from raftkv.cli.data_dir_commands import bump_revision_option
@@ -53,7 +53,7 @@ def snapshot() -> None:
 
 
 @snapshot.command()
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", type=GivenPath(dir_okay=False, allow_dash=True))
 @click.option(
     "--consistency",
     type=click.Choice(["linearizable", "stale"]),
@@ -81,7 +81,7 @@ def save(file: str, consistency: str, **options: Any) -> None:
 
 
 @snapshot.command(short_help="Save a backup to FOLDER, and delete old ones there.")
-@click.argument("folder", type=click.Path(file_okay=False))
+@click.argument("folder", type=GivenPath(file_okay=False))
 @click.option("--keep", type=click.IntRange(MIN_KEPT), default=28, show_default=True, help="Maximum number of backups.")
 @click.option(
     "--leave-free",
@@ -174,7 +174,7 @@ def _output(file: str) -> Iterator[BackupStream]:
 
 
 @snapshot.command(short_help="Verify the backup in FILE and describe it.")
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", type=GivenPath(dir_okay=False, allow_dash=True))
 @key_file_option
 @json_option
 def status(file: str, keys_path: str | None, as_json: bool) -> None:
@@ -197,7 +197,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
 
 
 @snapshot.command("restore", short_help="Create the data directory of one node of a NEW cluster.")
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), required=False)
+@click.argument("file", type=GivenPath(dir_okay=False, allow_dash=True), required=False)
 @click.option(
     "--config",
     "config_path",
@@ -209,7 +209,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
     "--archive",
     "archives",
     multiple=True,
-    type=click.Path(file_okay=False),
+    type=GivenPath(file_okay=False),
     help="Directory with archived log entries to replay after the backup. Can be repeated.",
 )
 @click.option("--to-revision", type=click.IntRange(1), help="Replay up to this revision.")
@@ -340,8 +340,8 @@ def _restored_text(facts: dict[str, Any]) -> str:
 
 
 @snapshot.command("to-etcd", short_help="Convert the backup in FILE into a snapshot that etcd restores.")
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
-@click.argument("output", type=click.Path(dir_okay=False))
+@click.argument("file", type=GivenPath(dir_okay=False, allow_dash=True))
+@click.argument("output", type=GivenPath(dir_okay=False))
 @click.option(
     "--passwords",
     "passwords_path",

@@ -10,7 +10,7 @@ from typing import IO, Any
 
 import click
 
-from raftkv.cli.argument_parsing import check_text, read_standard_input
+from raftkv.cli.argument_parsing import OpenedFile, check_text, read_standard_input
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.client_warnings import warn_of_argument
 from raftkv.cli.failures import CONDITION_STATUS, Failure
@@ -37,7 +37,7 @@ _Item = tuple[str, str]  #: how an error names a condition or an operation, and 
 
 
 @click.command()
-@click.argument("file", type=click.File("rb"), required=False)
+@click.argument("file", type=OpenedFile("rb"), required=False)
 @click.option(
     "--if",
     "compare",

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from raftkv.errors import Unauthenticated
-from raftkv.file_kinds import read_secret
+from raftkv.file_kinds import NOT_CONTENT, is_content, read_secret
 
 SecretSource: TypeAlias = str | Callable[[], str]  #: a password or token, or a function that returns the current one
 
@@ -101,8 +101,9 @@ def token_in_file(path: str) -> str:
 
     :raises Unauthenticated: it cannot be read, or has no token.
     """
-    # The path is not repeated if it is a token that was given by mistake.
-    name = "the token file" if "rkv_" in path else f"the token file {path}"
+    if is_content(path):
+        raise Unauthenticated(f"the token file cannot be read: expected {NOT_CONTENT}")
+    name = f"the token file {path}"
     try:
         token = read_secret(path)
     except OSError as error:

@@ -14,12 +14,13 @@ from raftkv.client.retry import Route
 from raftkv.discovery import open_source
 from raftkv.discovery.certificate_names import use_names
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
-from raftkv.tls import FilePath
+from raftkv.tls import FilePath, refuse_content
 
 #: How often a client without any address checks for the result of the lookup. The thread calls nothing in the client,
 #: whose event loop may have ended.
 LOOKUP_CHECK_SECONDS: Final = 0.01
 _LOOKUP_SECONDS: Final = 1.0  # at least, between two lookups
+_FILES: Final = ("token_file", "ca", "cert", "key")
 _TLS_PREFIX: Final = "https+"
 _DEFAULT_PORTS: Final = {"http": 8080, "rpc": 8081}
 
@@ -45,9 +46,8 @@ class Discovery:
     @classmethod
     def with_variables(cls, source: str, variables: Mapping[str, str]) -> Discovery:
         """Return a source with the files that ``RAFTKV_DISCOVER_TOKEN_FILE`` and the like name."""
-        names = ("token_file", "ca", "cert", "key")
         return cls(
-            source, **{name: variables.get(f"RAFTKV_DISCOVER_{name.upper()}", "").strip() or None for name in names}
+            source, **{name: variables.get(f"RAFTKV_DISCOVER_{name.upper()}", "").strip() or None for name in _FILES}
         )
 
     def __post_init__(self) -> None:
@@ -55,6 +55,7 @@ class Discovery:
             SourceName.parse(str(self.source).removeprefix(_TLS_PREFIX))
         except ValueError as expected:  # without the value, which may have a password
             raise ValueError(f"discover: expected {expected}") from None
+        refuse_content({f"discover: {name}": getattr(self, name) for name in _FILES})
         if self.key and not self.cert:
             raise ValueError("discover: the key of the source needs a cert")
 

@@ -11,7 +11,7 @@ from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
 from raftkv.config.yaml_document import FileMistake, YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import may_quote, read_yaml_file
+from raftkv.file_kinds import NOT_CONTENT, is_content, may_quote, read_yaml_file
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
@@ -28,6 +28,7 @@ PATH_KEYS: Final = (
     "discovery.certFile",
     "discovery.keyFile",
 )
+_CREATED_KEYS: Final = ("controlSocket", "raft.dataDir", "raft.archiveDir", "audit.file")
 HEARTBEATS_PER_ELECTION: Final = 5  #: with fewer, one lost packet could depose a leader
 
 
@@ -63,6 +64,8 @@ def parse_config(text: bytes | str, name: str) -> NodeConfig:
 
 def check_file(path: str) -> CheckedFile:
     """Return the content of a configuration file with all its mistakes."""
+    if is_content(path):
+        return CheckedFile(config=None, mistakes=(ConfigurationError(f"configuration: expected {NOT_CONTENT}"),))
     try:
         text, found = read_yaml_file(path, "configuration")
     except OSError as error:
@@ -92,7 +95,7 @@ def _check_text(text: bytes | str, name: str) -> CheckedFile:
         document = YamlDocument.compose(text, name)
     except ConfigurationError as mistake:
         return CheckedFile(config=None, mistakes=(mistake,))
-    values = document.values(literal=PATH_KEYS)
+    values = document.values(paths=PATH_KEYS, created=_CREATED_KEYS)
     warnings = []
     for key in PATH_KEYS:
         if key in values:

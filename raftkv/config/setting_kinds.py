@@ -19,6 +19,9 @@ import yaml
 
 from raftkv.config.node_config import NODE_ID_PATTERN, Address
 from raftkv.discovery.source_model import SOURCE_FORMS, SourceName
+from raftkv.file_kinds import is_content
+
+HIDDEN: Final = "text that may be a secret"  #: describes a value without quoting it
 
 _TAG: Final = "tag:yaml.org,2002:"
 _NODE_ID = re.compile(NODE_ID_PATTERN)
@@ -59,6 +62,8 @@ def describe(node: yaml.Node | None) -> str:
     if isinstance(node, yaml.SequenceNode):
         return "a list" if node.value else "an empty list"
     text: str = node.value
+    if is_content(text, must_exist=False):
+        return HIDDEN
     shown = repr(text if len(text) <= 60 else text[:57] + "...")
     names = {"int": "a number", "float": "a number", "bool": "a boolean", "null": "nothing", "str": "text"}
     name = names.get(node.tag.removeprefix(_TAG), node.tag)

@@ -14,10 +14,10 @@ from typing import Any, Final
 
 import yaml
 
-from raftkv.config.setting_kinds import InvalidValue, describe, is_empty
+from raftkv.config.setting_kinds import HIDDEN, InvalidValue, describe, is_empty
 from raftkv.config.settings_table import SETTINGS
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import decode_text
+from raftkv.file_kinds import NOT_CONTENT, decode_text, is_content
 
 _BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 _SECTIONS: Final = frozenset(key.rpartition(".")[0] for key in _BY_KEY if "." in key)
@@ -88,15 +88,21 @@ class YamlDocument:
         """
         return cls(name, compose_mapping(text, name))
 
-    def values(self, *, literal: Collection[str]) -> dict[str, Any]:
+    def values(self, *, paths: Collection[str], created: Collection[str]) -> dict[str, Any]:
         """Return all valid values of the file by key, converted to the types of their settings.
 
-        :param literal: keys in whose values environment variables are not replaced.
+        :param paths: keys of paths, in which environment variables are not replaced.
+        :param created: those of them that need not exist.
         """
         found: dict[str, Any] = {}
         for key, node in self._walk(self._root, ""):
+            is_path = key in paths and isinstance(node, yaml.ScalarNode)
+            if is_path and is_content(os.path.expandvars(node.value), must_exist=key not in created):
+                self._refused.add(key)
+                self._add(key, node.start_mark.line, HIDDEN, NOT_CONTENT)
+                continue
             try:
-                found[key] = _BY_KEY[key].kind.read(node if key in literal else _expanded(node))
+                found[key] = _BY_KEY[key].kind.read(node if key in paths else _expanded(node))
             except* InvalidValue as errors:
                 default = "; remove the key for the default" if is_empty(node) and not _BY_KEY[key].required else ""
                 self._refused.add(key)

@@ -288,8 +288,8 @@ class MistakeTests(SynchronousTestCase):
         ),
         (minimal("  nodeID: 'a/b'").replace("nodeID: n", "#"), "raft.nodeID: found text 'a/b', expected a name"),
         (
-            minimal('  dataDir: "a\\nb"').replace("dataDir: d", "#"),
-            "raft.dataDir: found text 'a\\nb', expected the path",
+            minimal('  dataDir: "a\\rb"').replace("dataDir: d", "#"),
+            "raft.dataDir: found text 'a\\rb', expected the path",
         ),
         (
             minimal(top="limits: {leaderWait: 9}"),

@@ -78,7 +78,7 @@ class LayeringTests(SynchronousTestCase):
         "node_urls": set(),
         "free_ports": set(),
         "quick_imports": set(),
-        "tls": set(),
+        "tls": {"file_kinds"},
         "private_files": set(),
         "dialing": set(),
         "discovery": {"tls", "dialing", "file_kinds"},
