@@ -16,7 +16,7 @@ from raftkv.access.request_keys import first_key
 from raftkv.errors import RaftKVError, Unauthenticated, may_concern_one
 from raftkv.interfaces import Command, Consistency, Position, RequestReport, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
-from raftkv.kvstore.command_table import only_renews
+from raftkv.kvstore.command_table import only_renews, returns_records
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
@@ -165,6 +165,8 @@ class Access:
         """Write several requests, of which each gets the outcome that it would get alone; see :func:`write_each`."""
         # During a long command, a write of keepalives is answered early only if all its leases exist.
         is_alone = self._key_value.state().is_applying and only_renews(commands)
+        if not is_alone and len(requests) > 1 and not self._local.node.leadership().is_leader:
+            is_alone = any(map(returns_records, commands))  # the leader sends the results of a write in one message
         write_each(self.write, requests, commands, done, count_of, is_alone=is_alone)
 
     def _scan_refusal(self, commands: Sequence[Command]) -> RaftKVError | None:

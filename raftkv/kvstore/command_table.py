@@ -320,6 +320,16 @@ SINGLE_KEY_CODES: Final = ROWS.codes(_rights_to_only_key)
 SIMPLE_WRITE_CODES: Final = ROWS.codes(lambda row: WRITE in _rights_to_only_key(row) and not row.returns_records)
 #: Operations that change nothing.
 READ_CODES: Final = ROWS.codes(lambda row: {rights for _, _, rights in row.keys} == {(READ,)})
+_RETURNING_CODES: Final = ROWS.codes(lambda row: row.returns_records)
+
+
+def returns_records(command: Command) -> bool:
+    """Return whether the result of a command can have records, and so can fill a message."""
+    operation = innermost(command)
+    code = operation[0]
+    if code == TXN:
+        return any(map(returns_records, (*operation[3], *operation[4])))
+    return code in _RETURNING_CODES and ROWS[code].holds(ROWS[code].returns_records, operation)
 
 
 def leases_of(command: Command) -> list[int]:

@@ -39,6 +39,20 @@ class NativeTestCase(FunctionalTestCase):
 class UseTests(NativeTestCase):
     """Requests without failures."""
 
+    def test_large_results_through_follower(self) -> None:
+        """Transactions that arrive at a follower together get their results, which exceed one message together."""
+        nodes = self.make_cluster(electionTimeout=2)
+        leader = self.leader(nodes)
+        leader.set("large", "v" * 100_000)
+        native = self.make_native(next(node for node in nodes if node is not leader), follow_leader=False)
+        self.driver.run(lambda: native.get("connected"))
+
+        def send_all() -> Any:
+            sent = [native.transaction(success=[Put(f"k{number}", ""), Get("large")]) for number in range(100)]
+            return gatherResults(sent, consumeErrors=True)
+
+        self.assertEqual([len(each.results[1].value) for each in self.driver.run(send_all)], [100_000] * 100)
+
     def test_agrees(self) -> None:
         """Both clients read the same values through any node, whichever client wrote them."""
         nodes = self.make_cluster()

@@ -23,8 +23,8 @@ from raftkv.client.results import Consistency
 from raftkv.client.retry import check_timeout
 from raftkv.client.session import ClientSession
 from raftkv.errors import BadRequest, NotFound, RaftKVError, TooLarge
-from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import size_of
+from raftkv.kvstore.command_table import returns_records
 from raftkv.kvstore.commands import Command
 from raftkv.protocols.rpc_port.rpc_client import Done, RpcClientProtocol, StaleRecords
 
@@ -35,7 +35,6 @@ Decode = Callable[[Any, Any, float | None], T]  #: makes a result of a command o
 _ITEMS_PER_REQUEST: Final = 256
 _REQUESTS_IN_FLIGHT: Final = 8  # of one bulk call; more than the window holds, so that it is always full
 _BYTES_PER_REQUEST: Final = 512 * 1024  # of keys and values in a bulk write
-_READS: Final = frozenset({commands.GET, commands.RANGE})
 
 
 class Dispatcher:
@@ -337,7 +336,7 @@ def slices_of_transactions(made: Sequence[Command]) -> list[tuple[Any, ...]]:
     size_bytes = 0
     for command in made:
         added_bytes = size_of(command)
-        is_alone = _reads(command)
+        is_alone = returns_records(command)
         if part and (is_alone or len(part) == _ITEMS_PER_REQUEST or size_bytes + added_bytes > _BYTES_PER_REQUEST):
             slices.append(tuple(part))
             part, size_bytes = [], 0
@@ -349,14 +348,6 @@ def slices_of_transactions(made: Sequence[Command]) -> list[tuple[Any, ...]]:
     if part:
         slices.append(tuple(part))
     return slices
-
-
-def _reads(command: Command) -> bool:
-    if command[0] == commands.FENCED:
-        return _reads(command[4])
-    if command[0] == commands.TXN:
-        return any(map(_reads, command[3])) or any(map(_reads, command[4]))
-    return command[0] in _READS
 
 
 def staleness_of(answer: Any) -> float | None:

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from raftkv.errors import OutcomeUnknown, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
-from raftkv.kvstore.command_table import ACCOUNT_CODES, READ_CODES, ROWS
+from raftkv.kvstore.command_table import ACCOUNT_CODES, READ_CODES, ROWS, returns_records
 from raftkv.kvstore.commands import (
     GRANT,
     KEEPALIVE,
@@ -198,12 +198,4 @@ def must_be_alone(commands: Sequence[Command]) -> bool:
     feature level or the accounts.
     """
     code = commands[0][0]
-    return code == SET_FEATURE_LEVEL or code in ACCOUNT_CODES or any(map(_reads, map(innermost, commands)))
-
-
-def _reads(operation: Command) -> bool:
-    code = operation[0]
-    if code == TXN:
-        return any(map(_reads, (*operation[3], *operation[4])))
-    row = ROWS[code]
-    return row.holds(row.returns_records, operation)
+    return code == SET_FEATURE_LEVEL or code in ACCOUNT_CODES or any(map(returns_records, commands))
