@@ -112,6 +112,8 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 		--override-channels -c conda-forge "nginx>=1.29.7"
 	@test -x .components/actionlint/bin/actionlint || micromamba create -qy -p "$(CURDIR)/.components/actionlint" \
 		--override-channels -c conda-forge actionlint
+	@test -x .components/yq/bin/yq || micromamba create -qy -p "$(CURDIR)/.components/yq" \
+		--override-channels -c conda-forge go-yq
 	@test -x .components/rclone/bin/rclone || micromamba create -qy -p "$(CURDIR)/.components/rclone" \
 		--override-channels -c conda-forge rclone
 	@$(BIN)/python -m tests.acceptance_queue -j $$(($(JOBS) + 1)) $(MODULES) $(FLAGS)
@@ -143,8 +145,8 @@ stalls: $(VENV)/.tests ## Find quick tests that fail if their process stops for 
 planted: $(VENV)/.installed ## Check that the simulator finds a seed for each planted bug
 	@$(BIN)/python tests/run.py -j $(JOBS) tests.tools.planted_bugs
 
-mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes hours; can be resumed)
-	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) --resume _trial_temp_mutants.jsonl
+mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes hours and can be resumed, or FLAGS="--sample 100")
+	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) $(or $(FLAGS),--resume _trial_temp_mutants.jsonl)
 
 released: $(VENV)/.tests ## Record the last release for the tests of compatibility (FLAGS=--data if it has a new format)
 	@$(BIN)/python -m tests.tools.released $(FLAGS)
