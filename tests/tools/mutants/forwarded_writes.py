@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
+CONNECTION = "raftkv/protocols/rpc_port/rpc_connection.py"
 FORWARDER = "raftkv/protocols/rpc_port/rpc_forwarder.py"
 FORWARDING = "raftkv/server/requests/forwarding.py"
 PROPOSALS = "raftkv/server/requests/proposals.py"
 
 FOLLOWERS = ("tests.unit.server.test_forwarding",)
+MEMBERS = ("tests.unit.protocols.test_member_limits",)
 CONNECTIONS = ("tests.unit.protocols.test_forwarded_terms",)
 
 
@@ -17,6 +19,18 @@ def _mutant(name: str, rule: str, edit: Edit, hints: tuple[str, ...] = FOLLOWERS
 
 
 MUTANTS = (
+    _mutant(
+        "member-with-the-frames-of-a-client",
+        "A follower's long request does not close its connection to the leader.",
+        Edit(CONNECTION, "self.allow_arrays(NODE_LIMITS.max_array_length)", "pass"),
+        MEMBERS,
+    ),
+    _mutant(
+        "stalled-member-keeps-its-results",
+        "The leader frees the results of a follower that has stopped reading.",
+        Edit(CONNECTION, "self._unread_timer, self._is_stalled = None, True", "self._unread_timer = None"),
+        MEMBERS,
+    ),
     _mutant(
         "sent-again-after-another-entry",
         "A write is not sent again if its term has committed an entry after the follower's last one.",
