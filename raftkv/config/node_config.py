@@ -116,7 +116,7 @@ class Limits:
     max_memory_bytes: int = -1  # not set: that of the cgroup or the machine
     max_sessions: int = 200_000
     session_ttl_seconds: float = 3600.0
-    max_transaction_operations: int = 128
+    max_transaction_operations: int = 0  # not set: 1024, but 128 for ranges and for etcd's API
     max_transaction_bytes: int = 1600 * KIB
     max_transaction_scan_keys: int = 0
     min_lease_ttl_seconds: float = 1.0

@@ -698,6 +698,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="limits.maxTransactionOperations",
         field="max_transaction_operations",
         kind=Integer(1, 10_000),
+        derived="`1024`, of which `128` can have a range; `128` in etcd's API",
         doc="Maximum number of operations in a transaction, and separately of comparisons, including nested "
         "ones; beyond it `400 bad_request`.",
     ),

@@ -11,6 +11,7 @@ from typing import Final
 
 from raftkv.config import Limits
 from raftkv.etcd.protobuf_schema import MessageType, message_types
+from raftkv.kvstore.command_checks import strict_operations
 
 RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"  #: has a stream of responses, but is a read that ends by itself
 PREFIX_BYTES: Final = 5  #: of a message in gRPC: whether it is compressed, and its length
@@ -269,7 +270,7 @@ class EtcdMethod:
         """Return a size that no valid request exceeds. Watches and waits for locks keep theirs in memory."""
         size_bytes = SMALL_REQUEST_BYTES + 2 * limits.max_key_bytes
         if self.request.name == "TxnRequest":
-            size_bytes += limits.max_transaction_bytes + limits.max_transaction_operations * _OPERATION_BYTES
+            size_bytes += limits.max_transaction_bytes + strict_operations(limits) * _OPERATION_BYTES
         elif self.request.name in ("PutRequest", "CampaignRequest", "ProclaimRequest"):
             size_bytes += limits.max_value_bytes
         return min(size_bytes, limits.max_body_bytes)

@@ -24,6 +24,7 @@ from raftkv.kvstore.command_checks import (
     checked_bound,
     checked_key,
     checked_value,
+    strict_operations,
     writes_of,
 )
 from raftkv.kvstore.commands import Operation
@@ -132,7 +133,7 @@ class TranslatedTransaction:
     """
 
     def __init__(self, request: Request, checker: CommandChecker) -> None:
-        limit = checker.limits.max_transaction_operations
+        limit = strict_operations(checker.limits)
         self._checker = checker
         self._compares_left = self._operations_left = limit * ETCD_OPERATIONS_FACTOR
         self._serializable: set[bool] = set()

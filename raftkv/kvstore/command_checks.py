@@ -31,6 +31,8 @@ MAX_RANGE_RECORDS: Final = 1_000  #: in one range of a transaction
 MAX_DEPTH: Final = 8  #: of nested transactions; less than commands.MAX_DEPTH
 #: etcd limits each list of a transaction, and a write that returns the previous record takes two operations.
 ETCD_OPERATIONS_FACTOR: Final = 4
+#: Without ``limits.maxTransactionOperations``. Nodes up to 0.9.0 close a connection after a longer array.
+_DEFAULT_OPERATIONS: Final = 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,12 +41,20 @@ class CommandLimits:
 
     max_key_bytes: int = 4096
     max_value_bytes: int = 3 * 512 * 1024
-    max_transaction_operations: int = 128
+    max_transaction_operations: int = 0  # not set
     max_transaction_bytes: int = 1600 * 1024
     max_transaction_scan_keys: int = 0
     min_lease_ttl_seconds: float = 1.0
     max_lease_ttl_seconds: float = 86_400 * 365.0
     max_lock_wait_seconds: float = 3600.0
+
+
+def strict_operations(limits: CommandLimits | Limits) -> int:
+    """Return the limit for the operations of etcd's API, and for ranges. Its default is etcd's.
+
+    More ranges could occupy the nodes for seconds, and have a result that fits into no message.
+    """
+    return limits.max_transaction_operations or 128
 
 
 def checked_key(key: Any, limits: CommandLimits | Limits, field: str = "key") -> bytes:
@@ -234,8 +244,9 @@ class CommandChecker:
 
     def _transaction(self, command: Command) -> int:
         has_etcd_rules = len(command) == 6
-        max_operations = self.limits.max_transaction_operations * (ETCD_OPERATIONS_FACTOR if has_etcd_rules else 1)
-        count = _Count(max_operations, lowest_operand=-NUMBER_LIMIT if has_etcd_rules else 0)
+        max_ranges = strict_operations(self.limits) * (ETCD_OPERATIONS_FACTOR if has_etcd_rules else 1)
+        most = max_ranges if has_etcd_rules else self.limits.max_transaction_operations or _DEFAULT_OPERATIONS
+        count = _Count(most, max_ranges, lowest_operand=-NUMBER_LIMIT if has_etcd_rules else 0)
         if has_etcd_rules:
             if type(command[5]) is not int or command[5] != commands.ETCD_RULES:
                 raise BadRequest(f"flags: expected {commands.ETCD_RULES} or no flags, got {brief(command[5])}")
@@ -258,12 +269,12 @@ class CommandChecker:
         count.operations(len(success) + len(failure))
         size = 0
         for compare in compares:
-            size += self._compare(compare, count.lowest_operand)
+            size += self._compare(compare, count)
         for operation in success + failure:
             size += self._operation(operation, count, depth)
         return size
 
-    def _compare(self, compare: Any, lowest_operand: int) -> int:
+    def _compare(self, compare: Any, count: _Count) -> int:
         if type(compare) is not tuple or len(compare) != 5:
             raise BadRequest("compare: must be an array of five")
         target, operator, key, end, operand = compare
@@ -271,9 +282,13 @@ class CommandChecker:
             raise BadRequest(f"compare: unknown target {brief(target)}")
         if type(operator) is not int or not commands.EQUAL <= operator <= commands.GREATER:
             raise BadRequest(f"compare: unknown op {brief(operator)}")
-        size = len(checked_key(key, self.limits)) if end is None else self._check_range(key, end)
+        if end is None:
+            size = len(checked_key(key, self.limits))
+        else:
+            count.range("compare")
+            size = self._check_range(key, end)
         if target != commands.TARGET_VALUE:
-            check_number(operand, "value", lowest=lowest_operand)
+            check_number(operand, "value", lowest=count.lowest_operand)
             return size
         return size + (0 if operand is None else len(checked_value(operand, self.limits)))
 
@@ -294,6 +309,7 @@ class CommandChecker:
         if code == commands.DELETE and len(operation) == 3:
             return self._delete(operation)
         if code == commands.DELETE_RANGE:
+            count.range("op")
             return self._delete_range(operation)
         if code == commands.GET:
             if len(operation) == 3:
@@ -302,6 +318,7 @@ class CommandChecker:
             check_number(revision, "revision", lowest=0)
             return len(checked_key(key, self.limits))
         if code == commands.RANGE:
+            count.range("op")
             return self._range(operation)
         if code == commands.TXN:
             return self._branches(operation, count, depth + 1)
@@ -338,12 +355,15 @@ class CommandChecker:
 class _Count:
     """The number of compares and operations in a transaction, including nested ones.
 
+    :param max_ranges: among the compares, and separately among the operations.
     :ivar lowest_operand: the lowest number that a compare may have.
     """
 
-    def __init__(self, limit: int, *, lowest_operand: int) -> None:
+    def __init__(self, limit: int, max_ranges: int, *, lowest_operand: int) -> None:
         self.lowest_operand = lowest_operand
         self._limit = limit
+        self._max_ranges = max_ranges
+        self._ranges = {"compare": 0, "op": 0}
         self._compares = 0
         self._operations = 0
 
@@ -354,6 +374,13 @@ class _Count:
     def operations(self, count: int) -> None:
         self._operations += count
         self._check("op", self._operations)
+
+    def range(self, field: str) -> None:
+        self._ranges[field] += 1
+        if self._ranges[field] > self._max_ranges:
+            raise BadRequest(
+                f"{field}: a transaction has at most {self._max_ranges} with a range (limits.maxTransactionOperations)"
+            )
 
     def _check(self, field: str, count: int) -> None:
         if count > self._limit:

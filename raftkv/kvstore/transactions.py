@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.errors import BadRequest, Compacted
 from raftkv.kvstore import ranges
+from raftkv.kvstore.command_checks import strict_operations
 from raftkv.kvstore.commands import (
     ANSWER_TOO_LARGE,
     ANY,
@@ -455,8 +456,8 @@ def check_scans(records: Records, command: Command, limits: CommandLimits | Limi
     total = 0
     for start, end, revision, visits_all in scans:
         keys = records.count(start, end or None)
-        if not visits_all:  # only the changes since the revision; each revision may be a full transaction
-            keys = min(keys, max(records.revision - revision, 0) * limits.max_transaction_operations)
+        if not visits_all:  # only the changes since the revision; each revision counts as a full transaction of etcd
+            keys = min(keys, max(records.revision - revision, 0) * strict_operations(limits))
         total += keys + (records.tombstones.count(start, end or None) if revision else 0)
         if total > limit:
             raise BadRequest(

@@ -30,6 +30,7 @@ from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, MESSAGES, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.etcd_releases import is_release
 from raftkv.etcd.response_memory import DOCUMENT_BYTES, SizedResponse
+from raftkv.kvstore.command_checks import strict_operations
 from raftkv.reading.range_reads import STEP_RECORDS
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.bufferlimit import BufferLimit
@@ -160,7 +161,7 @@ class EtcdGateway:
 
     def _requests(self, method: EtcdMethod, body: bytes) -> list[Request]:
         """Return the messages in a body, at least one."""
-        max_values = FIELDS_PER_OPERATION * self._limits.max_transaction_operations
+        max_values = FIELDS_PER_OPERATION * strict_operations(self._limits)
         try:
             if len(body) > max_values:
                 check_structure(body, max(MAX_STRUCTURE_BYTES, _VALUE_BYTES * max_values), max_values=max_values)

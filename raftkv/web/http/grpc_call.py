@@ -36,6 +36,7 @@ from raftkv.etcd.response_memory import DOCUMENT_BYTES, EncodedResponse, SizedRe
 from raftkv.http2.header_compression import encode_fields, encode_response_head
 from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
 from raftkv.http2.http2_session import PIECE_BYTES, Http2Session, Http2Stream
+from raftkv.kvstore.command_checks import strict_operations
 from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.scheduler import LATE_RENEWAL_SECONDS, Lane, Place
 from raftkv.web.etcd_gateway import HTTP_STATUSES
@@ -388,7 +389,7 @@ class GrpcCall(Http2Stream):
         """Return a request; ``None`` if the call has failed instead."""
         try:
             if len(message) > SMALL_REQUEST_BYTES and self._method.request.exceeds_fields(
-                message, FIELDS_PER_OPERATION * self._connection.limits.max_transaction_operations
+                message, FIELDS_PER_OPERATION * strict_operations(self._connection.limits)
             ):
                 limit = f"more fields than {LIMIT_KEYS['max_transaction_operations']} allows"
                 self.fail(server_error(codes.INVALID_ARGUMENT, "request is too large", limit))

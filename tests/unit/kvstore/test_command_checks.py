@@ -118,6 +118,23 @@ class CheckingTests(SynchronousTestCase):
         self.refuse(put(b"k", b"v" * 21), "21 bytes", TooLarge)
         self.refuse(transaction([], [put(b"%d" % n, b"v" * 20) for n in range(3)]), "63 bytes", TooLarge)
 
+    def test_default_operations(self) -> None:
+        """Without the setting, there can be 1,024 operations and as many compares, but only 128 of each with a range."""
+        self.patch(self.checker, "limits", CommandLimits())
+        key, span = compare(1, 0, b"k", 0), compare(1, 0, b"k", 0, end=b"l")
+        ranges = [range_of(b"a", b"b", 1)] * 127
+        self.checker.check(transaction([key] * 896 + [span] * 128, [get(b"k")] * 896 + ranges, ranges[:1]))
+        self.refuse(transaction([key] * 1025, []), "at most 1024")
+        self.refuse(transaction([], [get(b"k")] * 1024, [get(b"k")]), "at most 1024")
+        self.refuse(transaction([span] * 128, [transaction([span], [])]), "at most 128 with a range")
+        self.refuse(transaction([], ranges, [ranges[0], delete_range(b"a", b"b")]), "at most 128 with a range")
+
+    def test_given_operations(self) -> None:
+        """A given limit also holds for ranges, even if it equals the default."""
+        self.patch(self.checker, "limits", CommandLimits(max_transaction_operations=1024))
+        self.checker.check(transaction([compare(1, 0, b"k", 0, end=b"l")] * 1024, [range_of(b"a", b"b", 1)] * 1024))
+        self.refuse(transaction([], [get(b"k")] * 1025), "at most 1024")
+
     def test_depth(self) -> None:
         """The depth of nested transactions is limited."""
         self.patch(self.checker, "limits", CommandLimits())

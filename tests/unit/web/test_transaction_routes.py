@@ -307,9 +307,9 @@ class BadTransactionTests(TransactionTestCase):
         get = {"op": "get", "key": "a"}
         compare = {"key": "a", "target": "version", "op": "=", "value": 1}
         self.assertEqual(self.post({"success": [get] * 64, "failure": [get] * 64}).status, 200)
-        self.assert_bad({"success": [get] * 129}, "op", "128", "limits.maxTransactionOperations")
-        self.assert_bad({"success": [{"op": "txn", "success": [get] * 100}, *[get] * 28]}, "op", "128")
-        self.assert_bad({"compare": [compare] * 129}, "compare", "128")
+        self.assert_bad({"success": [get] * 1025}, "op", "1024", "limits.maxTransactionOperations")
+        self.assert_bad({"success": [{"op": "txn", "success": [get] * 1000}, *[get] * 24]}, "op", "1024")
+        self.assert_bad({"compare": [compare] * 1025}, "compare", "1024")
 
     def test_sizes(self) -> None:
         """The error for a value that is too large has its place; a transaction that is too large is 413 as well."""
