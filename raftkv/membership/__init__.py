@@ -5,7 +5,7 @@
 - :mod:`~raftkv.membership.membership_service`: carries out these requests.
 - :mod:`~raftkv.membership.learner_promotion`: promotes learners that have caught up to voters.
 - :mod:`~raftkv.membership.voter_choice`, :mod:`~raftkv.membership.vote_return`: replacing a whole set of machines.
-- :mod:`~raftkv.membership.first_readiness`: a future voter is ready when it votes.
+- :mod:`~raftkv.membership.first_readiness`: a voter is ready when it votes, and is connected with the others.
 - :mod:`~raftkv.membership.member_replacement`: reports silent members, and takes the votes of replaced machines.
 - :mod:`~raftkv.membership.successor_check`: whether the other nodes could use a member as their leader.
 - :mod:`~raftkv.membership.removal_watch`: detects that this node was removed.

@@ -1,7 +1,8 @@
 """Simulates one node more than ``discovery.expect``, with a source that shows each node another, changing part (B96).
 
 There may never be two clusters. After the faults there has to be one, which then survives a lost disk, a change of
-all addresses (B94), and new machines under new names. The nodes use their real protocols on the Raft port.
+all addresses (B94), new machines under new names, and a restart with stale names. The nodes use their real protocols on
+the Raft port.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Final
 from raftkv.config import NodeConfig
 from raftkv.interfaces import FoundingReport, Identity, Joined
 from raftkv.membership.discovery_services import LATER_QUERY_SECONDS
+from raftkv.membership.first_readiness import WAIT_SECONDS
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.server.bootstrap import Report, SearchEnvironment, Services
@@ -113,6 +115,7 @@ class DiscoveringCluster(CheckedCluster):
         self._require(self._is_complete, "all nodes are voters at their new addresses")
         for _ in range(self.random.randint(1, 4)):
             self._replace_machine()
+        self._restart_with_stale_names()
 
     def _add_machine(self) -> str:
         new = f"n{len(self.nodes) + 1}"
@@ -140,6 +143,40 @@ class DiscoveringCluster(CheckedCluster):
         self.names = [name for name in self.names if name != old]
         self._show(self.names)
         self._require(self._is_complete, f"{new} votes instead of {old}")
+
+    def _restart_with_stale_names(self) -> None:
+        """Restart a voter that cannot dial another follower for a while, or the reverse. That follower may be down."""
+        rng, stale_names = self.random, self.streams.stale_names
+        self.network.heal()
+        self._require(lambda: all(map(self._is_ready, self.names)) and not any(self.streams.stalled()), "all are ready")
+        name = rng.choice(self.names)
+        self.stop(name, hand_over=True)
+        self._require(lambda: not self.nodes[name].is_running and self.leader() is not None, f"{name} stops")
+        other = rng.choice([each for each in self.names if each not in (name, self.leader())])
+        stale_names.update(rng.sample([(name, other), (other, name)], rng.randint(1, 2)))
+        if is_down := rng.random() < 0.25:
+            self.crash(other, power_loss=True)
+        else:
+            self.clock.callLater(rng.uniform(1, 8), stale_names.clear)
+        self.counts["stale names of a stopped voter" if is_down else "stale names"] += 1
+        self.start(name)
+        began = self.clock.seconds()
+        self._require(partial(self._is_ready, name), f"{name} is ready again", step_seconds=0.1)
+        if self.clock.seconds() > began + WAIT_SECONDS / 4:
+            raise Violation("ready too late", name)
+        if stale_names and not is_down and self.leader() != name:
+            raise Violation("ready too early", f"{name} and {other} are not connected")
+        stale_names.clear()
+        if is_down:
+            self.start(other)
+
+    def _replica(self, name: str) -> Replica | None:
+        life = self.nodes[name].life
+        return life.replica if life is not None else None
+
+    def _is_ready(self, name: str) -> bool:
+        replica = self._replica(name)
+        return replica is not None and replica.is_ready()[0] and "join_incomplete" not in replica.status()["alarms"]
 
     def _hide_one(self, hidden: str) -> None:
         self._views = {name: [each for each in self.names if each != hidden] for name in self.names}

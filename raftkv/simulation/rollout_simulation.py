@@ -14,7 +14,6 @@ from typing import Final
 
 from raftkv.errors import RaftKVError
 from raftkv.raft.quorum import has_quorum
-from raftkv.server.replica import Replica
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.discovery_simulation import DiscoveringCluster
 from raftkv.simulation.fault_schedule import independent_rng
@@ -99,7 +98,7 @@ class RolloutCluster(DiscoveringCluster):
         self._new: list[str] = []
 
     def simulate(self, fault_seconds: float) -> None:
-        """Found the cluster, and replace its machines once or twice."""
+        """Found the cluster, and replace its machines once or twice. Then restart one."""
         self.start_all()
         self._require(self._is_complete, "all founders are voters")
         self._workload.start()
@@ -111,6 +110,8 @@ class RolloutCluster(DiscoveringCluster):
             if len(self.names) < self._size:
                 break  # it has given up after ending old machines
             self._wait(self._is_complete, "only the running nodes vote")
+        else:
+            self._restart_with_stale_names()
         self._workload.stop()
         for name in self.names:
             self._wait(partial(self._is_read_from, name), f"{name} serves")
@@ -236,14 +237,6 @@ class RolloutCluster(DiscoveringCluster):
                 ended = min(self._permissions(), len(voters.intersection(self._old)))
                 if len(voters.intersection(self.names)) - ended <= len(voters) // 2:
                     raise Violation("ready too early", state)
-
-    def _replica(self, name: str) -> Replica | None:
-        life = self.nodes[name].life
-        return life.replica if life is not None else None
-
-    def _is_ready(self, name: str) -> bool:
-        replica = self._replica(name)
-        return replica is not None and replica.is_ready()[0] and "join_incomplete" not in replica.status()["alarms"]
 
     def _is_read_from(self, name: str) -> bool:
         """Read all keys, so that the history shows a lost write."""

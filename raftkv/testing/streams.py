@@ -320,7 +320,8 @@ class StreamClient:
 
     def _is_blocked(self, peer: str) -> bool:
         network, name = self.streams.network, self.clock.name
-        return network.is_blocked(name, peer) or network.is_blocked(peer, name)
+        is_stale = (name, peer) in self.streams.stale_names
+        return is_stale or network.is_blocked(name, peer) or network.is_blocked(peer, name)
 
     def _opened(self, end: StreamEnd, factory: IProtocolFactory, connected: Deferred[IProtocol]) -> None:
         def finish() -> None:
@@ -358,6 +359,7 @@ class StreamNetwork:
     :ivar listening: the ports, by address.
     :ivar ends: both ends of all open connections, in order of creation.
     :ivar buffer_bytes: size of all send buffers, so that small messages fill them; 0 for what the protocols set.
+    :ivar stale_names: pairs of processes. The first has an outdated address of the second, so its dials time out.
     :ivar lost_dials_end: the time at which all attempts to connect over blocked links have failed.
     """
 
@@ -366,6 +368,7 @@ class StreamNetwork:
         self.listening: dict[str, _Listener] = {}
         self.ends: dict[StreamEnd, None] = {}
         self.buffer_bytes = 0
+        self.stale_names: set[tuple[str, str]] = set()
         self.lost_dials_end = 0.0
         network.on_leave = self._left
         network.on_break = self._broken

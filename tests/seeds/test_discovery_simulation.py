@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership import voter_choice
@@ -42,6 +43,17 @@ class DiscoverySimulationTests(SynchronousTestCase):
         """The simulator notices if a new node is ready before another one may be stopped."""
         self.patch(FirstReadiness, "reason_not_ready", lambda wait: "")
         assert_caught(self, run_rollout_seed, "ready too early")
+
+    def test_without_wait_for_connections(self) -> None:
+        """The simulator notices if a restarted node is ready while a name is stale."""
+        self.patch(FirstReadiness, "_missing_connections", lambda wait: "")
+        for run in (run_rollout_seed, run_discovery_seed):
+            assert_caught(self, run, "are not connected")
+
+    def test_wait_for_stopped_voter(self) -> None:
+        """The simulator notices if a restarted node waits for a voter that is down."""
+        self.patch(FirstReadiness, "_ask_leader", lambda wait: succeed(None))
+        assert_caught(self, run_discovery_seed, "ready too late")
 
     def test_rollouts(self) -> None:
         """A cluster survives tools that replace its machines, or give up."""

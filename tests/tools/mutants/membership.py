@@ -20,6 +20,7 @@ PROMOTER_TESTS = ("tests.unit.membership.test_learner_promotion",)
 REMOVAL_TESTS = ("tests.unit.membership.test_removal_watch",)
 REPLACEMENT_TESTS = ("tests.unit.starts.test_replacements",)
 WHOLE_SET_TESTS = ("tests.unit.starts.test_whole_sets",)
+RESTART_TESTS = ("tests.unit.starts.test_restart_readiness",)
 CHOICE_TESTS = ("tests.unit.membership.test_voter_choice",)
 RETURN_TESTS = ("tests.unit.membership.test_vote_return",)
 
@@ -58,6 +59,34 @@ MUTANTS = (
         reference="docs/decisions/automatic-steps.md",
         edits=(Edit(FIRST_READINESS, "for name in self._problems() if", "for name in () if"),),
         hints=REPLACEMENT_TESTS,
+    ),
+    Mutant(
+        name="ready-without-connections",
+        rule="A restarted follower is first ready when it is connected with each voter that the leader hears.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(FIRST_READINESS, "if is_voter(name) and name not in self._unheard", "if False"),),
+        hints=RESTART_TESTS,
+    ),
+    Mutant(
+        name="restart-waits-for-stopped-voter",
+        rule="A restarted follower does not wait for a voter that the leader does not hear.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(FIRST_READINESS, 'each["healthy"] is False or ', ""),),
+        hints=RESTART_TESTS,
+    ),
+    Mutant(
+        name="restart-waits-for-voter-that-never-answered",
+        rule="Nor does it wait for a voter that has not answered a new leader.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(FIRST_READINESS, ' or each["match_index"] == 0', ""),),
+        hints=RESTART_TESTS,
+    ),
+    Mutant(
+        name="restarted-leader-waits",
+        rule="A leader does not wait for its connections.",
+        reference="docs/decisions/automatic-steps.md",
+        edits=(Edit(FIRST_READINESS, "node.role is Role.LEADER or ", ""),),
+        hints=RESTART_TESTS,
     ),
     Mutant(
         name="whole-set-votes-beside-the-old-one",

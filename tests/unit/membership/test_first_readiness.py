@@ -8,6 +8,7 @@ from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership.first_readiness import FirstReadiness
+from raftkv.raft.ready import Role
 from tests.unit.membership.lettered_members import configuration
 
 
@@ -16,11 +17,14 @@ class UncommittedChangeTests(SynchronousTestCase):
         committed = configuration(before)
         in_force = committed.enter_joint(configuration(after))
         readiness = FirstReadiness(
-            node=SimpleNamespace(node_id="a", configuration=in_force, committed_configuration=lambda: (committed, 1)),
+            node=SimpleNamespace(
+                node_id="a", role=Role.FOLLOWER, configuration=in_force, committed_configuration=lambda: (committed, 1)
+            ),
             has_file=True,
             remove_file=lambda: succeed(None),
             can_serve=lambda: True,
             problems=dict,
+            cluster=lambda: succeed({"members": []}),
             tick_seconds=1,
             size=3,
         )
