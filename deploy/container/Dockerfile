@@ -20,7 +20,8 @@ ENV PATH=/opt/raftkv/bin:$PATH
 # The control socket works the same with and without TLS and logins.
 ENV RAFTKV_ADDRESSES=unix:/var/lib/raftkv/data/control.sock
 HEALTHCHECK --interval=5s --start-period=5m \
-    CMD ["curl", "-fsS", "--unix-socket", "/var/lib/raftkv/data/control.sock", "http://localhost/health/ready"]
+    CMD ["curl", "-sS", "--fail-with-body", \
+    "--unix-socket", "/var/lib/raftkv/data/control.sock", "http://localhost/health/ready"]
 USER 10001:10001
 VOLUME /var/lib/raftkv
 EXPOSE 8080 8081 8082

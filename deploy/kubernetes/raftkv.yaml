@@ -27,7 +27,9 @@ data:
 # Gives each pod its name in DNS.
 apiVersion: v1
 kind: Service
-metadata: {name: raftkv-peers}
+metadata:
+  name: raftkv-peers
+  labels: {app.kubernetes.io/name: raftkv-peers} # for a ServiceMonitor: this Service also has the pods that are not ready
 spec:
   clusterIP: None
   publishNotReadyAddresses: true # a node becomes ready only after it has found the others
@@ -115,7 +117,8 @@ spec:
             failureThreshold: 6
           readinessProbe: # not at the port: a pod that many clients connect to must stay in the Service
             exec:
-              command: [curl, -fsS, --unix-socket, /var/lib/raftkv/data/control.sock, "http://localhost/health/ready"]
+              command: [curl, -sS, --fail-with-body, # the kubelet copies the reason into the events
+                --unix-socket, /var/lib/raftkv/data/control.sock, "http://localhost/health/ready"]
             periodSeconds: 3
             timeoutSeconds: 3
           lifecycle: # the Service still sends clients for a moment after the deletion of a pod has begun

@@ -110,7 +110,8 @@ class NodeRoutes:
     def ready(self, exchange: Exchange, parameters: Parameters) -> None:
         is_ready, reason = self._node.is_ready()
         if not is_ready:
-            raise NotReady(reason if exchange.access.may_monitor else "the node is not ready")
+            may_know = exchange.access.may_monitor or exchange.peer.is_control  # also before the accounts are known
+            raise NotReady(reason if may_know else "the node is not ready")
         exchange.answer(_healthy(exchange, "ready"))
 
     @app.route("/metrics", methods=["GET"])

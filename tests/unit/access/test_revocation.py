@@ -287,6 +287,16 @@ class LaggingNodeTests(ServedClusterTestCase):
         self.expect(503, "POST /v1/reload")
         self.expect(200, "POST /v1/reload", peer=CONTROL)
 
+    def test_reason_of_joining_node(self) -> None:
+        """A node that does not know its accounts yet says only at its control socket why it is not ready."""
+        clock = self.node.clock
+        node = UnavailableNode(
+            identity=client_identity(), reason=lambda: "waiting for n2", seconds=clock.seconds, may_have_accounts=True
+        )
+        self.node.site = client_ports(node, self.node.config, PortEnvironment(clock=clock, wall_seconds=float)).site
+        self.assertEqual(self.expect(503, "GET /health/ready", peer=CONTROL)["error"]["message"], "waiting for n2")
+        self.assertEqual(self.expect(503, "GET /health/ready")["error"]["message"], "the node is not ready")
+
     def restart_alone(self) -> None:
         """Restart the node where it cannot reach a leader."""
         name = self.node.config.node_id
