@@ -100,6 +100,6 @@ class ImageTestCase(ContainerTestCase):
         network = ["ip", "netns", "exec", self.root.name + name]
         if name == HOST:
             return [*network, "env", "-i", f"PATH={Path(sys.executable).parent}:{SYSTEM_PATH}", *command]
-        mounts = {**self._folders(name), **self.mounts[name], "/etc/hosts": self.root / "hosts"}
+        mounts = {**self._folders(name), **self.mounts[name], "/etc/hosts": self.hosts_file(name)}
         root = _in_root(self.root / "image", mounts, "ro")
         return [*network, *root, *IDENTITY, "env", "-i", *VARIABLES, *command]

@@ -32,12 +32,15 @@ def instructions(name: str) -> list[str]:
 _USER, _GROUP = instructions("USER")[0].split(":")
 IDENTITY = ("setpriv", f"--reuid={_USER}", f"--regid={_GROUP}", "--clear-groups", "--no-new-privs")
 VARIABLES = [line.replace("$PATH", SYSTEM_PATH) for line in instructions("ENV")]
+HEALTH_CHECK = json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2])
 
 
 class ContainerTestCase(FunctionalTestCase):
     """A test with an image and a network.
 
     :ivar addresses: the current IP address of each container.
+    :ivar stale_names: pairs of containers. The ``/etc/hosts`` of the first has the previous address of the second, as a
+        cache of DNS on its machine would.
     :cvar domain: follows the names of containers in ``/etc/hosts``.
     """
 
@@ -52,6 +55,8 @@ class ContainerTestCase(FunctionalTestCase):
         self.addCleanup(shutil.rmtree, self.root)
         self.root.chmod(0o755)
         self.addresses: dict[str, str] = {}
+        self._previous_addresses: dict[str, str] = {}
+        self.stale_names: set[tuple[str, str]] = set()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._numbers = iter(range(2, 255))
         self.build()
@@ -92,9 +97,23 @@ class ContainerTestCase(FunctionalTestCase):
         if path.suffix == ".yaml" and name != "image":
             path.write_text(self.moved(name, source.read_text()))
 
+    def hosts_file(self, name: str) -> Path:
+        """Bring the ``/etc/hosts`` of a container up to date, and return its path."""
+        stale = {other: self._previous_addresses[other] for each, other in self.stale_names if each == name}
+        lines = (f"{address} {other}{self.domain}\n" for other, address in (self.addresses | stale).items())
+        path, text = self.root / f"hosts-{name}", "127.0.0.1 localhost\n" + "".join(lines)
+        if not path.exists() or path.read_text() != text:
+            path.write_text(text)
+        return path
+
+    def publish_names(self) -> None:
+        """Bring the ``/etc/hosts`` of all containers up to date."""
+        for name in self.addresses:
+            self.hosts_file(name)
+
     def inside(self, name: str, *command: str) -> list[str]:
         """Return the command line that runs a command in a container. ``HOST`` knows no names of containers."""
-        hosts = ("sh", "-c", f'mount --bind {self.root}/hosts /etc/hosts && cd / && exec "$@"', "sh")
+        hosts = ("sh", "-c", f'mount --bind {self.hosts_file(name)} /etc/hosts && cd / && exec "$@"', "sh")
         words = [self.moved(name, word) for word in ("env", "-i", *VARIABLES, *command)]
         return ["ip", "netns", "exec", self.root.name + name, *(() if name == HOST else hosts + IDENTITY), *words]
 
@@ -102,13 +121,13 @@ class ContainerTestCase(FunctionalTestCase):
         """Start or replace a container, with a new address; by default with the command of the image."""
         if name in self.processes:
             self.stop(name)
+            self._previous_addresses[name] = self.addresses[name]
         else:
             self._add_namespace(name)
             self._ip(HOST, f"link add {name} up master hub type veth peer name eth0 netns {self.root.name}{name}")
         address = self.addresses[name] = f"198.18.0.{next(self._numbers)}"
         self._ip(name, "address flush dev eth0", f"address add {address}/24 dev eth0", "link set eth0 up")
-        lines = (f"{known} {other}{self.domain}\n" for other, known in self.addresses.items())
-        (self.root / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
+        self.publish_names()
         self.create_volume(name)
         command = command or [word for kind in ("ENTRYPOINT", "CMD") for word in json.loads(instructions(kind)[0])]
         with (self.folder / f"{name}.out").open("ab") as output:
@@ -135,15 +154,19 @@ class ContainerTestCase(FunctionalTestCase):
         self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}{done.stderr}{self.logs()}")
         return done.stdout
 
+    def attempt(self, name: str, *command: str) -> subprocess.CompletedProcess[str]:
+        """Run a command in a container, and return its result."""
+        return subprocess.run(self.inside(name, *command), capture_output=True, text=True, check=False)
+
     def probe(self, name: str, *command: str) -> None:
         """Wait until a command succeeds in a container."""
-        line = self.inside(name, "sh", "-c", 'sleep 0.5; exec "$@"', "sh", *command)
-        self.wait_until(lambda: not subprocess.run(line, capture_output=True, check=False).returncode, str(command), 90)
+        paced = ("sh", "-c", 'sleep 0.5; exec "$@"', "sh", *command)
+        self.wait_until(lambda: not self.attempt(name, *paced).returncode, str(command), 90)
 
     def wait_healthy(self) -> None:
         """Wait until all containers pass the health check of the image."""
         for name in self.processes:
-            self.probe(name, *json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2]))
+            self.probe(name, *HEALTH_CHECK)
 
     def assert_closed(self, host: str, container: str, user: str) -> None:
         """Check that a container has a certificate for a name, and serves the key ``k`` only after a login."""

@@ -8,10 +8,11 @@ import re
 import shlex
 import shutil
 import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
-from tests.acceptance.container_processes import HOST, ContainerTestCase
+from tests.acceptance.container_processes import HEALTH_CHECK, HOST, ContainerTestCase
 from tests.functional.canaries import PASSWORD
 from tests.functional.kubernetes import KubernetesTestCase, kubernetes_program
 from tests.functional.manual_commands import commands_of
@@ -30,6 +31,18 @@ kubectl() {
         *) "$KUBECTL" --warnings-as-errors --cache-dir=cache "$@" ;;
     esac
 }
+"""
+
+#: Prints the duration of each write. It ends at the first one that fails.
+WRITER = """
+import os, sys, time
+from raftkv.client.sync import KVClient
+client = KVClient(*sys.argv[1:], ca="/etc/raftkv/ca.crt", user="admin", password=os.environ["PASSWORD"])
+while True:
+    began = time.monotonic()
+    client.set("written", "v")
+    print(f"{time.monotonic() - began:.3f}", flush=True)
+    time.sleep(0.05)
 """
 
 
@@ -81,6 +94,7 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
         """The cluster survives new addresses, a rolling update, a lost volume, and scaling."""
         self.follow("Installation")
         self.execute(PODS[1], "raftkv", "set", "k", "v")
+        self.follow("New certificates")
         self.replace(*PODS)
         self.replace_volume(PODS[2])
 
@@ -98,6 +112,36 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
         self.reconcile()
         self.assertEqual(self.voters(), 3)
         self.assert_closed(PODS[0] + self.domain, PODS[0], "admin")
+
+    def test_stale_names(self) -> None:
+        """A rollout and two evictions do not stop writes, if a new pod or the other follower has an old address."""
+        self.follow("Installation")
+        self.replace(*PODS)  # so that each has a previous address
+        self.copy("writer", self.folder / "certs" / "ca.crt", "/etc/raftkv/ca.crt")
+        urls = (f"https://{name}{self.domain}:8080" for name in PODS)
+        self.start("writer", {"PASSWORD": PASSWORD}, ["python", "-c", WRITER, *urls])
+        rollout, evictions = PODS[::-1], PODS[:2]
+        for sides in ((), ("new pod",), ("follower",), ("new pod", "follower")):
+            for names in (rollout, evictions):
+                self.execute(PODS[0], "raftkv", "member", "transfer", PODS[1])
+                for name in names:
+                    self.replace_with_stale_names(name, sides)
+        self.assertIsNone(self.processes["writer"].poll(), self.logs())
+
+    def test_reason(self) -> None:
+        """The output of a failed probe says why the pod is not ready. A caller without a login does not learn that."""
+        self.follow("Installation")
+        self.shell("kubectl scale sts raftkv --replicas 0")
+        self.reconcile()
+        self.shell("kubectl delete pvc -l app.kubernetes.io/name=raftkv; kubectl scale sts raftkv --replicas 1")
+        self.start_and_stop_pods()
+        url = f"https://{self.addresses[PODS[0]]}:8080/health"
+        self.probe(HOST, "curl", "--fail", "--insecure", f"{url}/live")
+        for command in (self.readiness_probe(PODS[0]), HEALTH_CHECK):
+            self.assertNotEqual(self.attempt(PODS[0], *command).returncode, 0)
+            self.wait_until(lambda c=command: PODS[1] in self.attempt(PODS[0], *c).stdout, "the absent pod's name", 30)
+        refusal = json.loads(self.execute(HOST, "curl", "--insecure", f"{url}/ready"))
+        self.assertEqual(refusal["error"]["message"], "the node is not ready")
 
     # -- the operator
 
@@ -137,9 +181,33 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
             self.end_pod(name)
         self.reconcile()
 
+    def replace_with_stale_names(self, name: str, sides: tuple[str, ...]) -> None:
+        """Replace a pod. Its names, or those of the other follower, expire only if it stays unready for a while."""
+        self.end_pod(name)
+        others = [each for each in PODS if each != name]
+        for other in others:
+            self.execute(other, "raftkv", "set", "k", "v")  # with the stale names that the previous pod has left
+        members = json.loads(self.execute(others[0], "raftkv", "member", "list", "--json"))["members"]
+        (follower,) = (each["id"] for each in members if each["id"] in others and not each["leader"])
+        pairs = {"new pod": (name, follower), "follower": (follower, name)}
+        self.stale_names = {pairs[side] for side in sides}
+        self.start_and_stop_pods()
+        self.probe(name, "raftkv", "set", "k", "v")
+        for _ in range(6):
+            if not self.attempt(name, *self.readiness_probe(name)).returncode:
+                return
+            time.sleep(0.5)
+        self.stale_names = set()
+        self.publish_names()
+        self.probe(name, *self.readiness_probe(name))
+
+    def readiness_probe(self, name: str) -> list[str]:
+        """Return the command that shows whether a pod is ready."""
+        return self.running[name]["readinessProbe"]["exec"]["command"]
+
     def replace_volume(self, name: str) -> None:
         """Start a pod with an empty volume, and wait until it votes again."""
-        self.shell(f"kubectl delete pvc data-{name}")
+        self.shell(f"kubectl delete pvc data-{name} --wait=false")
         self.replace(name)
         self.wait_until(lambda: self.voters() == len(self.running), f"{name} to vote", 90)
 
@@ -156,8 +224,8 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
         """Return the objects of a kind by their names."""
         return {each["metadata"]["name"]: each for each in self.api("GET", kind)["items"]}
 
-    def reconcile(self) -> None:
-        """Start and stop processes as the objects demand, and wait for their probes."""
+    def start_and_stop_pods(self) -> dict[str, Any]:
+        """Start and stop processes as the objects demand, and return the pods that were started."""
         stateful_set = self.api("GET", "statefulsets/raftkv")["spec"]
         self.assertIn(stateful_set["serviceName"], self.objects("services"))
         pod, (claim,) = stateful_set["template"]["spec"], stateful_set["volumeClaimTemplates"]
@@ -171,11 +239,15 @@ class ManifestTests(ContainerTestCase, KubernetesTestCase):
                 self.api("POST", "persistentvolumeclaims", {"metadata": metadata, "spec": claim["spec"]})
         for name in set(self.running) - set(wanted):
             self.end_pod(name)
-        started = [name for name in wanted if name not in self.running]
-        for name in started:
-            self.start_pod(name, wanted[name])
-        for name in started:
-            if wanted[name]["restartPolicy"] != "Always":
+        started = {name: each for name, each in wanted.items() if name not in self.running}
+        for name, each in started.items():
+            self.start_pod(name, each)
+        return started
+
+    def reconcile(self) -> None:
+        """Start and stop processes, and wait for their probes."""
+        for name, pod in self.start_and_stop_pods().items():
+            if pod["restartPolicy"] != "Always":
                 self.assertEqual(self.processes[name].wait(120), 0, self.logs())
             container = self.running[name]
             for probe in (container[kind] for kind in container if kind.endswith("Probe")):
