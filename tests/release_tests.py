@@ -72,6 +72,7 @@ RELEASES = (
     "tests.functional.test_encryption.EngineTests.test_downgrade",
     "tests.functional.test_etcd_login_upgrades",
     "tests.functional.test_old_copy.OldCopyTests.test_released_follower",
+    "tests.functional.test_parallel_accounts.FileWithFieldTests",
     "tests.functional.test_released.NewestFeatureTests.test_encrypted_lmdb",
     "tests.functional.test_released.ReleasedFeatureTests.test_lmdb",
     "tests.functional.test_released.ReleasedTests.test_backup",

@@ -119,7 +119,7 @@ class CheckingTests(SynchronousTestCase):
         self.refuse(transaction([], [put(b"%d" % n, b"v" * 20) for n in range(3)]), "63 bytes", TooLarge)
 
     def test_default_operations(self) -> None:
-        """Without the setting, there can be 1,024 operations and as many compares, but only 128 of each with a range."""
+        """By default, there can be 1,024 operations and as many compares, but only 128 of each with a range."""
         self.patch(self.checker, "limits", CommandLimits())
         key, span = compare(1, 0, b"k", 0), compare(1, 0, b"k", 0, end=b"l")
         ranges = [range_of(b"a", b"b", 1)] * 127
