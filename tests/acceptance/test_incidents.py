@@ -188,7 +188,7 @@ class IncidentTests(PrometheusTestCase):
         (self.folder / "targets.new").rename(self.folder / "targets.json")
 
     def restart_in_turn(self) -> None:
-        """Restart each node, so that all jobs see it down, and check that no alert has fired. Then let n1 lead."""
+        """Restart each node, so that all jobs see it down, and check that no alert has fired."""
         self.wait_for_series("raftkv_ready == 1", 3 * len(PROD) + len(STAGING))
         for name, node in self.prod.items():
             node.stop()
@@ -200,7 +200,12 @@ class IncidentTests(PrometheusTestCase):
             self.wait_for_series(f'raftkv_ready{{instance=~"(address-1-of-)?{name}"}} == 1', len(PROD))
         # The missing backup is the first incident.
         self.assertEqual(self.query('count_over_time(ALERTS{alertstate="firing",alertname!="RaftkvNoBackup"}[1h])'), [])
-        self.administer("POST", "/v1/cluster/transfer-leadership", {"to": "n1"})
+
+    def prefer_n1(self) -> None:
+        """Ask for n1 as the leader if another node leads, as after a full memory, or a stall of the machine."""
+        status = self.prod["n1"].status()
+        if status and status["leader"] not in (None, "n1"):
+            self.prod["n1"].control("POST", "/v1/cluster/transfer-leadership", {"to": "n1"})
 
     def wait_for_series(self, query: str, count: int) -> None:
         """Wait until a query has a number of series."""
@@ -238,6 +243,7 @@ class IncidentTests(PrometheusTestCase):
         shown |= {view: {**HEALTHY, "Leader": {"s1": "green"}, "Nodes": {"s1 ready": "green"}} for view in STAGING}
         give_up = time.monotonic() + 180
         while True:
+            self.prefer_n1()
             try:
                 self.assertEqual(self.alerts(), {view: names for view, names in alerts.items() if names})
                 for view, expected in shown.items():
