@@ -20,7 +20,7 @@ import click
 import orjson
 
 from raftkv.cli.apply_file import values_in
-from raftkv.cli.argument_parsing import check_text
+from raftkv.cli.argument_parsing import OpenedFile, check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option, typed_cluster_options
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
@@ -180,7 +180,7 @@ class _Plan:
 
 
 @click.command()
-@click.argument("file", type=click.File("rb"))
+@click.argument("file", type=OpenedFile("rb"))
 @click.argument("prefix", callback=check_text, shell_complete=complete_key)
 @click.option("--dry-run", is_flag=True, help="Only print the changes. It checks no limit, quota or right to write.")
 @click.option("--keep", is_flag=True, help="Leave each key with a ! as it is, unless the file has a new value for it.")
