@@ -201,7 +201,8 @@ def apply(
       =  likewise, and left as it is by --keep
       ?  never applied, and so never deleted
 
-    If a key has a !, nothing is written, and the exit status is 3. After any error, the command can be repeated.
+    If a key has a !, nothing is written, and the exit status is 3. After any error, the command can be repeated. The
+    nodes' default limits allow 1,023 changes.
 
     A scalar is stored as written, but ~, Null and NULL as null. A list or map becomes one JSON value. A PREFIX has one
     file: a second file deletes the keys of the first.

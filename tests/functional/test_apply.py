@@ -1,17 +1,24 @@
-"""``raftkv apply`` on real nodes: rights, namespaces and TLS, a restore, and the test that the manual shows."""
+"""``raftkv apply`` on real nodes: rights, namespaces and TLS, a large file, a restore, and the manual's test."""
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
 import sys
+from contextlib import chdir
 from pathlib import Path
 
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import CommandTestCase, run_here
 from tests.functional.manual_commands import blocks
 from tests.functional.processes import RAFTKV, ROOT, environment, require_package
+
+
+def flags(value: str) -> str:
+    """Return a file with 1,000 names."""
+    return "".join(f"flag_{number}: {value}\n" for number in range(1000))
 
 
 class AccountTests(CommandTestCase, ClosedNodeTestCase):
@@ -65,11 +72,26 @@ class AccountTests(CommandTestCase, ClosedNodeTestCase):
         self.call(f"{line} --dry-run", data="a: 1")
         self.grant_as_advised(line, "--grant read,write:mail/settings/ --namespace eu")
         self.grant_as_advised(line, "--grant-key read,write:mail/settings.applied --namespace eu")
+        self.assertIn("\n1,000 changes, ", self.call(line, data=flags("on")))
         self.call(line, data="a: 1")
         self.assertEqual(self.as_admin("ls", "-r", "--namespace", "eu"), "mail/settings.applied\nmail/settings/a\n")
         self.assertEqual(self.as_admin("ls", "-r"), "")
         self.call("set mail/settings/a 2 --namespace eu")
         self.assert_ends_with(self.call(line, data="{}", status=3), "raftkv delete mail/settings/a --namespace eu\n")
+
+
+class LargeFileTests(CommandTestCase):
+    def test_thousand_changes(self) -> None:
+        """With default limits, each node adds, replaces and deletes 1,000 keys, each time in one revision."""
+        self.variables = {"RAFTKV_ADDRESSES": "unix:control.sock"}  # over TCP, the command would go to the leader
+        for node in self.make_cluster():
+            for file, count in ((flags("on"), 1000), (flags("off"), 1000), ("{}", 0)):
+                with chdir(node.data_dir):
+                    (done,) = self.documents("apply - p/", data=file)
+                    record, *keys = self.documents("get p --prefix")
+                self.assertEqual(len(done["changes"]), 1000)
+                self.assertEqual(len(json.loads(record["value"])["sha256"]), count)
+                self.assertEqual([each["mod_revision"] for each in (record, *keys)], [done["revision"]] * (count + 1))
 
 
 class RestoreTests(CommandTestCase):
@@ -107,17 +129,22 @@ class Settings:
             raise ValueError("too large")
 """
 _IN_EACH_FOLDER = """
+from dataclasses import make_dataclass
+
 import pytest
 
-@pytest.fixture(autouse=True, params=["60", "5O", "5000", "payment"])
+@pytest.fixture(autouse=True, params=["60", "5O", "5000", "payment", "large"])
 def folder(request, monkeypatch):
     monkeypatch.chdir(request.param)
+    if request.param == "large":
+        fields = [(f"flag_{number}", bool, False) for number in range(1000)]
+        monkeypatch.setattr(request.module, "Settings", make_dataclass("Settings", fields))
 """
 
 
 class ManualTests(CommandTestCase):
     def test_validation(self) -> None:
-        """The manual's test accepts its file, and refuses a typo, a value out of range and a misspelt name."""
+        """The manual's test accepts its file and one of 1,000 names, but no typo, value out of range or wrong name."""
         require_package("pytest")
         (file,), (test,) = (blocks("commands.md", "Keys from a file", language) for language in ("yaml", "python"))
         (self.folder / "pytest.ini").touch()
@@ -127,6 +154,8 @@ class ManualTests(CommandTestCase):
         for old, new in (("50", "60"), ("50", "5O"), ("50", "5000"), ("payments", "payment")):
             (self.folder / new).mkdir()
             (self.folder / new / "settings.yaml").write_text(file.replace(old, new))
+        (self.folder / "large").mkdir()
+        (self.folder / "large" / "settings.yaml").write_text(flags("on"))
         done = subprocess.run(
             [sys.executable, "-m", "pytest", "-v"],
             cwd=self.folder,
@@ -137,5 +166,6 @@ class ManualTests(CommandTestCase):
             check=False,
         )
         self.assertIn("[60] PASSED", done.stdout)
+        self.assertIn("[large] PASSED", done.stdout)
         refused = re.findall(r"FAILED \S+\[(\w+)\] - .*assert .*(page_size|payment)", done.stdout)
         self.assertEqual(refused, [("5O", "page_size"), ("5000", "page_size"), ("payment", "payment")], done.stdout)

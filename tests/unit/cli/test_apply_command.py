@@ -411,12 +411,12 @@ class OutputTests(ApplyTestCase):
 
 class LimitTests(ApplyTestCase):
     def test_operations(self):
-        """The node refuses 128 changes, and both ways out are named. The second one works."""
-        output = self.apply(numbered(128), status=1)
-        self.assertRegex(output, "Error: 128 changes.*limits.maxTransactionOperations.*the same file in steps")
-        self.apply(numbered(127))
-        self.apply(numbered(128))
-        self.assertEqual(len(self.content()), 128)
+        """The node accepts 1,023 changes. For one more, both ways out are named, and the second one works."""
+        output = self.apply(numbered(1024), status=1)
+        self.assertRegex(output, "Error: 1,024 changes.*limits.maxTransactionOperations.*the same file in steps")
+        self.apply(numbered(1023))
+        self.apply(numbered(1024))
+        self.assertEqual(len(self.content()), 1024)
 
     def test_bytes(self):
         """The error names the limit of a transaction, or the key with a value that is too large."""
