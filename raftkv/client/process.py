@@ -11,8 +11,9 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
+from functools import cache
 from traceback import walk_stack
-from typing import Protocol
+from typing import Any, Protocol
 from weakref import ref
 
 
@@ -81,6 +82,21 @@ def on_fork(**hooks: Callable[[], object]) -> None:
 
 
 on_fork(after_in_child=_enter_child)
+
+
+@cache  # so that it warns once
+def warn_if_uwsgi_will_fork() -> None:
+    """Warn if uWSGI will fork this process, which has a thread of a client, without Python's hooks.
+
+    If that thread holds the interpreter's lock at the fork, the child hangs before any Python code could repair it.
+    """
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not hasattr(uwsgi, "opt") or uwsgi.worker_id():
+        return
+    will_fork = uwsgi.masterpid() == os.getpid() if uwsgi.masterpid() else uwsgi.numproc > 1
+    if will_fork and uwsgi.opt.get("py-call-uwsgi-fork-hooks", b"0") in (b"0", b"false", b"no", b"off"):
+        # Not with logging, which Django's settings can silence.
+        uwsgi.log("WARNING: raftkv: a client is used before uWSGI forks, so workers can hang; set the option lazy-apps")
 
 
 def is_importing() -> bool:

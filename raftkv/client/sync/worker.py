@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import _thread
 import atexit
+import errno
 import math
 import select
 import socket
@@ -30,7 +31,7 @@ from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 from raftkv.client.call_hook import ATTEMPTS
-from raftkv.client.process import on_fork, this_process
+from raftkv.client.process import on_fork, this_process, warn_if_uwsgi_will_fork
 from raftkv.client.reporting import write_to_logging
 from raftkv.client.runtime import monotonic_clock
 from raftkv.client.sync.waiting import (
@@ -128,6 +129,7 @@ class Worker:
                 # The previous thread may have finished the job, and the program may end next. Python before 3.11.6
                 # crashes if a thread begins during its shutdown.
                 begun.acquire(timeout=SECONDS_TO_END)
+                warn_if_uwsgi_will_fork()
         return not self._is_in_caller
 
     def mailbox(self) -> Mailbox:
@@ -224,7 +226,10 @@ class Worker:
 
     def _fail_jobs(self, cause: Exception) -> None:
         """End all jobs after an error of the event loop, since not even their time limits would end them."""
-        write_to_logging("the client's thread has failed", error=cause)
+        if isinstance(cause, OSError) and cause.errno == errno.EBADF:  # as before a reload of Celery or uWSGI
+            write_to_logging("the client's thread ends, since the program has closed its file descriptors")
+        else:
+            write_to_logging("the client's thread has failed", error=cause)
         self._is_asleep = self.defers_writes = False
         while self._ready or self.paused:
             if self._ready:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 from concurrent.futures import Future
+from logging import LogRecord
 from threading import Thread
 from unittest import TestCase, mock
 
@@ -18,8 +20,8 @@ class FailedWorkerTests(TestCase):
         self.client = KVClient(*cluster.addresses)
         self.addCleanup(self.client.close)
 
-    def fail_a_call(self) -> None:
-        """Make a call while each turn of the worker fails."""
+    def fail_a_call(self, cause: Exception) -> list[LogRecord]:
+        """Make a call while each turn of the worker fails; return what is logged."""
         ended: Future[OutcomeUnknown] = Future()
 
         def call() -> None:
@@ -29,21 +31,32 @@ class FailedWorkerTests(TestCase):
                 ended.set_result(error)
 
         with (
-            self.assertLogs("raftkv.client", "ERROR"),
-            mock.patch.object(worker.Worker, "_turn", side_effect=ValueError("filedescriptor out of range")),
+            self.assertLogs("raftkv.client", "INFO") as logged,
+            mock.patch.object(worker.Worker, "_turn", side_effect=cause),
         ):
             Thread(target=call, daemon=True).start()
-            self.assertIn("filedescriptor out of range", str(ended.result(60)))
+            self.assertIn(repr(cause), str(ended.result(60)))
+        return logged.records
+
+    def test_logged(self) -> None:
+        """The failure is logged as an error."""
+        for cause in (ValueError("filedescriptor out of range"), OSError(errno.ENOMEM, "Cannot allocate memory")):
+            self.assertEqual({line.levelname for line in self.fail_a_call(cause)}, {"ERROR"})
+
+    def test_closed_descriptors(self) -> None:
+        """It is no error if the program has closed the client's descriptors, as before a reload."""
+        lines = self.fail_a_call(OSError(errno.EBADF, "Bad file descriptor"))
+        self.assertEqual({(line.levelname, line.exc_info) for line in lines}, {("INFO", None)})
 
     def test_caller(self) -> None:
         """The caller gets an error with the cause, and a later call works."""
-        self.fail_a_call()
+        self.fail_a_call(ValueError("filedescriptor out of range"))
         self.client.set("k", "later")
         self.assertEqual(self.client.get("k"), "later")
 
     def test_background(self) -> None:
         """A lock that is not renewed any more counts as lost, and a cache ends."""
         lock, cache = self.client.lock("l", ttl=60).acquire(), self.client.cache("flags/").start()
-        self.fail_a_call()
+        self.fail_a_call(ValueError("filedescriptor out of range"))
         self.assertTrue(lock.lost)
         self.assertRaises(Conflict, cache.get, "dark")
