@@ -1,4 +1,4 @@
-"""The clients under the other supported Pythons.
+"""The clients under each supported Python. ``.ci/run`` runs the quick tests only with the newest.
 
 They are found in ``RAFTKV_PYTHONS``, with colons between, on ``PATH``, and where ``make acceptance`` installs them.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any, ClassVar
 from unittest import SkipTest, TestSuite
@@ -105,8 +104,7 @@ def test_suite() -> TestSuite:
 
 _CASES = []
 for _version, _path in (dict.fromkeys(VERSIONS, "") | pythons()).items():
-    if _version != f"{sys.version_info.major}.{sys.version_info.minor}":  # with which all tests run
-        _name = f"Python{_version.replace('.', '')}Tests"
-        _scope: dict[str, Any] = {"version": _version, "interpreter": _path, "__module__": __name__}
-        globals()[_name] = type(_name, (PythonTestCase,), _scope)
-        _CASES.append(globals()[_name])
+    _name = f"Python{_version.replace('.', '')}Tests"
+    _scope: dict[str, Any] = {"version": _version, "interpreter": _path, "__module__": __name__}
+    globals()[_name] = type(_name, (PythonTestCase,), _scope)
+    _CASES.append(globals()[_name])
