@@ -178,47 +178,7 @@ class Calls(KeyCalls):
         )
 
     def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> SettingsProgram[T]:
-        """Make typed settings that follow the keys with a prefix, during a ``with`` block or after ``start()``.
-
-        With the prefix ``shop/settings/``, ``current.page_size`` is the value of ``shop/settings/page_size``, or else
-        the field's default. An invalid value, or another key with the prefix, is logged and ignored.
-
-        **Values.** The client tries to read a stored value in these ways, and takes the first result that fits:
-
-        1. JSON, such as ``50``, ``null`` or ``["de", "fr"]``.
-        2. Plain text. So ``hello`` equals ``"hello"``, and ``1.10`` stays as it is for a ``str``.
-        3. A boolean: ``true`` or ``false``, ``on`` or ``off``, ``yes`` or ``no``, ``1`` or ``0``, in any case.
-
-        If the value is a single line, its trailing newline is removed, so ``echo`` can supply it. To keep the newline,
-        store a JSON string that ends with one. Spaces are not removed, and a value that has several lines or is only a
-        newline stays as it is. A leading byte order mark is ignored. The store itself keeps all bytes.
-
-        **Invalid values.** After an invalid value, a running worker keeps the field's last value, and a new worker has
-        its default. If a transaction has an invalid value, a running worker takes none of its values, and a new worker
-        takes the valid ones. A forked worker inherits the last values of its parent.
-
-        A worker checks ignored values again after each change, so such a value takes effect as soon as a change to
-        another field makes it valid. If the worker has ignored a transaction because of one invalid value, the other
-        values take effect as soon as that value's key is written again. Deleting a key resets its field to the default,
-        even if the worker ignores the rest of that transaction. But if the default would fail a check that involves
-        other fields, the field keeps its value until that check passes.
-
-        **pydantic.** For a model, pydantic's rules apply: a field's alias is used as its key, and an ``int`` field
-        reads ``true`` as 1 unless the model is strict. For a ``dict`` or a nested model in a ``BaseSettings``,
-        pydantic-settings merges the stored value with that of the environment.
-
-        Each change builds a new instance. So each ``default_factory`` runs again, and a ``BaseSettings`` reads the
-        environment and ``.env`` again: an edit of that file applies with the next change. While ``.env`` is invalid,
-        changes to the settings do not take effect. A variable that matches no field makes the file invalid, unless the
-        class has ``extra="ignore"``.
-
-        :param model: a dataclass, or a model of pydantic 2. Each field needs a default that is safe at any time. Its
-            validators run in the client's thread or event loop, so they must not wait or use the client. For a
-            ``BaseSettings``, a value from the environment counts as a default.
-        :param start_within: the longest wait of the start, in seconds. If no node has responded by then, or the client
-            is refused, the settings start with their defaults, and catch up later. ``None``: the start fails instead.
-        :raises TypeError: a field has no valid default, or that of a dataclass has an unsupported type.
-        """
+        """Make the program of typed settings, which :meth:`raftkv.client.handles.CallsHandle.settings` describes."""
         return SettingsProgram(self._engine, prefix, model, start_within=start_within)
 
     # -- leases that are kept alive ------------------------------------------------------------------------------------

@@ -223,6 +223,8 @@ class Election(ElectionHandle):
         ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
         the start.
 
+        For the rare cases, see the end of ``help(Election.lead)``.
+
         :param work: called with the leadership.
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
@@ -245,6 +247,8 @@ class Election(ElectionHandle):
         Without a block, call ``start()`` of the result, and later ``stop()``. If ``work`` fails or returns before it
         should stop, the client logs that, resigns, and campaigns again after a pause.
 
+        For the rare cases, see the end of ``help(Election.run)``.
+
         :param work: called with the leadership, and cancelled as in :meth:`lead`. It runs in the event loop and must
             not block, so a function without ``async`` causes a warning.
         :param value: the value to publish; ``None``: the name of this host.
@@ -263,6 +267,8 @@ class Election(ElectionHandle):
         Without a block, call ``start()`` of the result, and later ``stop()``. The first run is in the period after the
         first start. A job that raises is logged, and not repeated. If its process dies or its leadership ends, the next
         leader repeats it. The key with the election's name has the schedule's state, and ``NAME.last-run`` a report.
+
+        For the rare cases, see the end of ``help(Election.every)``.
 
         :param period: in seconds, at least 1. Periods count from 1970 in UTC.
         :param job: called with the leadership, like the function of :meth:`run`. A stop cancels it, and the next leader
@@ -283,6 +289,8 @@ class KVClient(ClientHandle):
     A client can be used in one event loop after another, but not in two at the same time. Its locks and leases end
     with the loop.
 
+    For forks and other rare cases, see the end of ``help(KVClient)``.
+
     The parameters are those of :class:`raftkv.client.KVClient`, except ``reactor`` and ``treq_client``.
     """
 
@@ -302,8 +310,6 @@ class KVClient(ClientHandle):
 
     def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
         return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
-
-    settings.__doc__ = Calls.settings.__doc__  # returns() cannot carry the type of the model
 
     range = returns(Items[Record], Calls.range)
     keys = returns(Items[str], Calls.keys)

@@ -227,6 +227,8 @@ class Election(ElectionHandle):
         ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
         the start.
 
+        For the rare cases, see the end of ``help(Election.lead)``.
+
         :param work: called with the leadership.
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
@@ -249,6 +251,8 @@ class Election(ElectionHandle):
         Without a block, call ``start()`` of the result, and later ``stop()``. If ``work`` fails or returns before it
         should stop, the client logs that, resigns, and campaigns again after a pause.
 
+        For the rare cases, see the end of ``help(Election.run)``.
+
         :param work: called with the leadership, and cancelled as in :meth:`lead`.
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
@@ -264,6 +268,8 @@ class Election(ElectionHandle):
         Without a block, call ``start()`` of the result, and later ``stop()``. The first run is in the period after the
         first start. A job that raises is logged, and not repeated. If its process dies or its leadership ends, the next
         leader repeats it. The key with the election's name has the schedule's state, and ``NAME.last-run`` a report.
+
+        For the rare cases, see the end of ``help(Election.every)``.
 
         :param period: in seconds, at least 1. Periods count from 1970 in UTC.
         :param job: called with the leadership; it can return a Deferred or a coroutine. A stop cancels it, and the next
@@ -284,6 +290,8 @@ class KVClient(CallsHandle):
     Calls fail with a :class:`raftkv.errors.RaftKVError`, whose ``outcome`` says whether a write may have been applied.
     If a Deferred is cancelled, the connection of its call is closed; a write that was already sent may have been
     applied, or may still be.
+
+    For forks and other rare cases, see the end of ``help(KVClient)``.
 
     :param addresses: the nodes' URLs: a string such as ``"http://localhost:8080"``, several separated by commas,
         several strings, or a list. A URL can end with ``/ns/NAME``; ``"unix:PATH"`` is the control socket of a node.
@@ -381,8 +389,6 @@ class KVClient(CallsHandle):
 
     def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
         return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
-
-    settings.__doc__ = Calls.settings.__doc__  # returns() cannot carry the type of the model
 
     range = returns(Items[Record], Calls.range)
     keys = returns(Items[str], Calls.keys)

@@ -269,6 +269,8 @@ class Election(ElectionHandle):
         ``RequestTimeout``, ``DiskFull`` or ``Forbidden``. The campaign outlasts these too, except wrong credentials at
         the start. To stop it, let ``SystemExit`` or ``KeyboardInterrupt`` propagate out of ``work``.
 
+        For the rare cases, see the end of ``help(Election.lead)``.
+
         :param work: called with the leadership.
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
@@ -290,6 +292,8 @@ class Election(ElectionHandle):
         Without a block, call ``start()`` of the result, and later ``stop()``. If ``work`` fails or returns before it
         should stop, the client logs that, resigns, and campaigns again after a pause.
 
+        For the rare cases, see the end of ``help(Election.run)``.
+
         :param work: called with the leadership, in a thread of its own. It has to return when
             :meth:`Leadership.wait_for_stop` returns true. A stop waits for it without a limit.
         :param value: the value to publish; ``None``: the name of this host.
@@ -309,6 +313,8 @@ class Election(ElectionHandle):
 
         To end a long job early, check ``leadership.wait_for_stop(0)``, and call ``leadership.resign()`` before you
         return. The next leader then repeats it.
+
+        For the rare cases, see the end of ``help(Election.every)``.
 
         :param period: in seconds, at least 1. Periods count from 1970 in UTC.
         :param job: called with the leadership, in a thread of its own. A stop waits for it, and the run counts unless
@@ -333,6 +339,8 @@ class KVClient(ClientHandle):
     To end a waiting call from another thread, use ``watch.close()`` or :meth:`close`. A signal handler may raise an
     exception during any call, as Ctrl-C does; the call is then cancelled.
 
+    For forks and other rare cases, see the end of ``help(KVClient)``.
+
     The parameters are those of :class:`raftkv.client.KVClient`, except ``reactor`` and ``treq_client``.
     """
 
@@ -352,8 +360,6 @@ class KVClient(ClientHandle):
 
     def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
         return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
-
-    settings.__doc__ = Calls.settings.__doc__  # returns() cannot carry the type of the model
 
     range = returns(Items[Record], Calls.range)
     _sized_pages = returns(Pages, Calls._sized_pages)  # for the commands

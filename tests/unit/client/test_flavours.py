@@ -14,6 +14,7 @@ import raftkv
 import raftkv.client.aio
 import raftkv.client.sync
 from raftkv.client.calls import Calls
+from raftkv.client.handles import CallsHandle
 from raftkv.client.key_calls import KeyCalls
 from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN
 
@@ -53,16 +54,17 @@ class FlavourTests(SynchronousTestCase):
                 remedy = f"list {name} of {calls.__name__} in {client.__module__.replace('.', '/')}.py"
                 self.assertTrue(hasattr(client, name), remedy)
                 listed, method = getattr(client, name), getattr(calls, name)
-                self.assertEqual(listed.__doc__, method.__doc__, remedy)
+                self.assertEqual(getdoc(listed), getdoc(getattr(CallsHandle, name, method)), remedy)
                 self.assertEqual(signature(listed).parameters, signature(method).parameters, remedy)
 
     def test_shared_docs(self) -> None:
-        """In each flavour, a docstring has its own text and then the shared one, with the same indentation."""
+        """In each flavour, a docstring has its own text and then the shared one, which it names for editors."""
         for flavour in (raftkv.client, raftkv.client.aio, raftkv.client.sync):
             election = flavour.Election
             texts = {flavour.KVClient: CLIENT, election.lead: LEAD, election.run: RUN, election.every: EVERY}
             for documented, text in texts.items():
                 self.assertRegex(getdoc(documented), rf"(?s)^\w[^\n]+\n\n\w.*\n\n{re.escape(text.strip())}$")
+                self.assertIn(f"``help({documented.__qualname__})``", getdoc(documented))
 
     def test_return_types(self) -> None:
         """The documentation of a method shows what its flavour returns."""
