@@ -17,7 +17,7 @@ from datetime import time, timedelta
 from functools import partial, update_wrapper
 from random import Random
 from threading import get_ident
-from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, get_args
 from weakref import WeakKeyDictionary
 
 from raftkv.client.call_hook import OnCall
@@ -74,7 +74,8 @@ def returns(
         made._cancel_warning = warn_unless_started(made, method.__name__)
         return made
 
-    return documented(call, method, getattr(kind, "__name__", "{}"))
+    items = "".join(f"[{each.__name__}]" for each in get_args(kind))
+    return documented(call, method, getattr(kind, "__name__", "{}") + items)
 
 
 def documented(call: Method, method: Callable[..., Any], result: str) -> Method:
