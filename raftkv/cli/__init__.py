@@ -14,7 +14,7 @@ import os
 import sys
 from contextlib import nullcontext
 from itertools import takewhile
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -23,6 +23,9 @@ from raftkv.cli.failures import AS_JSON, Failure, JSONFailure, failure_of, refus
 from raftkv.cli.printing import STANDARD_OUTPUT, cleanup_at_sigterm, with_complete_writes
 from raftkv.file_kinds import NOT_CONTENT
 from raftkv.node_urls import variables_for_tests
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
 
 #: By section of the help and by name: the module of a command, and its summary.
 COMMANDS = {
@@ -132,6 +135,14 @@ class LazyCommands(click.Group):
         for title, section in COMMANDS.items():
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in section.items()])
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Complete the name of a command or an option, without importing the commands."""
+        from click.shell_completion import CompletionItem
+
+        names = [name for name in self.list_commands(ctx) if name.startswith(incomplete)]
+        commands = [CompletionItem(name, help=_BY_NAME[name][1]) for name in names]
+        return commands + click.Command.shell_complete(self, ctx, incomplete)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import click
 
-from raftkv.cli.client_calls import json_option, take_calls
-from raftkv.cli.printing import json_line
+from raftkv.cli.client_calls import ClusterCalls, json_option, take_calls
+from raftkv.cli.printing import json_line, one_line, value_of
+from raftkv.key_text import decode_key, encode_key
 
 _MAX_KEYS = 100
 _SECONDS = 1.0
@@ -13,22 +16,22 @@ _SECONDS = 1.0
 #: Click's own script for bash splits words at colons, as bash does by default, so it completes no keys such as
 #: ``user:1``. This one passes the whole line, with an empty text at its end, so that the last word always exists.
 _BASH = r"""_raftkv_completion() {
-    local IFS=$'\n' completion type value
-    local line=${COMP_LINE:0:COMP_POINT}
-    local word=${line##*[[:space:]]}
+    local IFS= completion value kept
+    local line=${COMP_LINE:0:COMP_POINT} word='(\\.|[^[:space:]\\])*$'
+    # bash replaces only $2, the text after a character such as : or =, and keeps the beginning of the word.
+    [[ ${line%"$2"} =~ $word && $BASH_REMATCH != -*= ]] && read kept <<< "$BASH_REMATCH"
     COMPREPLY=()
-    for completion in $(COMP_WORDS="$line''" COMP_CWORD=-1 _RAFTKV_COMPLETE=bash_complete "$1"); do
-        IFS=, read -r type value <<< "$completion"
-        case $type in
-            dir) compopt -o dirnames ;;
-            file) compopt -o default ;;
-            *)
-                printf -v value %q "$value"
-                # bash replaces only the text after the last colon.
-                COMPREPLY+=("${value#"${word%"${word##*:}"}"}")
+    while read -r completion; do
+        case $completion in
+            dir,*) compopt -o dirnames ;;
+            file,*) compopt -o default ;;
+            "plain,$kept"*)
+                value=${completion#"plain,$kept"}
+                [[ $value ]] && printf -v value %q "$value"
+                COMPREPLY+=("$value")
                 ;;
         esac
-    done
+    done <<< "$(COMP_WORDS="$line''" COMP_CWORD=-1 _RAFTKV_COMPLETE=bash_complete "$1")"
 }
 complete -o nosort -F _raftkv_completion raftkv
 """
@@ -54,21 +57,57 @@ def _script_of_click(shell: str) -> str:
 
     script = get_completion_class(shell)
     assert script is not None  # click supports the shells above
-    return script(click.get_current_context().find_root().command, {}, "raftkv", "_RAFTKV_COMPLETE").source()
+    text = script(click.get_current_context().find_root().command, {}, "raftkv", "_RAFTKV_COMPLETE").source()
+    text = text.replace('string split ","', 'string split --max 1 ","')  # or fish would cut a key at its comma
+    return text.replace("compadd -U", 'compset -P 1 "--*="; compadd -U -i "$IPREFIX"')  # or zsh would drop --option=
 
 
 def complete_key(context: click.Context, parameter: click.Parameter, typed: str) -> list[str]:
-    """Return the first keys that begin with the typed text, or none if no node answers; a callback for click."""
+    """Return the keys and folders that begin with the typed text, or none if that takes long; a callback for click."""
+    from threading import Thread
+
+    from raftkv.cli.first_node import NoNodeAnswers
+
+    names: list[str] = []
+
+    def ask() -> None:
+        with suppress(
+            click.ClickException, NoNodeAnswers, OSError
+        ):  # an error would garble the line that is being typed
+            names.extend(_names(take_calls({**context.params, "timeout": _SECONDS}), typed))
+
+    # One limit for discovery, lookups, handshakes and requests. The thread does not delay the end of the process.
+    thread = Thread(target=ask, daemon=True)
+    thread.start()
+    thread.join(_SECONDS)
+    # A shell cannot take the other names. In their escaped form, they still shorten the prefix that it inserts.
+    return list(map(one_line, names)) if any(map(str.isprintable, names)) else []
+
+
+def _names(calls: ClusterCalls, prefix: str) -> list[str]:
+    """Return names whose common beginning, which a shell inserts, is that of all keys with a prefix."""
+    names, has_more = _page(calls, prefix, f"limit={_MAX_KEYS}")
+    if has_more:
+        return list(dict.fromkeys(names + _page(calls, prefix, "limit=1&reverse=true")[0]))
+    if len(names) == 1 and names[0].endswith("/") and names[0] != prefix:
+        return _names(calls, names[0])  # the shell would add a space after a single folder
+    return names
+
+
+def _page(calls: ClusterCalls, prefix: str, query: str) -> tuple[list[str], bool]:
+    """Return the keys and folders of one page, and whether there are more."""
     import json
+    from base64 import b64decode
     from urllib.parse import quote
 
-    prefix = quote(typed, safe="", errors="surrogateescape")
-    target = f"/v1/kv?prefix={prefix}&limit={_MAX_KEYS}&keys_only=true&consistency=stale"
-    try:
-        calls = take_calls({**context.params, "timeout": _SECONDS})
-        response = calls.connect().request("GET", calls.settings.path_prefix + target, {}, timeout_seconds=_SECONDS)
-    except (click.ClickException, OSError):
-        return []
+    from raftkv.cli.first_node import connect
+
+    target = f"/v1/kv?prefix={quote(encode_key(prefix), safe='')}&delimiter=/&keys_only=true&consistency=stale&{query}"
+    node = connect(calls.urls, calls.settings, patience_seconds=0)  # without waiting for all nodes to compare them
+    response = node.request("GET", calls.settings.path_prefix + target, {}, timeout_seconds=_SECONDS)
     if response is None or response[0] != 200:
-        return []
-    return [record["key"] for record in json.loads(response[1])["kvs"] if "key_base64" not in record]
+        raise OSError("no list of keys")
+    page = json.loads(response[1])
+    folders = map(b64decode, page["folders_base64"]) if "folders_base64" in page else map(str.encode, page["folders"])
+    names = sorted([*folders, *(value_of(record, "key") for record in page["kvs"])])
+    return list(map(decode_key, names)), page["continue"] is not None

@@ -6,8 +6,10 @@ import fcntl
 import os
 import pty
 import select
+import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import termios
@@ -16,13 +18,34 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest
 
-from tests.functional.processes import FunctionalTestCase, environment
+from raftkv.client.sync import KVClient
+from tests.functional.processes import RAFTKV, FunctionalTestCase, environment
 
 #: How each shell is started without the user's settings, and what a user adds to these.
 SHELLS = {
     "bash": (["bash", "--norc", "--noprofile", "-i"], 'eval "$(raftkv completion bash)"'),
     "zsh": (["zsh", "-f", "-i"], 'autoload -U compinit && compinit -u && eval "$(raftkv completion zsh)"'),
     "fish": (["fish", "--no-config", "-i"], "raftkv completion fish | source"),
+}
+#: The command with a time limit for completion that no stall of the machine reaches.
+PATIENT = [
+    sys.executable,
+    "-c",
+    "from raftkv.cli import completion_command, main; completion_command._SECONDS = 30.0; main(prog_name='raftkv')",
+]
+ODD_KEYS = ("env=prod/x", "ann@example", "a,b", "x:y z", "bin1", "bin\udcff", "line1", "line\n2", "only\n")
+#: The words after a tab and a percent sign, by what was typed; ``><`` separates two words.
+WORDS = {
+    "app/": "app/%",
+    "app/cache/": "app/cache/0%",
+    "app/u": "app/users/ann><%",
+    "env=": "env=prod/x><%",
+    "ann@e": "ann@example><%",
+    "a,": "a,b><%",
+    "x:y\\ ": "x:y z><%",
+    "bi": "bin%",
+    "lin": "line%",
+    "onl": "onl%",
 }
 
 
@@ -34,11 +57,11 @@ class CompletionTests(FunctionalTestCase):
         node = self.make_node()
         node.start()
         self.wait_ready(node)
-        for key in ("user:alice", "user:bob", "dir/with space"):
-            self.assertEqual(node.set(key, f"value of {key}").status, 200)
+        self.client = self.enterContext(KVClient(node.url))
+        self.client.put_many({key: f"value of {key}" for key in ("user:alice", "user:bob", "dir/with space")})
         command = self.folder / "bin" / "raftkv"
         command.parent.mkdir()
-        command.write_text(f'#!/bin/sh\nexec {sys.executable} -m raftkv.cli "$@"\n')
+        command.write_text(f'#!/bin/sh\nexec {shlex.join(PATIENT)} "$@"\n')
         command.chmod(0o755)
         self.variables = environment(
             {
@@ -98,6 +121,68 @@ class CompletionTests(FunctionalTestCase):
             *("raftkv get --cons\tstal\tuser:b\t", "value of user:bob"),
             *("raftkv config check sett\t", "no errors"),
         )
+
+    def check_words(self, shell: str) -> None:
+        """Compare the word that a tab leaves with the expected one; ``%`` is typed next, to show an added space."""
+        for numbers in (range(100), range(100, 150)):
+            self.client.put_many({f"app/cache/{number:04}": "" for number in numbers})
+        self.client.put_many(dict.fromkeys(["app/config/db", "app/users/ann", *ODD_KEYS], ""))
+        (self.folder / "bin" / "words").write_text('#!/bin/sh\nshift 2\nprintf "<%s>" "$@" end\n')
+        (self.folder / "bin" / "words").chmod(0o755)
+        option = (
+            "--consistency=sta%" if shell == "fish" else "--consistency=stale><%"
+        )  # click's script offers fish none
+        words = {**WORDS, "--consistency=sta": option}
+        # Ctrl-A goes to the beginning of the line.
+        lines = [(f"raftkv get {typed}\t%\x01words ", f"<{word}><end>") for typed, word in words.items()]
+        self.type_into(shell, *(text for pair in lines for text in pair))
+
+    def offered(self, line: str, *, command: list[str] = PATIENT, **variables: str) -> list[str]:
+        """Return what the command offers to a shell for the last word of a line."""
+        request = {"_RAFTKV_COMPLETE": "bash_complete", "COMP_WORDS": f"{line}''", "COMP_CWORD": "-1"}
+        done = subprocess.run(command, env=self.variables | request | variables, capture_output=True, timeout=60)
+        self.assertEqual(done.stderr, b"")
+        return done.stdout.decode().replace("plain,", "").split()
+
+    def test_folders(self) -> None:
+        """A large folder does not hide its neighbours."""
+        for folder in ("cache", "cold", "users"):
+            self.client.put_many({f"app/{folder}/{number}": "" for number in range(101)})
+        self.assertEqual(self.offered("raftkv get app/"), ["app/cache/", "app/cold/", "app/users/"])
+
+    def test_no_imports(self) -> None:
+        """Commands are completed without their modules, and options too."""
+        script = (
+            "import atexit, sys; from raftkv.cli import main; "
+            "atexit.register(lambda: print(*(name for name in sys.modules if '_command' in name))); "
+            "main(prog_name='raftkv')"
+        )
+        command = [sys.executable, "-c", script]
+        self.assertEqual(self.offered("raftkv lo", command=command), ["lock", "login", "logout"])
+        self.assertEqual(self.offered("raftkv --v", command=command), ["--version"])
+
+    def test_silent_nodes(self) -> None:
+        """Completion gives up during the first handshake with three nodes that do not answer."""
+        servers = [self.enterContext(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
+        addresses = ",".join(f"https://127.0.0.1:{server.getsockname()[1]}" for server in servers)
+        self.assertEqual(self.offered("raftkv get a", command=RAFTKV, RAFTKV_ADDRESSES=addresses), [])
+        connections = 0
+        while waiting := select.select(servers, [], [], 0)[0]:
+            waiting[0].accept()[0].close()
+            connections += 1
+        self.assertLessEqual(connections, 1)
+
+    def test_words_in_bash(self) -> None:
+        """bash inserts only what all matching keys begin with."""
+        self.check_words("bash")
+
+    def test_words_in_zsh(self) -> None:
+        """So does zsh."""
+        self.check_words("zsh")
+
+    def test_words_in_fish(self) -> None:
+        """So does fish."""
+        self.check_words("fish")
 
     def test_bash(self) -> None:
         """bash."""
