@@ -113,6 +113,7 @@ class ClusterCalls:
     :param timeout_seconds: for each call of the client.
     :param patience_seconds: how long to wait for a node that accepts connections.
     :param source: in which ``urls`` were found. Clients ask it again if they fail.
+    :ivar reached_url: of the node with which the latest :meth:`client` begins.
     """
 
     def __init__(
@@ -130,6 +131,7 @@ class ClusterCalls:
         self.timeout_seconds = timeout_seconds
         self.as_json = as_json
         self.has_default_urls = not urls
+        self.reached_url = ""
         self._source = source
         self._nodes: dict[str, NodeName | None] = {}  # by URL
         self._patience_seconds = patience_seconds
@@ -203,6 +205,7 @@ class ClusterCalls:
         """
         node = self.connect()
         node.close()
+        self.reached_url = node.url
         from raftkv.client.handles import add_advertised
         from raftkv.errors import Forbidden, NotFound, RaftKVError
 

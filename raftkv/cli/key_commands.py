@@ -226,8 +226,8 @@ def delete(
 def _delete_prefix(calls: ClusterCalls, prefix: str, lock: Fence | None, *, yes: bool, in_parts: bool) -> None:
     with calls.client() as client:
         if not prefix and not yes:
-            where = f"namespace {calls.settings.namespace}" if calls.settings.namespace else "cluster"
-            keys = f"{counted(client.count(), 'key')} of the {where}"
+            where = f"namespace {calls.settings.namespace} of the cluster" if calls.settings.namespace else "cluster"
+            keys = f"{counted(client.count(), 'key')} of the {where} at {calls.reached_url}"
             if not sys.stdin.isatty():
                 raise Failure(f"add --yes to delete all {keys}", "not_confirmed")
             click.confirm(f"Delete all {keys}?", abort=True, err=True)

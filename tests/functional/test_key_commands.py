@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 
 from raftkv.client.sync import KVClient
 from tests.functional.commands import CommandTestCase
-from tests.functional.processes import RAFTKV
+from tests.functional.processes import RAFTKV, free_port
 
 
 class KeyCommandTests(CommandTestCase):
@@ -57,9 +58,20 @@ class KeyCommandTests(CommandTestCase):
         self.expect("3\n", "ls", "--count", "--revision", "3")
         self.expect("config/port\tof config/port\nconfig/tls/cert\tof config/tls/cert\n", "get", "config/", "--prefix")
         self.expect("2 keys deleted, revision 5\n", "delete", "--prefix", "config/")
-        self.expect("Error: add --yes to delete all 2 keys of the cluster\n", "delete", "--prefix", "", status=1)
+        advice = f"Error: add --yes to delete all 2 keys of the cluster at {self.nodes[0].url}\n"
+        self.expect(advice, "delete", "--prefix", "", status=1)
         self.expect("2 keys deleted, revision 6\n", "delete", "--prefix", "", "--yes")
         self.expect("of config", "get", "config", "--revision", "5")
+
+    def test_question(self) -> None:
+        """The question before all keys are deleted names the namespace, and the address that has answered."""
+        self.call("set a 1")
+        url = self.nodes[0].url
+        addresses = f"127.0.0.1:{free_port()},{url}"
+        process, keyboard = self.spawn_at_terminal("delete", "--prefix", "", "--namespace=default", "-a", addresses)
+        os.write(keyboard, b"n\n")
+        self.assertIn(f"Delete all 1 key of the namespace default of the cluster at {url}? ", process.stdout.read())
+        self.expect("1", "get", "a")
 
     def test_delete_in_parts(self) -> None:
         """A prefix is deleted in several revisions, with its binary keys, and without its neighbours."""
