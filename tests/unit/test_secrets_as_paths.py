@@ -62,7 +62,7 @@ class CommandTests(SecretTestCase):
         """Each parameter for a file or folder refuses a secret."""
         for words, command in commands():
             for parameter in command.params:
-                if isinstance(parameter.type, click.Path | click.File) and words != ("apply",):
+                if isinstance(parameter.type, click.Path | click.File):
                     for secret in CERTAIN:
                         context = click.Context(command)
                         error = self.assertRaises(click.BadParameter, parameter.type, secret, parameter, context)
