@@ -70,6 +70,11 @@ def unverified_context() -> ssl.SSLContext:
     return context
 
 
+def server_name(host: str) -> str:
+    """Return the name of a host for TLS: without a final dot, which only concerns DNS (RFC 6066, section 3)."""
+    return host.removesuffix(".")
+
+
 def ssl_problem(error: OSError) -> str:
     """Return the reason of an error of ``ssl``, without its codes and source lines."""
     if isinstance(error, ssl.SSLCertVerificationError):

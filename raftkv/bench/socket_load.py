@@ -21,6 +21,7 @@ from raftkv.bench.codecs import Codec, CodecFactory, RpcCodec, make_codec
 from raftkv.bench.generator_process import REPORT_SECONDS, LoadMonitor, Redirect
 from raftkv.bench.load import Load
 from raftkv.bench.measurements import Measurements
+from raftkv.tls import server_name
 
 _DRAIN_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 60.0  # without a response, for a counted load that does not reconnect
@@ -148,7 +149,7 @@ def connect(
     )
     made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if tls is not None:
-        made = tls.wrap_socket(made, server_hostname=host.strip("[]"))
+        made = tls.wrap_socket(made, server_hostname=server_name(host.strip("[]")))
     made.setblocking(False)
     return made
 

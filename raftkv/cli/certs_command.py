@@ -23,7 +23,7 @@ from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import connect_socket
 from raftkv.errors import ConfigurationError
 from raftkv.file_kinds import is_content
-from raftkv.tls import ssl_problem, unverified_context
+from raftkv.tls import server_name, ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
 from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
 
@@ -223,7 +223,7 @@ def _certificate_of_port(text: str) -> x509.Certificate:
     try:
         with (
             connect_socket(Dialing(host := address.host or "localhost", address.port), _CONNECT_SECONDS) as plain,
-            unverified_context().wrap_socket(plain, server_hostname=host) as encrypted,
+            unverified_context().wrap_socket(plain, server_hostname=server_name(host)) as encrypted,
         ):
             found = encrypted.getpeercert(binary_form=True)
     except OSError as error:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftkv.discovery.source_model import MAX_ADDRESSES, split_address
-from raftkv.tls import ClientTls
+from raftkv.tls import ClientTls, server_name
 
 _PROBE_SECONDS: Final = 1.0
 _MAX_PROBES: Final = 3
@@ -22,7 +22,7 @@ _names: dict[tuple[str, int], str] = {}
 
 def certificate_name(host: str, port: int) -> str:
     """Return the name or address that the certificate of a server must have."""
-    return _names.get((host, port), host)
+    return server_name(_names.get((host, port), host))
 
 
 def use_names(names: Mapping[str, str], ca_file: str) -> None:

@@ -17,7 +17,7 @@ from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import connect_socket
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName, join_address
 from raftkv.file_kinds import read_secret
-from raftkv.tls import ClientTls, pending_alert
+from raftkv.tls import ClientTls, pending_alert, server_name
 
 MAX_RESPONSE_BYTES: Final = 1024 * 1024
 
@@ -108,7 +108,8 @@ def _exchange(name: SourceName, access: SourceAccess, request: h11.Request, body
         presents = bool(access.cert_file) and (not access.is_cert_on_demand or name.server in _demanding)
         tls = _tls_of(access.ca_file, access.cert_file, access.key_file) if presents else _tls_of(access.ca_file)
         try:
-            connection = stack.enter_context(tls.context().wrap_socket(connection, server_hostname=name.server[0]))
+            host = server_name(dialing.name)
+            connection = stack.enter_context(tls.context().wrap_socket(connection, server_hostname=host))
             return _request(connection, request, body, deadline)
         except OSError as error:
             if not (reason := tls.refusal(pending_alert(connection, error))):

@@ -31,7 +31,7 @@ from raftkv.etcd.etcd_errors import (
     UNIMPLEMENTED,
 )
 from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
-from raftkv.tls import ClientTls, pending_alert
+from raftkv.tls import ClientTls, pending_alert, server_name
 
 TIMEOUT_SECONDS: Final = 15.0  #: for connecting, and for each call
 
@@ -173,7 +173,7 @@ class _Connection(http.client.HTTPConnection):
             try:
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 if self._url.startswith("https:"):
-                    connected = self._tls.context().wrap_socket(connected, server_hostname=dialing.name)
+                    connected = self._tls.context().wrap_socket(connected, server_hostname=server_name(dialing.name))
                 self.sock = connected
             except OSError as error:
                 connected.close()
@@ -318,7 +318,7 @@ class _GrpcChannel:
         options = [
             ("grpc.max_receive_message_length", -1),
             ("grpc.enable_http_proxy", 0),
-            ("grpc.default_authority", urlsplit(url).netloc),
+            ("grpc.default_authority", server_name(urlsplit(url).netloc.replace(".:", ":"))),
         ]
         if url.startswith("https:"):
             paths = (tls.files.get("ca"), tls.files.get("key") or tls.files.get("cert"), tls.files.get("cert"))
