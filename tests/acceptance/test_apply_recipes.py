@@ -40,7 +40,7 @@ class RecipeTests(CommandTestCase, programs.ProgramTestCase):
     def test_copy(self) -> None:
         """Each key without a lease is copied over the target, and a copied record is valid. The source stays."""
         self.call(f"apply - {PREFIX}", data=self.file)
-        self.client.put_many({"shop/größe/shop/": b"\xff\n", "shop/text": '{"key":"shop/', "test/text": "old"})
+        self.client.put_many({"shop/größe/shop/": b"\xff\n", "shop/text": b'{"key":"shop/', "test/text": b"old"})
         expected = self.content("shop/")
         self.client.set("shop/worker", "", ttl=600)
         source = list(self.client.range(prefix="shop/"))
