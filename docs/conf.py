@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
+import pydoc
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 from sphinx.application import Sphinx
 
@@ -24,6 +27,7 @@ html_theme = "furo"
 html_title = f"raftkv {release}"
 html_static_path = ["_static"]
 html_css_files = ["manual.css"]
+html_search_scorer = str(Path(__file__).with_name("search_scorer.js"))
 
 myst_heading_anchors = 3
 
@@ -63,7 +67,26 @@ def omit_internals(app: Sphinx, kind: str, name: str, member: object, is_skipped
     return is_skipped or (app.env.docname == "core-api" and path not in _CORE_NAMES)
 
 
+def add_return_type(app: Sphinx, kind: str, name: str, member: Any, options: object, lines: list[str]) -> None:
+    """Show the return type of each function as ``help()`` does.
+
+    For a client's method, Sphinx would take that of the shared coroutine, and could link to another flavour's ``Lock``.
+    """
+    if not inspect.isroutine(member) or not isinstance(result := inspect.signature(member).return_annotation, str):
+        return
+    module = inspect.getmodule(pydoc.locate(name.rpartition(".")[0]))
+
+    def full_name(word: re.Match[str]) -> str:
+        found = getattr(module, word[0], None)
+        return f"~{found.__module__}.{found.__name__}" if inspect.isclass(found) else word[0]
+
+    shown = re.sub(r"\w+", full_name, result)
+    place = next((number for number, line in enumerate(lines) if line.startswith(":return")), len(lines))
+    lines[place:place] = ["", f":rtype: {shown}", ""]  # in another list of fields, Sphinx would add a second type
+
+
 def setup(app: Sphinx) -> None:
+    app.connect("autodoc-process-docstring", add_return_type)
     app.connect("autodoc-skip-member", omit_internals)
     app.connect("source-read", link_release_notes)
     app.connect("source-read", add_navigation)
