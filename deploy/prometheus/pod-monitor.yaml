@@ -12,6 +12,6 @@ spec:
         ca: {secret: {name: raftkv-monitor, key: ca.crt}}
         serverName: raftkv # Prometheus connects to a pod's IP address, which the certificate does not have
       authorization:
-        credentials: {name: raftkv-monitor, key: token}
+        credentials: {name: raftkv-monitor, key: token} # without a final newline, which would fail each scrape
       # If the nodes of one cluster are in several namespaces:
       # relabelings: [{action: labeldrop, regex: namespace}, {targetLabel: job, replacement: raftkv}]
