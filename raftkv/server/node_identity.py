@@ -111,11 +111,6 @@ def joined_cluster(disk: IDisk) -> Joined | None:
     return joined if joined is not None and joined.configuration is not None else None
 
 
-def allows_account_conditions(disk: IDisk) -> bool:
-    """Return whether the file ``new`` lets a condition on an account raise the level."""
-    return disk.exists(NEW_FILE)
-
-
 def load_or_create_identity(
     config: NodeConfig, joined: Joined | None, disk: IDisk, *, make_id: Callable[[], str], settings: LogSettings
 ) -> Meta:
