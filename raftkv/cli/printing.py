@@ -33,7 +33,8 @@ class _CompleteWrites(io.FileIO):
                     import select
 
                     select.select([], [self], [])
-                rest = rest[count:]
+                else:
+                    rest = rest[count:]
         except OSError as error:
             error.filename = self.name
             raise
@@ -45,9 +46,8 @@ def with_complete_writes(stream: TextIO, name: str) -> TextIO:
     stream.flush()
     if sys.platform == "win32":  # a console needs its own kind of file, and select() takes only sockets
         return open(stream.fileno(), "w", 1, stream.encoding, stream.errors, closefd=False)
-    file = _CompleteWrites(
-        stream.fileno(), "w", closefd=False
-    )  # without a buffer, no write is left to fail at the exit
+    # Without a buffer, no write is left to fail at the exit, where Python would replace the status by 120.
+    file = _CompleteWrites(stream.fileno(), "w", closefd=False)
     file.name = name
     return io.TextIOWrapper(file, stream.encoding, stream.errors, write_through=True)
 
