@@ -258,7 +258,7 @@ MUTANTS = (
         name="full-disk-refuses-all-writes",
         rule="Writes that need no space are accepted, even beside others that are refused.",
         reference="B50",
-        edits=(Edit("raftkv/access/caller_access.py", " and len(requests) > 1 and ", " and False and "),),
+        edits=(Edit("raftkv/access/caller_access.py", " and may_concern_one(outcome)", " and False"),),
         hints=("tests.unit.protocols.test_rpc",),
     ),
     Mutant(
