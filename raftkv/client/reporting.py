@@ -16,7 +16,7 @@ _LINES_PER_INTERVAL: Final = 5
 _INTERVAL_SECONDS: Final = 60.0
 _REFUSED: Final = "{what} is refused, and is tried again: {reason}"
 _FAILED: Final = "{what} failed, and is tried again: {reason}"
-_logger = logging.getLogger("raftkv.client")
+LOGGER: Final = logging.getLogger("raftkv.client")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -56,11 +56,11 @@ def write_to_logging(
 ) -> None:
     """Write a line with the logger ``raftkv.client`` of Python's ``logging``."""
     if error is not None:
-        _logger.log(logging.WARNING if is_warning else logging.ERROR, "%s", message.format(**fields), exc_info=error)
+        LOGGER.log(logging.WARNING if is_warning else logging.ERROR, "%s", message.format(**fields), exc_info=error)
     elif is_warning:
-        _logger.warning("%s", message.format(**fields))
-    elif _logger.isEnabledFor(logging.INFO):
-        _logger.info("%s", message.format(**fields))
+        LOGGER.warning("%s", message.format(**fields))
+    elif LOGGER.isEnabledFor(logging.INFO):
+        LOGGER.info("%s", message.format(**fields))
 
 
 class Reporter:

@@ -1,4 +1,4 @@
-"""Runs the manual's advice for django-celery-beat with that program, under a crash of the leader."""
+"""Runs the real Celery: the manual's advice for django-celery-beat under a crash, and the reload of a worker."""
 
 from __future__ import annotations
 
@@ -37,6 +37,18 @@ for name in ("report", "mail"):
     PeriodicTask.objects.create(name=name, task=name, crontab=daily, last_run_at=due - timedelta(days=1))
 second = IntervalSchedule.objects.create(every=1, period="seconds")
 PeriodicTask.objects.create(name="tick", task="tick", interval=second)
+"""
+# The lease wakes the client's thread during the pause, which is between the closing of the descriptors and the restart.
+_WORKER = """
+import sys, time, logged
+from celery import Celery, signals
+from raftkv.client.sync import KVClient
+
+client = KVClient.from_env()
+flags, lease = client.cache("flags/").start(), client.lease(5).start()
+sys.addaudithook(lambda event, _: event == "os.exec" and time.sleep(3))
+app = Celery(broker="memory://")
+signals.setup_logging.connect(lambda **_: None, weak=False)
 """
 
 
@@ -77,3 +89,23 @@ class DatabaseSchedulerTests(FunctionalTestCase):
         self.wait_until(lambda: sum(pid != first for pid in senders("tick")) > 2, "the second beat", 120)
         self.assertEqual(senders("report"), [first])
         self.assertEqual(senders("mail"), [first])
+
+
+class ReloadTests(FunctionalTestCase):
+    """A worker with a cache, which logs to a file."""
+
+    timeout = 600
+
+    def test_reload(self) -> None:
+        """A reload, before which the worker closes the descriptors of the client and of the log, shows no error."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        program = Program(self.folder / "site", {"RAFTKV_ADDRESSES": node.url})
+        self.addCleanup(program.kill)
+        (self.folder / "site/shop.py").write_text(_WORKER)
+        worker = program.spawn(["celery", "-A", "shop", "worker", "--concurrency=1"])
+        self.wait_until(lambda: program.events(r"celery@\S+ ready"), "Celery", 120)
+        worker.send_signal(signal.SIGHUP)
+        self.wait_until(lambda: len(program.events(r"celery@\S+ ready")) == 2, "the reload", 120)
+        self.assertNotIn("Traceback", program.log(1000))

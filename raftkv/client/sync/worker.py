@@ -32,7 +32,7 @@ from weakref import WeakSet
 
 from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.process import on_fork, this_process, warn_if_uwsgi_will_fork
-from raftkv.client.reporting import write_to_logging
+from raftkv.client.reporting import LOGGER, write_to_logging
 from raftkv.client.runtime import monotonic_clock
 from raftkv.client.sync.waiting import (
     READABLE,
@@ -226,8 +226,9 @@ class Worker:
 
     def _fail_jobs(self, cause: Exception) -> None:
         """End all jobs after an error of the event loop, since not even their time limits would end them."""
-        if isinstance(cause, OSError) and cause.errno == errno.EBADF:  # as before a reload of Celery or uWSGI
-            write_to_logging("the client's thread ends, since the program has closed its file descriptors")
+        if isinstance(cause, OSError) and cause.errno == errno.EBADF:
+            # As before a reload of Celery or uWSGI. The log's file is closed too, so INFO would cause an error.
+            LOGGER.debug("the client's thread ends, since the program has closed its file descriptors")
         else:
             write_to_logging("the client's thread has failed", error=cause)
         self._is_asleep = self.defers_writes = False

@@ -683,7 +683,7 @@ class AsyncioTests(EveryTestCase):
         def plain(leadership: object) -> None:
             self.runs.append(self.now)
 
-        with mock.patch("raftkv.client.reporting._logger") as logger:
+        with mock.patch("raftkv.client.reporting.LOGGER") as logger:
             self.term(0, plain)
         self.assertEqual(self.runs, [0])
         lines = [call.args[1][:11] for call in logger.warning.call_args_list]

@@ -31,7 +31,7 @@ class FailedWorkerTests(TestCase):
                 ended.set_result(error)
 
         with (
-            self.assertLogs("raftkv.client", "INFO") as logged,
+            self.assertLogs("raftkv.client", "DEBUG") as logged,
             mock.patch.object(worker.Worker, "_turn", side_effect=cause),
         ):
             Thread(target=call, daemon=True).start()
@@ -46,7 +46,7 @@ class FailedWorkerTests(TestCase):
     def test_closed_descriptors(self) -> None:
         """It is no error if the program has closed the client's descriptors, as before a reload."""
         lines = self.fail_a_call(OSError(errno.EBADF, "Bad file descriptor"))
-        self.assertEqual({(line.levelname, line.exc_info) for line in lines}, {("INFO", None)})
+        self.assertEqual({(line.levelname, line.exc_info) for line in lines}, {("DEBUG", None)})
 
     def test_caller(self) -> None:
         """The caller gets an error with the cause, and a later call works."""
