@@ -108,7 +108,8 @@ A node has caught up when it has applied everything that the leader had committe
 ready under load, unless it lacks an entry that the leader applied more than `limits.requestTimeout` ago. A follower
 must also reach the leader's RPC port, since it forwards writes there. A future voter is ready when it votes, or after
 two minutes with the alarm `join_incomplete`. After joining with discovery, it also waits until no voter is silent,
-and fewer than twice its `discovery.voters` vote.
+and fewer than twice its `discovery.voters` vote. After any start, a follower waits up to two minutes for its
+connections with each voter that the leader hears.
 """,
     "GET /v1/status": """\
 `role` is `leader`, `follower` or `candidate` for a voter; otherwise `learner`, `joining` (waits to bootstrap a cluster
