@@ -96,7 +96,10 @@ def warn_if_uwsgi_will_fork() -> None:
     will_fork = uwsgi.masterpid() == os.getpid() if uwsgi.masterpid() else uwsgi.numproc > 1
     if will_fork and uwsgi.opt.get("py-call-uwsgi-fork-hooks", b"0") in (b"0", b"false", b"no", b"off"):
         # Not with logging, which Django's settings can silence.
-        uwsgi.log("WARNING: raftkv: a client is used before uWSGI forks, so workers can hang; set the option lazy-apps")
+        uwsgi.log(
+            "WARNING: raftkv: a client is used before uWSGI forks, so workers can hang; "
+            "set the option lazy-apps, and use clients only in workers"
+        )
 
 
 def is_importing() -> bool:
