@@ -83,6 +83,8 @@ COMMANDS = {
 _BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in section.items()}
 #: They work on a node's files, or manage processes.
 NOT_ON_WINDOWS = {"bench", "certs", "cluster", "config", "doctor", "keys", "recover", "run", "snapshot", "wal"}
+#: Their standard output is only a log, so they also run if it is closed.
+_ONLY_LOGGING = {"cluster", "mirror", "run"}
 #: Commands that people guess, or know from other stores, with ours.
 _GUESSES = {
     "put": "set",
@@ -221,12 +223,17 @@ def main(discover: str | None) -> None:
         for name in os.environ.keys() - variables.keys():
             del os.environ[name]
         os.environ.update(variables)
+    context = click.get_current_context()
     if os.environ.get("NO_COLOR"):
-        click.get_current_context().color = False
+        context.color = False
     if sys.stdin is None:
         from raftkv.cli.argument_parsing import refuse_standard_input
 
         refuse_standard_input("Standard input is closed, and this command needs it.")
+    if sys.stdout is None and sys.platform != "win32" and context.invoked_subcommand not in _ONLY_LOGGING:
+        # Click would discard the output silently. Each write to a file that is open for reading fails.
+        read_only = open(os.open(os.devnull, os.O_RDONLY), "w", closefd=False)  # noqa: SIM115 (it stays open)
+        sys.stdout = with_complete_writes(read_only, STANDARD_OUTPUT)
     if isinstance(sys.stdout, io.TextIOWrapper):
         # File names may be any bytes, and a terminal may support few characters.
         sys.stdout.reconfigure(errors="backslashreplace")

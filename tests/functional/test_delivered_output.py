@@ -119,6 +119,27 @@ class DeliveredOutputTests(CommandTestCase):
         self.assertEqual(json.loads(errors)["error"]["outcome"], "unknown")
         self.assertEqual(self.client.get("n"), "1")
 
+    def test_closed_output(self) -> None:
+        """With a closed output, a command fails if it has something to print, and only then."""
+        for line in ("ls a/", "get big", "export", "lock a -- true"):
+            process = self.start(line, "", None, preexec_fn=lambda: os.close(1))
+            errors = process.communicate(timeout=PATIENCE_SECONDS)[1]
+            if line in COMMANDS:
+                self.assertEqual(process.returncode, 1, line)
+                self.assertRegex(errors, rb"\AError: .*standard output.*\n\Z")
+            else:
+                self.assertEqual(process.returncode, 0, line)
+
+    def test_node_with_closed_output(self) -> None:
+        """A node runs without its log."""
+        node = self.make_node("n2")
+        process = self.start(f"run {node.path}", "", None, preexec_fn=lambda: os.close(1))
+        with KVClient(node.url, timeout=PATIENCE_SECONDS) as client:
+            client.set("a", "1")
+        process.terminate()
+        self.assertEqual(process.communicate(timeout=PATIENCE_SECONDS)[1], b"")
+        self.assertEqual(process.returncode, 0)
+
     def test_head(self) -> None:
         """If the reader leaves early, the command ends with status 1 and without a message."""
         for line, unbuffered in product(("get big", "get a/ --prefix", "export"), UNBUFFERED):
