@@ -22,9 +22,12 @@ TOO_LARGE: Final = f"has more than {MAX_TEXT_BYTES >> 20} MiB, so this is probab
 NOT_CONTENT: Final = "the path of a file, not its content"  #: follows "expected" in an error
 
 #: PEM, also in base64; several lines; a token; a line of a key file.
-_CONTENT: Final = r"-----BEGIN|LS0tLS1CRUdJT|\n.|rkv_[\w-]{43}|^[\w.-]+ ([\w+/-]{43}=?|[0-9a-fA-F]{64})$"
-#: ``user:password``, but no drive; JSON; a token, also Consul's; a key without its id. A new file may have such a name.
-_LIKELY_CONTENT: Final = r"^([^/\\:]{2,}:|\{|rkv_|([0-9a-fA-F-]{36}|[0-9a-fA-F]{64}|[\w+/-]{43}=)$)"
+_CONTENT: Final = r"-----BEGIN|LS0tLS1CRUdJT|\n.|rkv_[\w-]{43}(?![\w./-])|^[\w.-]+ ([\w+/-]{43}=|[0-9a-fA-F]{64})$"
+#: ``user:password``, but no drive; JSON; a token, also Consul's; a key without its id or its ``=``.
+#: A new file may have such a name.
+_LIKELY_CONTENT: Final = (
+    r"^([^/\\:]{2,}:|\{|(rkv_[\w-]+|[0-9a-fA-F-]{36}|[0-9a-fA-F]{64}|[\w+/-]{43}=|[\w.-]+ [\w+/-]{43})$)"
+)
 _MAX_SECRET_BYTES: Final = 8192
 _MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
 _YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")  # NUL is half of a character in UTF-16

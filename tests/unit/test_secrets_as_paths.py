@@ -34,7 +34,10 @@ CERTAIN = (
     *(f"rkv_{MARK:A<43}", f"k1 {KEY}", f"k1 {MARK * 8}\n", f"# the keys\nk1 {KEY}"),
 )
 #: A new file may have such a name, but a missing one with credentials hardly has.
-LIKELY = (f"ann:{MARK}/x", f"{MARK}-0000-4000-8000-000000000000", KEY, MARK * 8, f'{{"users": "{MARK}"}}')
+LIKELY = (
+    *(f"ann:{MARK}/x", f"{MARK}-0000-4000-8000-000000000000", f'{{"users": "{MARK}"}}'),
+    *(KEY, MARK * 8, f"k1 {KEY[:-1]}"),
+)
 CREATED_KEYS = ("controlSocket", "raft.dataDir", "raft.archiveDir", "audit.file")
 NODE = {"raft.nodeID": "n", "raft.dataDir": "data", "discovery.source": "etcd:http://127.0.0.1:1/p"}
 
@@ -96,9 +99,15 @@ class CommandTests(SecretTestCase):
             self.assertEqual(CliRunner().invoke(main, ["keys", "create", name]).exit_code, 0)
             self.assertEqual(CliRunner().invoke(main, ["keys", "add", name]).exit_code, 0)
 
+    def test_long_names(self):
+        """A new file's name may begin like a token, or have a space and the length of a key."""
+        Path("Team keys/production").mkdir(parents=True)
+        for name in ("rkv_production_cluster_eu-west-1_2027-01-04_120000.keys", f"Team keys/production/{'a' * 27}"):
+            self.assertEqual(CliRunner().invoke(main, ["keys", "create", name]).exit_code, 0, name)
+
     def test_missing_file(self):
         """The error names an ordinary path."""
-        for path in ("tls.key", "/run/secrets/raftkv/rkv_token", "C:\\certs\\tls.key", "my certs/a:b.key", "a" * 43):
+        for path in ("tls.key", "/run/rkv_token", "rkv_tls/a.key", "C:\\certs\\tls.key", "my certs/a:b.key", "a" * 43):
             self.assertIn(repr(path), CliRunner().invoke(main, ["get", "a", "--key", path]).output)
 
 
