@@ -35,6 +35,7 @@ from raftkv.errors import (
     Overloaded,
     ProtocolViolation,
     RaftKVError,
+    RequestTimeout,
     ShuttingDown,
     TooLarge,
 )
@@ -161,6 +162,7 @@ class RpcServerProtocol(HandshakeProtocol):
         self._ready_gets: deque[_Get] = deque()
         self._queued_reads: deque[_QueuedRead] = deque()
         self._ready_result_bytes = self._ready_get_bytes = self._queued_read_bytes = 0
+        self._results_wait_since = 0.0  # when the queue of results stopped being empty
         self._running_reads: dict[Deferred[None], None] = {}
         self._is_starting_reads = False
 
@@ -378,12 +380,26 @@ class RpcServerProtocol(HandshakeProtocol):
         if self.closing:
             ready.clear()
         if ready or self._ready_result_bytes:
+            if not self._ready_result_bytes:
+                self._results_wait_since = self._clock.seconds()
             # Count the remaining results: the store may have discarded the records that these results hold.
             sized = [(each[0], each[1], each[2] or size_of(tuple(each[1]))) for each in ready]
             ready.clear()
             ready.extend(sized)
             self._ready_result_bytes = sum([each[2] for each in sized])
             self._count_unread()
+
+    def _drop_late_results(self) -> None:
+        """Replace a member's results by errors once its clients have timed out, since they delay all its other writes.
+
+        No request is read while results wait, so each request is older than that wait.
+        """
+        seconds = self._settings.limits.request_timeout_seconds
+        if self._is_member and self._ready_results and self._clock.seconds() - self._results_wait_since > seconds:
+            error = RequestTimeout(f"the leader could not send the result within {seconds} s", "unknown")
+            ids = [(request_id, len(results)) for request_id, results, _ in self._ready_results]
+            self._ready_results.clear()
+            self._written(ids, error)
 
     def _result_frames(self) -> Iterator[tuple[bytes, int]]:
         ready, max_bytes = self._ready_results, self._limits.max_message_bytes
@@ -691,6 +707,7 @@ class RpcServerProtocol(HandshakeProtocol):
         self._stop_unread_timer()
         self._unread_bytes, self._is_stalled = 0, False
         self._recount_unread()
+        self._drop_late_results()
         self._send_results()
         self._start_reads()
         self._resume_gets()

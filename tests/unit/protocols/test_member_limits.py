@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raftkv.config import SETTINGS, Limits
-from raftkv.errors import BadRequest
+from raftkv.errors import BadRequest, WriteTimeout
 from raftkv.kvstore.command_checks import ETCD_OPERATIONS_FACTOR
 from raftkv.kvstore.commands import (
     DELETE_RANGE,
@@ -116,6 +116,26 @@ class UnreadResultTests(MemberTestCase):
         self.network.advance(6, step=1)
         self.assertTrue(server.closing)
         self.assertEqual(self.totals.account.held_bytes(), 0)
+
+    def test_follower_reads_slowly(self):
+        """Results that have waited beyond the time limit are dropped, since they would delay all later writes."""
+        self.forward(*[READING] * 4)
+        server = self.server_connection()
+        server.pauseProducing()
+        self.patch(server, "_max_group_bytes", 1)
+        write = server.transport.write
+        slow = self.patch(server.transport, "write", lambda data: (write(data), server.pauseProducing()))
+        for _, answer, _ in self.key_value.writes:
+            answer([RESULT])
+        self.network.advance(3, step=1)
+        server.resumeProducing()
+        self.network.advance(3, step=1)
+        slow.restore()
+        server.resumeProducing()
+        self.network.flush()
+        self.assertEqual(self.done[0], (RESULT,))
+        self.assertEqual([type(each) for each in self.done[1:]], [WriteTimeout] * 3)
+        self.assertEqual((server.closing, server.reading_paused, server._outstanding), (False, False, 0))
 
     def test_short_pauses(self):
         """A follower that has stopped reading once, with few results, has the whole time again after it has read."""
