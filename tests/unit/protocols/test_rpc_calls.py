@@ -262,9 +262,9 @@ class RoomTests(CallTestCase):
         self.network.flush()
         server = self.server_connection()
         server.pauseProducing()
-        ((commands, answer, _),) = self.key_value.writes
         result = (0, 1, True, ((5, (b"v" * 5000, 1, 1, 1, 0)),))
-        answer([result] * len(commands))
+        for commands, answer, _ in self.key_value.writes:
+            answer([result] * len(commands))
         self.network.flush()
         self.assertEqual((self.done, server._outstanding), ([], 6))
         server.resumeProducing()
