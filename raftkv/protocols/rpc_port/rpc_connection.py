@@ -143,7 +143,7 @@ class RpcServerProtocol(HandshakeProtocol):
         self._max_group_bytes = settings.max_group_bytes
         self._from_node = False
         self._is_member = False
-        self._is_stalled = False  # a member that has read nothing for the time limit of requests
+        self._is_stalled = False  # a member whose transport has been full for the time limit of requests
         self._expects_text_keys = False
         self._expects_positions = False
         self._refuses_requests = False

@@ -20,6 +20,12 @@ def _mutant(name: str, rule: str, edit: Edit, hints: tuple[str, ...] = FOLLOWERS
 
 MUTANTS = (
     _mutant(
+        "late-results-delay-a-member",
+        "Results that have timed out do not delay the other writes of a slow follower.",
+        Edit(CONNECTION, "        self._drop_late_results()\n", ""),
+        MEMBERS,
+    ),
+    _mutant(
         "member-with-the-frames-of-a-client",
         "A follower's long request does not close its connection to the leader.",
         Edit(CONNECTION, "self.allow_arrays(NODE_LIMITS.max_array_length)", "pass"),
