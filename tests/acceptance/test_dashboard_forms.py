@@ -15,6 +15,10 @@ class AllFormsTests(FormTestCase):
         """An edit of a key changes only its field."""
         self.check_kinds("key")
 
+    def test_folders(self) -> None:
+        """A copy or a delete changes only its keys, and a refused one changes none."""
+        self.check_kinds("folder")
+
     def test_namespaces(self) -> None:
         """An edit of a namespace changes only its field."""
         self.check_kinds("namespace")
@@ -24,5 +28,5 @@ class AllFormsTests(FormTestCase):
         self.check_kinds("user", "role", "token")
 
     def test_idle_inputs(self) -> None:
-        """Tab, the wheel, the arrows and a hidden tab change nothing in any form."""
-        self.check_idle_inputs(FORMS, range(4))
+        """Tab, the wheel, the arrows and a hidden tab change nothing in any form that edits an object."""
+        self.check_idle_inputs([name for name, form in FORMS.items() if form.kind != "folder"], range(4))

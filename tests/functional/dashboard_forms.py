@@ -5,11 +5,12 @@ A form that writes belongs into :data:`FORMS`, with an edit for each of its fiel
 
 from __future__ import annotations
 
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, Literal
+from urllib.parse import quote
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
@@ -35,16 +36,21 @@ class Edit:
 class Form:
     """A form with an object.
 
-    :ivar stored: the object at the start. A key gets a lease if it has ``ttl``.
+    :ivar stored: the object at the start. A key gets a lease if it has ``ttl``. For ``folder``, it has the
+        value of each key by its name in Latin-1, and a name with ``leased`` gets a lease.
     :ivar way: how the form is opened. For ``new``, ``stored`` is what the form creates if only its name is filled in.
     :ivar is_in_use: whether clients use the namespace while the form is open.
+    :ivar namespace: of a folder.
+    :ivar lacks: a right that the user has only for the names of a folder that begin with ``from``.
     """
 
-    kind: Literal["key", "user", "role", "namespace", "token"]
+    kind: Literal["key", "user", "role", "namespace", "token", "folder"]
     stored: Document
     edits: Sequence[Edit] = ()
-    way: Literal["edit", "new", "earlier", "deleted"] = "edit"
+    way: Literal["edit", "new", "earlier", "deleted", "copy", "copy key", "delete"] = "edit"
     is_in_use: bool = False
+    namespace: str = "default"
+    lacks: Literal["", "read", "write"] = ""
 
 
 def over(text: str) -> list[str]:
@@ -89,6 +95,26 @@ _EXPIRE = Edit(_SECONDS, over("900.5"), {"lease": "new", "ttl": 900.5})
 _DISABLE = Edit("Disabled", (), {"disabled": True})
 _MONITOR = Edit("monitor", (), {"cluster": ["monitor"]})
 _BINARY_GRANTS = [_grant(key=b"k\x80"), _grant(start=b"a\xfd", end=b"b\xfe"), _grant(prefix=b"p\xff/")]
+_COPY = "Name of the copy"
+_FOLDER = {
+    "from\xfd/": "its own key",
+    "from\xfd/a": "\xff\0",
+    "from\xfd/b\xfe/c": "a\r\n",
+    "from\xfd/leased": "v",
+    "from\xfd0": "beside it",
+    "from/a": "text",
+    "taken/z": "",
+}
+_COPIED = {"to/": "its own key", "to/a": "\xff\0", "to/b\xfe/c": "a\r\n"}
+_DELETED = {name: None for name in _FOLDER if name.startswith("from\xfd/")}
+
+
+def _rename(old: str, new: str, changes: Document | None) -> Edit:
+    """Return the edit that replaces the end of the name of a copy."""
+    return Edit(_COPY, ["End", *["Backspace"] * len(old), *new], changes)
+
+
+_COPY_FOLDER = _rename("from\xfd/", "to/", _COPIED)
 
 FORMS = {
     "key": Form(
@@ -116,6 +142,43 @@ FORMS = {
     "new key": Form("key", {"value": ""}, [Edit("Value", "v", {"value": "v"}), _EXPIRE], way="new"),
     "earlier value": Form("key", {"value": "v", "ttl": 7000}, [_APPEND], way="earlier"),
     "deleted key with a lease": Form("key", {"value": "v", "ttl": 7000}, [_APPEND, _EXPIRE], way="deleted"),
+    "copy of a folder": Form(
+        "folder",
+        _FOLDER,
+        [
+            _COPY_FOLDER,
+            _rename("", "in/", {name.replace("to/", "from\xfd/in/"): value for name, value in _COPIED.items()}),
+            *(_rename("from\xfd/", name, None) for name in ("taken/", "to", "")),
+            _rename("", "", None),
+        ],
+        way="copy",
+    ),
+    "copy in a namespace": Form("folder", _FOLDER, [_COPY_FOLDER], way="copy", namespace="shop"),
+    **{
+        f"copy without the right to {right}": Form(
+            "folder",
+            _FOLDER,
+            [
+                _rename("from\xfd/", "to/", None),
+                _rename("/", "2/", {f"from\xfd2{n[2:]}": v for n, v in _COPIED.items()}),
+            ],
+            way="copy",
+            namespace="shop",
+            lacks=right,
+        )
+        for right in ("read", "write")
+    },
+    "copy of a key": Form(
+        "folder",
+        _FOLDER,
+        [_rename("", "2", {"from\xfd/a2": "\xff\0"}), _rename("a", "leased", None), _rename("a", "", None)],
+        way="copy key",
+        namespace="shop",
+    ),
+    "delete of a folder": Form("folder", _FOLDER, [Edit("Cancel", (), {}), Edit("Delete", (), _DELETED)], way="delete"),
+    "delete in a namespace": Form(
+        "folder", _FOLDER, [Edit("Delete", (), _DELETED)], way="delete", namespace="shop", lacks="write"
+    ),
     "namespace": Form(
         "namespace",
         {},
@@ -208,7 +271,7 @@ _PATHS = {"user": "/v1/auth/users", "role": "/v1/auth/roles", "namespace": "/v1/
 _REVISIONS = ("create_revision", "mod_revision", "version")
 _ARROWS = ("ArrowUp", "ArrowDown", "ArrowLeft", "ArrowRight")
 
-_FORM = "document.querySelector('form.fields')"
+_FORM = "document.querySelector('form.fields, dialog form')"
 _CONTROL = f"""(label) => [...{_FORM}.elements].find((one) =>
     (one.ariaLabel ?? (one.labels?.[0] ?? one).textContent).trim().startsWith(label) && one.type !== "fieldset")"""
 _MIDDLE = """(element) => {
@@ -311,6 +374,8 @@ class FormTestCase(DashboardTestCase):
         """Store an object with a new name, and open its form. Return what a save without an edit must store."""
         self._rounds += 1
         self.name = f"object-{self._rounds}"
+        if form.kind == "folder":
+            return self._begin_folder(form)
         expected = self._begin_key(form) if form.kind == "key" else self._begin_account(form)
         self.wait_for("Boolean(document.activeElement.closest('form.fields'))")
         if form.way == "new":
@@ -339,6 +404,42 @@ class FormTestCase(DashboardTestCase):
         self.click("Edit" if form.way == "edit" else "Edit from this value")
         return expected
 
+    def _begin_folder(self, form: Form) -> Document:
+        for namespace in ("default", "shop"):  # the other one must not change
+            for name, value in form.stored.items():
+                key = quote(f"{self.name}/{name}", encoding="latin-1")
+                self.administer(
+                    "PUT", f"/ns/{namespace}/v1/kv/{key}{'?ttl=900' * ('leased' in name)}", value.encode("latin-1")
+                )
+        if form.lacks:
+            other = "read" if form.lacks == "write" else "write"
+            grants = [
+                _grant(f"{other} lock", form.namespace, prefix=""),
+                _grant(form.lacks, form.namespace, prefix=f"{self.name}/from"),
+            ]
+            self.administer("PUT", "/v1/auth/roles/first", {"grants": grants})
+            self.administer("PUT", "/v1/auth/users/bob", {"roles": ["admin"], "password": PASSWORD})
+            self.administer("PUT", "/v1/auth/users/alice", {"roles": ["first"]})
+            self.see_no("Cluster")
+        view, end = ("keys", "a") if form.way == "copy key" else ("folder", "")
+        self.browser.run(f"location.hash = '{view}@{form.namespace}/{self.name}/from%FD/{end}'")
+        self.see(self.name, "2 bytes")
+        self.click("Delete" if form.way == "delete" else "Copy")
+        self.wait_for("Boolean(document.activeElement.closest('dialog form'))")
+        return self.stored(form)
+
+    def _stored_folder(self, form: Form) -> Document:
+        """Return the values by name; those of the other namespace have its name in front."""
+        found = {}
+        for namespace in ("default", "shop"):
+            for record in self.administer("GET", f"/ns/{namespace}/v1/kv?prefix={self.name}/")["kvs"]:
+                key, value = (_latin_1(record, field) for field in ("key", "value"))
+                name = key.removeprefix(f"{self.name}/")
+                self.assertEqual(record["version"], 1)
+                self.assertEqual("lease" in record, "leased" in name)
+                found[name if namespace == form.namespace else f"{namespace}: {name}"] = value
+        return found
+
     def _begin_account(self, form: Form) -> Document:
         expected = form.stored
         if form.kind != "token":
@@ -354,8 +455,9 @@ class FormTestCase(DashboardTestCase):
 
     def finish(self, form: Form, before: Document, changes: Document | None, *, by_mouse: bool) -> str:
         """Save, and return what is wrong with the result; an empty text if nothing is."""
-        self.operate("Save", by_mouse=by_mouse)
-        outcome = f"{_FORM} ? {_REFUSAL} || {_ERROR} : 'saved'"
+        if form.way != "delete":  # its edit is the answer
+            self.operate("Copy" if form.kind == "folder" else "Save", by_mouse=by_mouse)
+        outcome = f"{_FORM} ? {_REFUSAL} || {_ERROR} : !document.querySelector('.detail .danger:disabled') && 'saved'"
         message = self.wait_until(lambda: self.browser.run(outcome), "the result of Save")
         found, expected = self.stored(form), {**before, **(changes or {})}
         faults = [
@@ -365,15 +467,20 @@ class FormTestCase(DashboardTestCase):
         ]
         if (message == "saved") != (changes is not None):
             faults.insert(0, message)
-        self.browser.run("location.hash = 'locks'")
+        self.browser.run(f"location.hash = 'locks@{form.namespace}'")
         self.wait_for(f"document.querySelector('dialog [value=yes]')?.click() ?? !{_FORM}")
         self.wait_for("document.title.startsWith('Locks')")
+        if form.lacks:
+            self.administer("PUT", "/v1/auth/users/alice", {"roles": ["admin"]})
+            self.see("Cluster")
         if form.kind in _PATHS and found:
             self.administer("DELETE", f"{_PATHS[form.kind]}/{self.name}{'?force=true' * form.is_in_use}")
         return "; ".join(faults)
 
     def stored(self, form: Form) -> Document:
         """Return the whole object without its revisions; an empty document if it does not exist."""
+        if form.kind == "folder":
+            return self._stored_folder(form)
         if form.kind == "token":
             tokens = [each for each in self.administer("GET", "/v1/auth/tokens")["tokens"] if each["note"] == self.name]
             return next(({**_only(each, "user", "roles"), "expires": bool(each["expires"])} for each in tokens), {})
@@ -391,6 +498,11 @@ class FormTestCase(DashboardTestCase):
         if "grants" in found:  # a binary bound also has an escaped text
             found["grants"] = [_only(g, *(name for name in g if f"{name}_base64" not in g)) for g in found["grants"]]
         return found
+
+
+def _latin_1(record: Document, field: str) -> str:
+    data = b64decode(record[f"{field}_base64"]) if f"{field}_base64" in record else record[field].encode()
+    return data.decode("latin-1")
 
 
 def _only(document: Document, *names: str) -> dict[str, Any]:

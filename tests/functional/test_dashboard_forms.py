@@ -28,6 +28,10 @@ class SampleTests(FormTestCase):
         """An edit changes only its field, by mouse and by keyboard."""
         self.check_edits(["key with a lease", "namespace in use", "user with a fraction", "role with a binary prefix"])
 
+    def test_folders(self) -> None:
+        """A copy or a delete changes only its keys, and a refused one changes none."""
+        self.check_edits(["copy without the right to write", "delete in a namespace"])
+
     def test_idle_inputs(self) -> None:
         """Tab, the wheel, the arrows and a hidden tab change nothing."""
         self.check_idle_inputs(["key", "namespace"], range(2))

@@ -11,7 +11,7 @@ const LIFETIMES = [[3600, "in an hour"], [86_400, "in a day"], [30 * 86_400, "in
 
 // Each control gets `value` and `set`.
 
-const Field = ({ label, value, set, ...more }) => html`
+export const Field = ({ label, value, set, ...more }) => html`
   <label>${label} <input autocomplete="off" autocapitalize="none" spellcheck=${false} ...${more} value=${value ?? ""} onInput=${({ target }) => set(target.value)} /></label>
 `;
 
@@ -143,7 +143,7 @@ export function TokenFields({ field, users, change }) {
  *
  * @param Fields the controls; they also get all other properties.
  */
-export function AccountForm({ title, initial, needsName, Fields, onSave, onClose, ...more }) {
+export function AccountForm({ title, action = "Save", initial, needsName, Fields, onSave, onClose, ...more }) {
   const [document, setDocument] = useState(initial);
   const { run, error, isBusy } = useAction();
   const field = fieldsOf(document, setDocument);
@@ -160,7 +160,7 @@ export function AccountForm({ title, initial, needsName, Fields, onSave, onClose
         <${Failure} error=${error} />
         <div class="actions">
           <button type="button" onClick=${async (event) => (await mayDiscard()) && close(event)}>Cancel</button>
-          <button class="primary" disabled=${isBusy}>Save</button>
+          <button class="primary" disabled=${isBusy}>${action}</button>
         </div>
       </form>
     </${Dialog}>

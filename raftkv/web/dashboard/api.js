@@ -1,23 +1,25 @@
 // All requests to the node. The browser adds the cookie of a login.
 
 import { DEFAULT_NAMESPACE, place } from "./address.js";
-import { keyField, toUrl, withExactKeys } from "./binary_keys.js";
+import { keyField, rawOf, toUrl, withExactKeys } from "./binary_keys.js";
 
 const TIMEOUT_MS = 15_000;
 const MAX_POLLS = 20; // for the last delete of a key
 const LIMITED_PAUSE_MS = 2000; // within that search
+const NAMES_AT_ONCE = 2000; // of a folder that is copied
 const RECONNECT_MS = 2000;
 const PROGRESS_SECONDS = 5; // of a watch, which is lost after a silence of TIMEOUT_MS
 const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
 
 /**
  * An error of the API, or a node that did not answer. `isUnknown` says that a write may have been applied, `isTemporary`
- * that a read may succeed later.
+ * that a read may succeed later, and `isTooLarge` that a request for fewer keys may succeed.
  */
 export class ApiError extends Error {
   constructor(message, { status = 0, code = "unreachable", outcome = "unknown", document = {} } = {}) {
     super(message);
     Object.assign(this, { status, code, document, isUnknown: outcome === "unknown", isTemporary: !status || status >= 500 });
+    this.isTooLarge = (status === 413 && !message.includes("limits.maxKeyBytes")) || message.includes("limits.maxTransactionOperations");
   }
 }
 
@@ -35,8 +37,8 @@ function urlOf(path, query) {
   return given.length ? `${path}?${given.map(([name, value]) => `${name}=${toUrl(String(value))}`).join("&")}` : path;
 }
 
-async function request(method, path, query = {}, body) {
-  const outcome = method === "GET" ? "not_applied" : "unknown"; // without a response of the node
+async function request(method, path, query = {}, body, isRead = method === "GET") {
+  const outcome = isRead ? "not_applied" : "unknown"; // without a response of the node
   let response, text;
   try {
     // Relative, so that the page also works below a path of a proxy.
@@ -180,6 +182,12 @@ export async function readKey(key, revision) {
   }
 }
 
+/** Return the record or null for each of some keys. The node refuses to send several if they are large. */
+export async function readRecords(keys) {
+  if (keys.length < 2) return Promise.all(keys.map((key) => readKey(key)));
+  return (await request("POST", scoped("v1/get"), {}, { keys_base64: keys.map(rawOf).map(btoa) }, true)).kvs;
+}
+
 /**
  * Search the history for the last delete of a key.
  *
@@ -241,6 +249,51 @@ export async function putKey(key, revision, value, { lease = 0, ttl = 0 } = {}) 
 }
 
 export const deleteKey = (key, revision) => changeKey(key, revision, { op: "delete" });
+
+/**
+ * Copy the keys without a lease in one transaction, unless the target has a key. Return their `count`, and that of the others.
+ *
+ * @param query lists the keys; `source` is the start of their names that is replaced.
+ * @param target `{ key }` or `{ prefix }`.
+ */
+export async function copyKeys(query, source, target) {
+  const [list, txn] = [scoped("v1/kv"), scoped("v1/txn")]; // the address may change between the requests
+  const reads = [];
+  let page, records;
+  do {
+    page = await get(list, { ...query, keys_only: true, limit: NAMES_AT_ONCE, continue: page?.continue });
+    reads.push(...page.kvs.filter(({ lease }) => !lease).map(({ key }) => ({ op: "get", ...keyField(key), revision: page.revision })));
+    // These reads have the node's limit for the writes, so a folder that is too large is refused after few of its names.
+    records = reads.length ? (await request("POST", txn, {}, { success: reads }, true)).results : [];
+  } while (page.continue);
+  if (!records.length) throw new Error(`Nothing was copied: there is no key${page.count ? " without a lease" : ""}.`);
+  const [[kind, name]] = Object.entries(target);
+  const { succeeded } = await request("POST", txn, {}, {
+    compare: [{ ...keyField(name, kind), target: "version", op: "=", value: 0 }],
+    success: records.map(({ key, value, value_base64 }) => ({ op: "put", ...keyField(name + key.slice(source.length)), value, value_base64 })),
+  });
+  if (!succeeded) throw new Error(`Nothing was copied: a ${kind === "key" ? "key" : "folder"} with this name exists already.`);
+  return { count: records.length, leased: page.count - records.length };
+}
+
+/**
+ * Delete a folder, unless a key was added or changed since they were counted. Return their `count`, and the last
+ * `revision` that has them. An error with an unknown outcome also has such a `revision`.
+ *
+ * @param confirm called with the number of keys; if it resolves to false, the result is null.
+ */
+export async function deleteFolder(prefix, confirm) {
+  const txn = scoped("v1/txn"); // the address may change during the question
+  const { count, revision } = await readKeys({ prefix, count_only: true });
+  if (count && !(await confirm(count))) return null;
+  const answer = await request("POST", txn, {}, {
+    compare: [{ ...keyField(prefix, "prefix"), target: "mod_revision", op: "<", value: revision + 1 }],
+    success: [{ op: "delete", ...keyField(prefix, "prefix") }],
+  }).catch((error) => Promise.reject(Object.assign(error, { revision })));
+  if (!answer.succeeded) throw new Error("Nothing was deleted: another client has added or changed a key since the question.");
+  if (!answer.results[0].deleted) throw new Error("Nothing was deleted: the folder has no keys.");
+  return { count: answer.results[0].deleted, revision: answer.revision - 1 };
+}
 
 export const readLease = (lease, limit) => get(scoped(`v1/leases/${lease}`), { limit });
 export const revokeLease = (lease) => request("DELETE", scoped(`v1/leases/${lease}`));

@@ -1,12 +1,13 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
 import { DEFAULT_NAMESPACE, linkTo, place as currentPlace } from "./address.js";
-import { deleteKey, putKey, readAuthor, readKey, readLastDelete, readLease, watch } from "./api.js";
+import { deleteKey, putKey, readAuthor, readKey, readLastDelete, readLease, readRecords, watch } from "./api.js";
+import { Copy } from "./copy_form.js";
 import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
 import { useRepeated, whileVisible } from "./live.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
-import { ask, DECIMAL, Failure, mayDiscard, Message, NotLive, say, signOf, Text } from "./widgets.js";
+import { ask, DECIMAL, Failure, mayDiscard, Message, NotLive, Path, say, signOf, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 const SHOWN_CHARACTERS = 20_000;
@@ -281,7 +282,20 @@ function History({ record, mayAudit, onRestore }) {
   `;
 }
 
-export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
+/** Say if `raftkv apply` manages a key. It lists the keys of `shop/` in `shop.applied`, which the user may be unable to read. */
+function Managed({ name, revision, rights }) {
+  const keys = [...name.matchAll(/\//g)].map(({ index }) => `${name.slice(0, index)}.applied`).filter((key) => rights.allows("read", { key }));
+  const lists = (record) => {
+    const digests = record?.value && !jsonMistake(record.value) && JSON.parse(record.value)?.sha256;
+    return Boolean(digests) && Object.hasOwn(digests, name.slice(record.key.lastIndexOf(".") + 1));
+  };
+  const { data: isManaged } = useRepeated(async () => (await readRecords(keys)).some(lists), 0, [revision]);
+  return isManaged && html`<${Message} kind="warning"><code>raftkv apply</code> manages this key. An edit will stop the next deploy, unless that has <code>--keep</code>.</${Message}>`;
+}
+
+export function KeyView({ name, rights, onChanged }) {
+  const mayWrite = rights.allows("write", { key: name });
+  const mayAudit = rights.has("admin");
   const { data: record, error, reload } = useRepeated(() => readKey(name), 0, [name]);
   const [draft, setDraft] = useState(null); // the value that is edited, and the revision that it replaces
   const [deletes, setDeletes] = useState(0);
@@ -298,8 +312,8 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
   useEffect(() => whileVisible(follow), [name]);
   if (error && !draft) return html`<${Failure} error=${error} />`;
   if (record === undefined) return html`<p class="note">Reading…</p>`;
-  const title = html`<h2 class="key-name"><${Text} value=${name} /></h2>`;
-  const notices = isLost && html`<${NotLive} />`;
+  const title = html`<${Path} name=${name} rights=${rights} />`;
+  const notices = html`${isLost && html`<${NotLive} />`}<${Managed} name=${name} revision=${record?.mod_revision} rights=${rights} />`;
   if (draft) {
     const done = (saved) => {
       setDraft(null);
@@ -335,11 +349,11 @@ export function KeyView({ name, mayWrite, mayAudit, onChanged }) {
   return html`
     <div class="detail-head">
       ${title}
-      ${mayWrite &&
-      html`<div class="actions">
-        <button type="button" id="edit" class="primary" onClick=${() => edit(record)}>Edit</button>
-        <button type="button" class="danger" onClick=${remove}>Delete</button>
-      </div>`}
+      <div class="actions">
+        ${mayWrite && html`<button type="button" id="edit" class="primary" onClick=${() => edit(record)}>Edit</button>`}
+        ${rights.has("write") && html`<${Copy} range=${{ key: name }} onChanged=${onChanged} />`}
+        ${mayWrite && html`<button type="button" class="danger" onClick=${remove}>Delete</button>`}
+      </div>
     </div>
     ${notices}
     <dl class="facts">

@@ -2,6 +2,7 @@
 
 import { linkTo } from "./address.js";
 import { readKeys } from "./api.js";
+import { FolderView } from "./folder.js";
 import { plural } from "./format.js";
 import { KeyView, NewKey } from "./key.js";
 import { Matches } from "./key_search.js";
@@ -14,13 +15,11 @@ import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
  * One level of the tree.
  *
  * @param range of its keys; `parent` is the prefix that is not repeated in their names.
- * @param tree what all levels share: the selected key, the open folders, and the page of each list.
+ * @param tree what all levels share: the selected key or folder, the open folders, and the page of each list.
  */
 function Level({ range, parent, tree }) {
   const { prefix } = range; // without one, a folder could extend beyond the range
   const pages = usePages(readKeys, { ...queryOf(range), delimiter: prefix === undefined ? null : "/", keys_only: true }, 0);
-  const isOld = pages.error?.code === "compacted"; // the revision of the first page
-  useEffect(() => isOld && pages.restart(), [isOld]);
   // A token continues at its old revision, so a new list pages forward to where the previous one was.
   const [isReturning, setReturning] = useState(tree.pages.get(JSON.stringify(range)) > 1);
   useEffect(() => {
@@ -29,7 +28,7 @@ function Level({ range, parent, tree }) {
     tree.pages.set(JSON.stringify(range), pages.page);
     setReturning(false);
   }, [pages.data]);
-  if (pages.error && !isOld) return html`<${Failure} error=${pages.error} />`;
+  if (pages.error) return html`<${Failure} error=${pages.error} />`;
   if (!pages.data || isReturning) return html`<p class="note">Reading…</p>`;
   const { folders = [], kvs, count } = pages.data;
   if (!count && prefix === undefined) return null;
@@ -63,10 +62,11 @@ function Folder({ name, label, tree }) {
       <summary>${label}</summary>
       ${isOpen && html`<${Level} range=${{ prefix: name }} parent=${name} tree=${tree} />`}
     </details>
+    <a class="open" href=${linkTo("folder", name)} aria-label="Open ${name}" aria-current=${name === tree.folder ? "true" : undefined}>Open</a>
   `;
 }
 
-const STOPS = "summary, a, .pager button:enabled";
+const STOPS = "summary, a:not(.open), .pager button:enabled";
 
 /** Focus the first folder or key below an element, as soon as there is one; return a function that stops waiting. */
 function focusFirst(levels) {
@@ -95,13 +95,14 @@ function moveInTree(event) {
   event.preventDefault();
 }
 
-/** @param item the key in the address, "" for a new one, undefined for none. */
-export function Keys({ item: selected, rights }) {
+/** @param item the folder or the key in the address; "" for the root or a new key, undefined for none. */
+export function Keys({ item, isFolder, rights }) {
+  const [folder, selected] = isFolder ? [item] : [undefined, item];
   const [isByPrefix, setByPrefix] = useState(false);
   const [wanted, setWanted] = useState("");
   const [typed, setTyped] = useState("");
   const [refreshes, setRefreshes] = useState(0);
-  const tree = { open: useRef(new Set()).current, pages: useMemo(() => new Map(), [wanted]), selected };
+  const tree = { open: useRef(new Set()).current, pages: useMemo(() => new Map(), [wanted]), selected, folder };
   const [prefix, part] = isByPrefix ? [wanted, ""] : ["", wanted];
   const roots = rights.ranges("read").flatMap((range) => narrowed(range, prefix) ?? []);
   useEffect(() => {
@@ -120,7 +121,7 @@ export function Keys({ item: selected, rights }) {
   const changed = () => setRefreshes((count) => count + 1);
   return html`
     <h1 class="visually-hidden">Keys</h1>
-    <div class="split ${selected === undefined ? "" : "has-selection"}">
+    <div class="split ${item === undefined ? "" : "has-selection"}">
       <section class="tree" aria-label="All keys">
         <div class="toolbar search">
           <select aria-label="Kind of search" onChange=${({ target }) => setByPrefix(target.value === "prefix")}>
@@ -148,13 +149,15 @@ export function Keys({ item: selected, rights }) {
             : roots.map((range) => html`<${Level} key=${JSON.stringify([refreshes, range])} range=${range} parent="" tree=${tree} />`)}
           ${!roots.length && html`<p class="note">You may not read keys that start with <${Text} value=${prefix} /></p>`}
         </div>
+        ${rights.allows("read", { prefix: "" }) && html`<a href=${linkTo("folder", "")}>List all keys with their values</a>`}
       </section>
-      <section class="detail" aria-label="Selected key">
-        ${selected !== undefined && html`<a class="back" href=${linkTo("keys")}>All keys</a>`}
-        ${selected && html`<${KeyView} key=${selected} name=${selected} mayWrite=${rights.allows("write", { key: selected })} mayAudit=${rights.has("admin")} onChanged=${changed} />`}
+      <section class="detail" aria-label="Selected ${isFolder ? "folder" : "key"}">
+        ${item !== undefined && html`<a class="back" href=${linkTo("keys")}>All keys</a>`}
+        ${isFolder && html`<${FolderView} key=${folder} prefix=${folder} rights=${rights} refreshes=${refreshes} onChanged=${changed} />`}
+        ${selected && html`<${KeyView} key=${selected} name=${selected} rights=${rights} onChanged=${changed} />`}
         ${selected === "" && html`<${NewKey} onChanged=${changed} />`}
-        ${selected === undefined &&
-        html`<${Empty} title="No key selected">Choose a key to see its value, its history and when it expires.</${Empty}>`}
+        ${item === undefined &&
+        html`<${Empty} title="No key selected">Choose a key to see its value, its history and when it expires. Open a folder to compare its values.</${Empty}>`}
       </section>
     </div>
   `;

@@ -68,12 +68,14 @@ export function usePages(readPage, query, seconds) {
   const read = () => readPage({ ...query, limit: PAGE_LENGTH, continue: tokens.at(-1) });
   const found = useRepeated(read, seconds, [JSON.stringify(query), tokens]);
   const next = found.data?.continue;
+  const isOld = found.error?.code === "compacted"; // the revision of the first page
+  useEffect(() => isOld && setTokens([null]), [isOld]);
   return {
     ...found,
+    error: isOld ? null : found.error,
     page: tokens.length,
     next: next && (() => setTokens([...tokens, next])),
     previous: tokens.length > 1 && (() => setTokens(tokens.slice(0, -1))),
-    restart: () => setTokens([null]),
   };
 }
 

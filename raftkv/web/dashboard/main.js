@@ -112,7 +112,7 @@ async function leave() {
 }
 
 function App() {
-  const [{ view, namespace, item }, setPlace] = useState(place);
+  const [{ view, namespace, item, isFolder }, setPlace] = useState(place);
   const [isHelpOpen, setHelpOpen] = useState(false);
   const samples = useRef([]);
   const grants = useRef();
@@ -166,7 +166,7 @@ function App() {
       ${error && !needsLogin && (error.status ? html`<${Failure} error=${error} />` : html`<${Lost} state=${state} at=${at} />`)}
       ${showsLogin && html`<${Login} isOpen=${self?.open} hasEnded=${data?.self.how === "cookie"} onDone=${() => location.reload()} />`}
       ${shown &&
-      html`<${shown.View} key=${key} self=${self} rights=${rights} state=${state} samples=${samples.current} item=${shown.name === view ? item : undefined} />`}
+      html`<${shown.View} key=${key} self=${self} rights=${rights} state=${state} samples=${samples.current} item=${shown.name === view ? item : undefined} isFolder=${isFolder} />`}
       ${!self && !error && html`<p class="note">Reading…</p>`}
     </main>
     <div id="news" role="status"></div>

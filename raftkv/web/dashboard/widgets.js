@@ -1,5 +1,6 @@
 // Small parts that several views share.
 
+import { linkTo } from "./address.js";
 import { byteOf } from "./binary_keys.js";
 import { html, render, useEffect, useRef } from "./vendor/preact.js";
 
@@ -25,6 +26,17 @@ export const Text = ({ value, marked: [start, end] = [] }) => html`
     ${end ? [visible(value.slice(0, start)), html`<mark>${visible(value.slice(start, end))}</mark>`, visible(value.slice(end))] : visible(value)}
   </bdi>
 `;
+
+/** The title of a key or folder, with a link to each folder above it that the user may read. */
+export function Path({ name, rights }) {
+  let prefix = "";
+  const linked = (part) => {
+    prefix += part;
+    const text = html`<${Text} value=${part} />`;
+    return prefix !== name && rights.allows("read", { prefix }) ? html`<a href=${linkTo("folder", prefix)}>${text}</a>` : text;
+  };
+  return html`<h2 class="key-name">${name ? name.split(/(?<=\/)/).map(linked) : "All keys"}</h2>`;
+}
 
 // The attributes of a text field for a positive number. With `type="number"`, the wheel and the arrows would change the
 // number, and letters would be dropped: "30d" would be 30. A stored rate, such as 1/300, has up to 19 decimal places.

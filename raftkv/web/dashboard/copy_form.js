@@ -1,0 +1,46 @@
+// The button and the dialog that copy a key or a folder.
+
+import { AccountForm, Field } from "./account_forms.js";
+import { linkTo } from "./address.js";
+import { copyKeys } from "./api.js";
+import { number, plural } from "./format.js";
+import { queryOf } from "./rights.js";
+import { CopyCommand } from "./shell_commands.js";
+import { say } from "./widgets.js";
+import { html, useRef, useState } from "./vendor/preact.js";
+
+const FOLDER_NAME = { pattern: ".*/", title: "A name that ends with a slash" };
+
+const CopyFields = ({ field, isFolder }) => html`
+  <${Field} label="Name of the copy" required ...${isFolder ? FOLDER_NAME : {}} ...${field("target")} />
+  <p class="note">A copy overwrites nothing${isFolder && ", and includes subfolders"}. Keys with a lease are left out.</p>
+`;
+
+/** @param range `{ key }` or `{ prefix }`. */
+export function Copy({ range, onChanged }) {
+  const [isOpen, setOpen] = useState(false);
+  const link = useRef(); // of the copy
+  const isFolder = range.key === undefined;
+  const source = range.key ?? range.prefix;
+  const save = async ({ target }) => {
+    const { count, leased } = await copyKeys(queryOf(range), source, isFolder ? { prefix: target } : { key: target }).catch((error) => {
+      if (!isFolder || !error.isTooLarge) throw error;
+      const limit = error.message.match(/limits\.\w+/)?.[0]; // the rest may describe only the first keys
+      const message = html`
+        <p><strong>Nothing was copied:</strong> the folder is too large for one transaction${limit && ` (${limit})`}.</p>
+        <p>A command can copy it in parts. <strong>It overwrites existing keys</strong>, and is not atomic.</p>
+        <${CopyCommand} source=${source} target=${target} />
+      `;
+      throw { message };
+    });
+    say(`${plural(count, "key was", "keys were")} copied${leased ? `, and ${number(leased)} with a lease left out` : ""}.`);
+    link.current = linkTo(isFolder ? "folder" : "keys", target);
+    onChanged();
+  };
+  const close = () => (setOpen(false), link.current && (location.hash = link.current));
+  return html`
+    <button type="button" onClick=${() => setOpen(true)}>Copy</button>
+    ${isOpen &&
+    html`<${AccountForm} title="Copy this ${isFolder ? "folder" : "key"}" action="Copy" initial=${{ target: source }} Fields=${CopyFields} isFolder=${isFolder} onSave=${save} onClose=${close} />`}
+  `;
+}

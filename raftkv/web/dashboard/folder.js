@@ -1,0 +1,98 @@
+// A folder: all keys below it with the start of their values, one page at a time.
+
+import { linkTo } from "./address.js";
+import { deleteFolder, readKeys, readRecords } from "./api.js";
+import { Copy } from "./copy_form.js";
+import { bytes, plural } from "./format.js";
+import { useAction, usePages } from "./live.js";
+import { RestoreCommand } from "./shell_commands.js";
+import { bytesOf } from "./values.js";
+import { ask, Failure, Message, Pager, Path, Table, Text } from "./widgets.js";
+import { html, useEffect, useState } from "./vendor/preact.js";
+
+const UNASKED_BYTES = 2_000_000; // of values on a page
+const VALUES_AT_ONCE = 10;
+const SHOWN_CHARACTERS = 120;
+
+function startOf(record) {
+  if (!record) return { note: "deleted", size: 0 };
+  const { value } = record;
+  const text = value?.length > SHOWN_CHARACTERS ? `${value.slice(0, SHOWN_CHARACTERS).toWellFormed()}…` : value;
+  return { text, note: value === undefined ? "binary" : "empty", size: bytesOf(record).length };
+}
+
+/** Return the starts of values with some more. A node cannot list sizes, so the largest value so far decides how many. */
+async function advance(starts, kvs, leftBytes) {
+  const count = starts.length ? Math.floor(leftBytes / Math.max(1, ...starts.map(({ size }) => size))) : 1;
+  const keys = kvs.slice(starts.length, starts.length + Math.max(1, Math.min(count, VALUES_AT_ONCE))).map(({ key }) => key);
+  const records = await readRecords(keys).catch((error) => (error.isTooLarge ? readRecords(keys.slice(0, 1)) : Promise.reject(error)));
+  return [...starts, ...records.map(startOf)];
+}
+
+function Rows({ prefix, kvs }) {
+  const [starts, setStarts] = useState([]);
+  const [isAsked, setAsked] = useState(false);
+  const [error, setError] = useState(null);
+  const leftBytes = UNASKED_BYTES - (isAsked ? 0 : starts.reduce((sum, { size }) => sum + size, 0));
+  const unread = kvs.length - starts.length;
+  const isRunning = unread > 0 && leftBytes > 0 && !error;
+  useEffect(() => {
+    if (isRunning) advance(starts, kvs, leftBytes).then(setStarts, setError);
+  }, [starts, isRunning]);
+  const columns = [
+    ["Key", ({ key }) => html`<a href=${linkTo("keys", key)}><${Text} value=${key.slice(prefix.length) || "(the folder's own key)"} /></a>`],
+    ["Value", ({ text, note = "not read" }) => (text ? html`<code><${Text} value=${text} /></code>` : html`<span class="note">${note}</span>`)],
+    ["Size", ({ size, lease }) => html`${lease && html`<span class="badge">lease</span>`} ${size >= 0 && bytes(size)}`, "numeric"],
+  ];
+  return html`
+    <${Failure} error=${error} />
+    ${unread > 0 && !isRunning && html`<p><button type="button" onClick=${() => (setAsked(true), setError(null))}>Read ${plural(unread, "more value")}</button></p>`}
+    <div class="folder-keys"><${Table} columns=${columns} rows=${kvs.map((kv, place) => ({ ...kv, ...starts[place] }))} keyOf=${({ key }) => key} /></div>
+  `;
+}
+
+function Contents({ prefix, onRefresh }) {
+  const pages = usePages(readKeys, { prefix, keys_only: true }, 0);
+  if (pages.error) return html`<${Failure} error=${pages.error} />`;
+  if (!pages.data) return html`<p class="note">Reading…</p>`;
+  const { kvs, count } = pages.data;
+  return html`
+    <p class="note">
+      ${plural(count, "key")}, read at ${new Date(pages.at).toLocaleTimeString("en-GB")}${" "}
+      <button type="button" class="quiet" onClick=${onRefresh}>Refresh</button>
+    </p>
+    ${count > 0 && html`<${Rows} key=${pages.at} prefix=${prefix} kvs=${kvs} />`}
+    <${Pager} pages=${pages} />
+  `;
+}
+
+/** @param refreshes counts the calls of `onChanged`. */
+export function FolderView({ prefix, rights, refreshes, onChanged }) {
+  const { run, error, isBusy } = useAction();
+  const [deleted, setDeleted] = useState(null);
+  const confirm = (count) => ask("Delete this folder?", html`<${Text} value=${prefix} /> is deleted for all clients, with ${plural(count, "key")}.`, "Delete");
+  const remove = async () => {
+    const result = await deleteFolder(prefix, confirm);
+    if (!result) return;
+    setDeleted(result);
+    onChanged();
+  };
+  const removal = error?.isUnknown ? error : deleted;
+  return html`
+    <div class="detail-head">
+      <${Path} name=${prefix} rights=${rights} />
+      ${prefix &&
+      html`<div class="actions">
+        ${rights.has("write") && html`<${Copy} range=${{ prefix }} onChanged=${onChanged} />`}
+        ${rights.allows("write", { prefix }) && html`<button type="button" class="danger" disabled=${isBusy} onClick=${() => run(remove)}>Delete</button>`}
+      </div>`}
+    </div>
+    <${Failure} error=${error} />
+    ${removal &&
+    html`<${Message} kind="warning">
+      <p>${removal.count && `${plural(removal.count, "key was", "keys were")} deleted. `}Until the next compaction, this command brings back the keys that had no lease:</p>
+      <${RestoreCommand} prefix=${prefix} revision=${removal.revision} />
+    </${Message}>`}
+    <${Contents} key=${refreshes} prefix=${prefix} onRefresh=${onChanged} />
+  `;
+}

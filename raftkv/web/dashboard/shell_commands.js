@@ -1,0 +1,32 @@
+// Commands that the user can paste into sh, bash, zsh or fish. A name stays one argument, whatever it contains.
+
+import { DEFAULT_NAMESPACE, place } from "./address.js";
+import { keyField, rawOf } from "./binary_keys.js";
+import { html } from "./vendor/preact.js";
+
+const octal = (byte) => `\\${byte.charCodeAt(0).toString(8).padStart(3, "0")}`;
+
+/** Return a word for the shell. It must not end with a line feed, which `$(…)` drops. */
+function quoted(word) {
+  if (/^[\w./:-]+$/.test(word)) return word;
+  if (/(?! )[\p{C}\p{Z}]/u.test(word)) return `"$(printf '${rawOf(word).replace(/[^\w./]/g, octal)}')"`;
+  return `'${word.replace(/['\\]/g, "'\\$&'")}'`; // fish also reads a backslash within single quotes
+}
+
+/** Return the command that exports a folder and imports it again, at the node and in the namespace of this page. */
+function pipeline(prefix, options, ...filters) {
+  if (prefix.includes("\0")) return html`<p>There is no command for this folder, since a shell cannot pass the byte 0.</p>`;
+  const { namespace } = place();
+  const where = ["-a", location.origin, ...(namespace === DEFAULT_NAMESPACE ? [] : ["--namespace", namespace])];
+  const exporting = ["raftkv", "export", ...where, "--skip-leased", ...options, ...(prefix.startsWith("-") ? ["--"] : []), prefix];
+  const commands = [exporting, ...filters, ["raftkv", "import", ...where]];
+  return html`<code class="command">${commands.map((words) => words.map(quoted).join(" ")).join(" | ")}</code>`;
+}
+
+export const RestoreCommand = ({ prefix, revision }) => pipeline(prefix, ["--revision", String(revision)]);
+
+export function CopyCommand({ source, target }) {
+  if (keyField(source + target).key_base64) return html`<p>There is no command for this copy, since a name is not UTF-8.</p>`;
+  const [from, to] = [source, target].map((prefix) => `{"key":${JSON.stringify(prefix).slice(0, -1)}`);
+  return pipeline(source, [], ["sed", `s#^${from.replace(/[\\#.*[^$]/g, "\\$&")}#${to.replace(/[\\#&]/g, "\\$&")}#`]);
+}

@@ -1,0 +1,186 @@
+"""The page of a folder, its copy and its delete. The table in ``dashboard_forms`` has their ordinary cases."""
+
+from __future__ import annotations
+
+from tests.functional.canaries import PASSWORD
+from tests.functional.dashboard_folders import AWKWARD_NAMES, LIMIT, FolderTestCase
+
+_ROWS = "[...document.querySelectorAll('tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText.trim()))"
+_VALUE_BYTES = """performance.getEntriesByType("resource")
+    .filter(({name}) => /\\/get/.test(name)).reduce((sum, {decodedBodySize}) => sum + decodedBodySize, 0)"""
+_MANAGED = "raftkv apply manages this key. An edit will stop the next deploy, unless that has --keep."
+
+
+class PageTests(FolderTestCase):
+    """The list of a folder."""
+
+    def test_page(self) -> None:
+        """A folder lists its keys with the start of each value, in pages, and leads to a key with its own name."""
+        self.put({"a/": "own", "a/<b>": "<i>\n", "a/b/c": "x" * 200, "a/d": "", "a0": "beside it"})
+        self.put({f"a/n{number:02}": f"value {number}" for number in range(50)})
+        self.administer("PUT", "/ns/shop/v1/kv/a/e?ttl=900", b"\xff")
+        self.go("keys", "a0", "beside it")
+        self.click("Open a/")
+        self.see("55 keys", "value 44")
+        self.assertEqual(
+            self.browser.run(_ROWS)[:5],
+            [
+                ["(the folder's own key)", "own", "3 bytes"],
+                ["<b>", "<i>↵", "4 bytes"],
+                ["b/c", "x" * 120 + "…", "200 bytes"],
+                ["d", "empty", "0 bytes"],
+                ["e", "binary", "lease 1 byte"],
+            ],
+        )
+        self.click("Next")
+        self.see("Page 2", "value 49")
+        self.click("Previous", "(the folder's own key)")
+        self.see("3 bytes, text")
+        self.go("keys", "a/b/c", "200 bytes")
+        self.click("b/")
+        self.see("1 key,")
+        self.go("folder", "a", "55 keys")
+        self.click("List all keys with their values")
+        self.see("56 keys")
+        self.assertNotRegex(self.text(), "Delete|Copy")
+
+    def test_compaction(self) -> None:
+        """If the revision of the first page is gone, the list begins again."""
+        self.put({f"a/{number:02}": "" for number in range(51)})
+        self.go("folder", "a/", "51 keys")
+        self.put({"a/new": ""})
+        self.administer("POST", "/v1/compact", {"revision": self.node.status()["revision"]})
+        self.click("Next")
+        self.see("52 keys", "Page 1")
+
+    def test_large_values(self) -> None:
+        """Values are read until about 2 MB, also after a small one, and the rest on a click."""
+        self.put({"a/0": "small", **{f"a/{number}": "x" * 700_000 for number in range(1, 10)}})
+        self.go("folder", "a/", "small", "Read 6 more values")
+        self.assertLess(self.browser.run(_VALUE_BYTES), 2_200_000)
+        self.click("Read 6 more values")
+        self.see_no("not read")
+        self.assertEqual([size for _, _, size in self.browser.run(_ROWS)], ["5 bytes", *["684 KiB"] * 9])
+
+    def test_managed_key(self) -> None:
+        """Only a key of the applied file has the notice, and it can be edited."""
+        (self.folder / "file.yaml").write_text("payments: on\ndeep/er: 1\n")
+        self.run_command(f"raftkv apply file.yaml a/b/ -a {self.node.url} --namespace shop")
+        self.put({"a/b/constructor": "not from the file", "a.applied": "null", "a/b/deep.applied": "{"})
+        self.go("keys", "a/b/deep/er", _MANAGED)
+        self.go("keys", "a/b/payments", _MANAGED)
+        self.click("Edit")
+        self.fill("Value", "off")
+        self.see(_MANAGED)
+        self.click("Save")
+        self.see("3 bytes, text", _MANAGED)
+        self.browser.run("performance.clearResourceTimings()")
+        self.go("keys", "a/b/constructor", "not from the file")
+        self.wait_for("performance.getEntriesByType('resource').some(({name}) => name.endsWith('v1/get'))")
+        self.browser.run("new Promise(requestAnimationFrame)")
+        self.assertNotIn(_MANAGED, self.text())
+
+    def test_reader(self) -> None:
+        """A user who may only read a folder gets no button that writes, no link above it, and no refusal."""
+        self.put({"a/b/c": "value", "a/b.applied": '{"sha256": {"c": ""}}'})
+        grant = {"namespace": "shop", "prefix": "a/b/", "rights": ["read", "lock"]}
+        self.administer("PUT", "/v1/auth/roles/reader", {"grants": [grant]})
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": ["reader"], "password": PASSWORD})
+        self.close_cluster()
+        self.log_in("bob")
+        self.see("Log out")
+        self.browser.problems.clear()
+        self.go("keys", "a/b/c", "5 bytes, text")
+        self.assertEqual(self.browser.run("[...document.querySelectorAll('h2 a')].map((a) => a.innerText)"), ["b/"])
+        self.assertNotRegex(self.text(), "Delete|Copy|List all")
+        self.click("b/")
+        self.see("1 key,", "5 bytes")
+        self.assertNotRegex(self.text(), "Delete|Copy")
+        self.assertEqual(self.browser.problems, [])
+
+
+class ChangeTests(FolderTestCase):
+    """Copies and deletes at their limits, and beside other clients."""
+
+    def test_largest_copy(self) -> None:
+        """A copy of as many keys as the node allows has one revision; keys with a lease do not count."""
+        self.put({f"a/{number}": "" for number in range(LIMIT)})
+        self.administer("PUT", "/ns/shop/v1/kv/a/leased?ttl=900", b"")
+        self.go("folder", "a/", f"{LIMIT + 1} keys")
+        self.copy("b/")
+        self.see(f"{LIMIT} keys were copied, and 1 with a lease left out.", f"{LIMIT} keys,")
+        copies = self.administer("GET", "/ns/shop/v1/kv?prefix=b/")["kvs"]
+        self.assertEqual(len({record["mod_revision"] for record in copies}), 1)
+        self.go("keys", "a/leased", "The value is empty.")
+        self.copy("c")
+        self.see("Nothing was copied: there is no key without a lease.")
+
+    def test_too_many_bytes(self) -> None:
+        """A folder that is too large to be written, or even to be read, gets the command; a long name does not."""
+        for count in (2, 5):
+            self.put({f"a/{number}": "x" * 1_000_000 for number in range(count)})
+            self.go("folder", "a/", f"{count} keys")
+            self.copy("b" * 4095 + "/" if count == 2 else "b/")
+            if count == 2:
+                self.see("limits.maxKeyBytes")
+                self.assertNotIn("raftkv export", self.text())
+                self.fill("Name of the copy", "b/")
+                self.click("Copy")
+            self.see("too large for one transaction", "raftkv export")
+            self.assertEqual(len(self.stored()), count)
+            self.click("Cancel", "Discard")
+            self.wait_for("!document.querySelector('dialog')")
+
+    def test_change_during_question(self) -> None:
+        """A key that is added or changed during the question prevents the delete, unless it is beside the folder."""
+        self.put({"a/1": "", "a/2": ""})
+        for key, count in (("a/1", 2), ("a/3", 2), ("a0", 3)):
+            self.go("folder", "a/", f"{count} keys")
+            self.click("Delete")
+            self.see(f"with {count} keys")
+            self.put({key: "new"})
+            before = self.stored()
+            self.click("Delete")
+            self.see("3 keys were deleted" if key == "a0" else "Nothing was deleted: another client")
+            self.assertEqual(self.stored(), {"a0": "new"} if key == "a0" else before)
+
+    def test_other_namespace_during_question(self) -> None:
+        """The answer applies to the folder of the question, even after the browser's Back."""
+        self.node.set("a/1", "default")
+        self.put({"a/1": "shop"})
+        self.go("folder", "a/", "1 key,")
+        self.click("Delete")
+        self.see("with 1 key")
+        self.browser.run("location.hash = 'folder/a/'")
+        self.click("Delete")
+        self.wait_until(lambda: not self.stored(), "the delete")
+        self.assertEqual(self.node.get("a/1"), "default")
+
+    def test_lost_answer(self) -> None:
+        """If the answer to a delete is lost, the page also has the command that brings the keys back."""
+        self.put({"a/1": "value"})
+        self.go("folder", "a/", "1 key,")
+        self.browser.run(
+            """const real = fetch;
+            window.fetch = (url, sent) => real(url, sent).then((got) => (/txn/.test(url) ? Promise.reject() : got))"""
+        )
+        self.click("Delete")
+        self.see("with 1 key")
+        self.click("Delete")
+        self.see("The change may have been applied", "brings back")
+        self.assertEqual(self.stored(), {})
+        self.run_command()
+        self.assertEqual(self.stored(), {"a/1": "value"})
+
+    def test_commands(self) -> None:
+        """The commands work for a name with characters that are special to the shell, to sed and to JSON."""
+        self.check_commands("sh", AWKWARD_NAMES[0])
+
+    def test_name_with_zero(self) -> None:
+        """A name with the byte 0 gets no command, which would select another folder."""
+        self.put({"a\0/1": ""})
+        self.go("folder", "a\0/", "1 key,")
+        self.click("Delete")
+        self.see("with 1 key")
+        self.click("Delete")
+        self.see("1 key was deleted", "There is no command")
