@@ -18,7 +18,6 @@ from typing import Final
 from raftkv.config import NodeConfig
 from raftkv.interfaces import FoundingReport, Identity, Joined
 from raftkv.membership.discovery_services import LATER_QUERY_SECONDS
-from raftkv.membership.first_readiness import WAIT_SECONDS
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.server.bootstrap import Report, SearchEnvironment, Services
@@ -39,6 +38,7 @@ from raftkv.testing.network import NetworkSettings, ProcessConnections
 from raftkv.testing.transport import SimulatedForwarder
 
 _FAULT_SECONDS: Final = 20.0
+_READY_SECONDS: Final = 8.0  # for a restart, if all running nodes can connect
 
 
 class DiscoveringCluster(CheckedCluster):
@@ -154,15 +154,16 @@ class DiscoveringCluster(CheckedCluster):
         self._require(lambda: not self.nodes[name].is_running and self.leader() is not None, f"{name} stops")
         other = rng.choice([each for each in self.names if each not in (name, self.leader())])
         stale_names.update(rng.sample([(name, other), (other, name)], rng.randint(1, 2)))
+        deadline = self.clock.seconds() + _READY_SECONDS
         if is_down := rng.random() < 0.25:
             self.crash(other, power_loss=True)
         else:
-            self.clock.callLater(rng.uniform(1, 8), stale_names.clear)
+            self.clock.callLater(stale_seconds := rng.uniform(1, 8), stale_names.clear)
+            deadline += stale_seconds
         self.counts["stale names of a stopped voter" if is_down else "stale names"] += 1
         self.start(name)
-        began = self.clock.seconds()
         self._require(partial(self._is_ready, name), f"{name} is ready again", step_seconds=0.1)
-        if self.clock.seconds() > began + WAIT_SECONDS / 4:
+        if self.clock.seconds() > deadline:
             raise Violation("ready too late", name)
         if stale_names and not is_down and self.leader() != name:
             raise Violation("ready too early", f"{name} and {other} are not connected")

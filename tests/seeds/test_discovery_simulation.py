@@ -53,7 +53,7 @@ class DiscoverySimulationTests(SynchronousTestCase):
     def test_wait_for_stopped_voter(self) -> None:
         """The simulator notices if a restarted node waits for a voter that is down."""
         self.patch(FirstReadiness, "_ask_leader", lambda wait: succeed(None))
-        assert_caught(self, run_discovery_seed, "ready too late")
+        assert_caught(self, run_rollout_seed, "ready too late")
 
     def test_rollouts(self) -> None:
         """A cluster survives tools that replace its machines, or give up."""

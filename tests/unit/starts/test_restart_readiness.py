@@ -151,6 +151,12 @@ class OutageTests(RestartTestCase):
             self.assertEqual(self.delay(*NAMES), 0)
             self.assertTrue(machines.are_ready(machines.leader()))
 
+    def test_majority_starts(self) -> None:
+        """That also holds if a voter stays down."""
+        self.begin(set()).stop(*NAMES)
+        self.start("n1", "n3")
+        self.assertEqual(self.delay("n1", "n3"), 0)
+
     def test_majority_returns(self) -> None:
         """A new leader has not missed the absent voters yet, but the nodes that return do not wait for them."""
         for size, returning in ((3, ["n3"]), (5, ["n4", "n5"])):
