@@ -81,7 +81,7 @@ class ChangedAddressTests(DiscoveryTestCase):
     async def check_loss_of_source(self, server: Node, source: str) -> None:
         """Also check that the cluster and its clients work without the source, and that nodes register again."""
         nodes = await self.found_and_move(source)
-        # A follower is ready once it has found the leader. Only the leader or the source can name the other follower.
+        # Only the leader or the source can name the other follower.
         self.wait_until(lambda: not any(node.status()["unreachable"] for node in nodes), "all connections")
         with sync.KVClient(discover=source) as client:
             client.increment("n")
