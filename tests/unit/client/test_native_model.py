@@ -139,7 +139,7 @@ class AgreementTests(AgreementTestCase):
         value = "v" * 1024 * 1024
         wrong: list[dict[str, Any]] = [
             {"success": [Put("a", "1"), Put("a", "2")]},
-            {"success": [Get("a")] * 129},
+            {"success": [Get("a")] * 1025},
             {"success": [Range(limit=1001)]},
             {"success": [Range(limit=0)]},
             {"success": [Put("a", value), Put("b", value)]},
