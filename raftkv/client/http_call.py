@@ -196,7 +196,7 @@ class HTTPCall(Generic[T]):
         self._token = ""  # of the last attempt
         self._is_repeat = False
         self._began = self._sent = now
-        self._is_under_way = self._is_answered = False
+        self._is_under_way = self._is_answered = self._has_proxy_failed = False
         self._retries = RetryState(  # keyword arguments would double the time of this call
             operation.description,
             core.route,
@@ -280,7 +280,7 @@ class HTTPCall(Generic[T]):
                 has_waited = bool(self._operation.wait_seconds) and now - self._sent > _ACCEPTED_SECONDS
                 return self._retries.unauthenticated(error, was_accepted=has_waited)
             # A proxy can replace a large response by an error of any status.
-            if isinstance(error, UnexpectedAnswer) and self._shorten() and not worth_retrying(error):
+            if isinstance(error, UnexpectedAnswer) and self._shorten_for_proxy(error) and not worth_retrying(error):
                 return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
             return self._retries.failed(now, error, maybe_received=error.outcome == "unknown", answered=True)
         if self._operation.is_write and not self._operation.wait_seconds:
@@ -318,6 +318,14 @@ class HTTPCall(Generic[T]):
             return RetryAfter(0.0, message)
         advice = f"to stay below {MAX_ANSWER_BYTES // 2**20} MiB, read fewer records with limit or page_size"
         return GiveUp(RequestTimeout(f"{message}; {advice}", "not_applied"))
+
+    def _shorten_for_proxy(self, error: UnexpectedAnswer) -> bool:
+        """Like :meth:`_shorten`, but not at the first error that can mean that one of the proxy's nodes is down.
+
+        If each third request gets that error, pages would otherwise stay at a few records.
+        """
+        is_repeated, self._has_proxy_failed = self._has_proxy_failed, True
+        return (is_repeated or error.status not in (502, 503)) and self._shorten()
 
     def _shorten(self) -> bool:
         """Let further attempts ask for less; return whether the operation allows that."""

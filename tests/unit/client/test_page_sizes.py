@@ -123,15 +123,27 @@ class LinkTests(ClientTestCase):
     def test_error_of_proxy(self) -> None:
         """If a proxy refuses a large response, the same call asks for one record."""
         self.sizes = [0] * 3
-        for status in (500, 502):
+        for statuses in ([500], [504], [502, 502], [503, 503]):
             call = Deferred.fromCoroutine(listed(self.client.range()))
-            self.treq.last.answer(status, b"<h1>The response is too large</h1>")
-            self.clock.advance(0)
+            for status in statuses:
+                self.treq.last.answer(status, b"<h1>The response is too large</h1>")
+                self.clock.advance(0.5)
             self.assertNoResult(call)
             for _ in range(2):
                 self.serve(self.treq.last)
             self.assertEqual(self.limits[-2:], [1, 2])
             self.assertEqual(len(self.successResultOf(call)), 3)
+
+    def test_proxy_with_failed_node(self) -> None:
+        """A single 502 or 503 shrinks no page, or pages would stay short while one of a proxy's nodes is down."""
+        self.sizes = [0] * 3
+        for status in (502, 503):
+            call = Deferred.fromCoroutine(listed(self.client.range()))
+            self.treq.last.answer(status, b"<h1>The node is down</h1>")
+            self.clock.advance(0.5)
+            self.serve(self.treq.last)
+            self.assertEqual(self.limits[-1], 500)
+            self.successResultOf(call)
 
     def test_lasting_error_of_proxy(self) -> None:
         """If it refuses one record too, or a page of a given size, the caller gets its error."""
