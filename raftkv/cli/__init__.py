@@ -21,7 +21,7 @@ import click
 from raftkv import __version__
 from raftkv.cli.failures import AS_JSON, Failure, JSONFailure, failure_of, refuse_on_windows
 from raftkv.cli.printing import STANDARD_OUTPUT, cleanup_at_sigterm, with_complete_writes
-from raftkv.file_kinds import NOT_CONTENT
+from raftkv.file_kinds import NOT_CONTENT, is_content
 from raftkv.node_urls import variables_for_tests
 
 if TYPE_CHECKING:
@@ -194,7 +194,7 @@ class LazyCommands(click.Group):
                 error, raftkv_errors.ConfigurationError | raftkv_errors.StorageError
             ):
                 shown = click.ClickException(str(error))
-            elif isinstance(error, click.NoSuchOption) and "-----BEGIN" in error.option_name:
+            elif isinstance(error, click.UsageError) and _quotes_secret(error):
                 shown = click.UsageError(f"expected {NOT_CONTENT}", error.ctx)
             elif isinstance(error, click.ClickException):
                 shown = error
@@ -209,6 +209,15 @@ class LazyCommands(click.Group):
             if ctx.meta[AS_JSON]:
                 shown = JSONFailure(shown)
             raise shown from None
+
+
+def _quotes_secret(error: click.UsageError) -> bool:
+    """Return whether click would quote a private key as an option, or a key file's line that a shell has split."""
+    if isinstance(error, click.NoSuchOption):
+        return "-----BEGIN" in error.option_name
+    text, _, words = error.message.partition(" (")
+    is_extra = text.startswith("Got unexpected extra argument")
+    return is_extra and any(is_content(f"id {word}", must_exist=False) for word in words.removesuffix(")").split())
 
 
 @click.group(cls=LazyCommands, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})

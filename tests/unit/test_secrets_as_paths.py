@@ -93,6 +93,15 @@ class CommandTests(SecretTestCase):
         for line in ("keys add", "config check", "import --json", "certs create", "certs create --"):
             self.assert_hidden(CliRunner().invoke(main, [*line.split(), PEM]).output, line)
 
+    def test_split_by_the_shell(self):
+        """A key that an unquoted variable has made an extra argument is not quoted. Other extra arguments are."""
+        for key in (KEY, MARK * 8):
+            for words in (["k1", key], ["k1", key, "k2", key]):
+                self.assert_hidden(
+                    CliRunner().invoke(main, ["snapshot", "status", "x", "--key-file", *words]).output, key
+                )
+        self.assertIn("(host:8080)", CliRunner().invoke(main, "snapshot status x host:8080").output)
+
     def test_unusual_names(self):
         """A file that exists may have any name, and a new one may have a colon or be a digest."""
         for name in ("keys-12:30", MARK * 8):
