@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 
 import click
 from click.testing import CliRunner
@@ -11,17 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import _GUESSES, main
 from raftkv.cli.argument_parsing import InputFile
-
-
-def commands(command: click.Command = main, *words: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
-    """Yield all groups and commands, each after the words that call it."""
-    yield words, command
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            found = command.get_command(context, name)
-            assert found is not None
-            yield from commands(found, *words, name)
+from tests.unit.cli.command_tree import commands
 
 
 class AllCommandsTests(SynchronousTestCase):
