@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
+
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_folders import AWKWARD_NAMES, LIMIT, FolderTestCase
 
 _ROWS = "[...document.querySelectorAll('tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText.trim()))"
 _VALUE_BYTES = """performance.getEntriesByType("resource")
     .filter(({name}) => /\\/get/.test(name)).reduce((sum, {decodedBodySize}) => sum + decodedBodySize, 0)"""
+_COMMAND = "document.querySelector('.command').innerText"
 _MANAGED = "raftkv apply manages this key. An edit will stop the next deploy, unless that has --keep."
 
 
@@ -175,6 +178,34 @@ class ChangeTests(FolderTestCase):
     def test_commands(self) -> None:
         """The commands work for a name with characters that are special to the shell, to sed and to JSON."""
         self.check_commands("sh", AWKWARD_NAMES[0])
+
+    def test_command_in_other_namespace(self) -> None:
+        """The command of the default namespace does not act on the one that the shell has chosen."""
+        self.node.set("a/1", "default")
+        self.put({"a/1": "old"})
+        self.browser.run("location.hash = 'folder/a/'")
+        self.click("Delete")
+        self.see("with 1 key")
+        self.click("Delete")
+        self.see("1 key was deleted")
+        self.put({"a/1": "new"})
+        self.run_command("export RAFTKV_NAMESPACE=shop; " + self.browser.run(_COMMAND))
+        self.assertEqual((self.node.get("a/1"), self.stored()), ("default", {"a/1": "new"}))
+
+    def test_command_below_path(self) -> None:
+        """Below a path of a proxy, the command does not name the proxy, whose root may be another cluster."""
+        self.put({"a/1": ""})
+        self.go("folder", "a/", "1 key,")
+        self.browser.run(
+            """const real = fetch;
+            window.fetch = (url, sent) => real(`/${url}`, sent);
+            history.replaceState(null, "", `/staging/${location.hash}`)"""
+        )
+        self.click("Delete")
+        self.see("with 1 key")
+        self.click("Delete")
+        self.see("1 key was deleted")
+        self.assertEqual(re.findall(r"-a (\S+)", self.browser.run(_COMMAND)), ["HOST:PORT"] * 2)
 
     def test_name_with_zero(self) -> None:
         """A name with the byte 0 gets no command, which would select another folder."""

@@ -1,6 +1,6 @@
 // Commands that the user can paste into sh, bash, zsh or fish. A name stays one argument, whatever it contains.
 
-import { DEFAULT_NAMESPACE, place } from "./address.js";
+import { place } from "./address.js";
 import { keyField, rawOf } from "./binary_keys.js";
 import { html } from "./vendor/preact.js";
 
@@ -16,8 +16,8 @@ function quoted(word) {
 /** Return the command that exports a folder and imports it again, at the node and in the namespace of this page. */
 function pipeline(prefix, options, ...filters) {
   if (prefix.includes("\0")) return html`<p>There is no command for this folder, since a shell cannot pass the byte 0.</p>`;
-  const { namespace } = place();
-  const where = ["-a", location.origin, ...(namespace === DEFAULT_NAMESPACE ? [] : ["--namespace", namespace])];
+  const address = location.pathname === "/" ? location.origin : "HOST:PORT"; // the command cannot use a path of a proxy
+  const where = ["-a", address, "--namespace", place().namespace]; // also the default one, which RAFTKV_NAMESPACE would replace
   const exporting = ["raftkv", "export", ...where, "--skip-leased", ...options, ...(prefix.startsWith("-") ? ["--"] : []), prefix];
   const commands = [exporting, ...filters, ["raftkv", "import", ...where]];
   return html`<code class="command">${commands.map((words) => words.map(quoted).join(" ")).join(" | ")}</code>`;
