@@ -56,6 +56,17 @@ class PageTests(FolderTestCase):
         self.click("Next")
         self.see("52 keys", "Page 1")
 
+    def test_time_of_later_page(self) -> None:
+        """A later page has the names of the first page's revision, and therefore shows its time."""
+        self.put({f"a/{number:02}": "" for number in range(51)})
+        self.go("folder", "a/", "51 keys")
+        [note] = re.findall(r"51 keys, read at \S+", self.text())
+        self.put({"a/new": ""})
+        self.browser.run("const real = Date.now; Date.now = () => real() + 3_600_000")
+        self.click("Next")
+        self.wait_for("document.querySelectorAll('tbody tr').length === 1")
+        self.assertIn(note, self.text())
+
     def test_large_values(self) -> None:
         """Values are read until about 2 MB, also after a small one, and the rest on a click."""
         self.put({"a/0": "small", **{f"a/{number}": "x" * 700_000 for number in range(1, 10)}})

@@ -8,7 +8,7 @@ import { useAction, usePages } from "./live.js";
 import { RestoreCommand } from "./shell_commands.js";
 import { bytesOf } from "./values.js";
 import { ask, Failure, Message, Pager, Path, Table, Text } from "./widgets.js";
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
 
 const UNASKED_BYTES = 2_000_000; // of values on a page
 const VALUES_AT_ONCE = 10;
@@ -53,12 +53,13 @@ function Rows({ prefix, kvs }) {
 
 function Contents({ prefix, onRefresh }) {
   const pages = usePages(readKeys, { prefix, keys_only: true }, 0);
+  const at = useMemo(() => pages.at, [pages.data?.revision]); // later pages have the revision of the first one
   if (pages.error) return html`<${Failure} error=${pages.error} />`;
   if (!pages.data) return html`<p class="note">Reading…</p>`;
   const { kvs, count } = pages.data;
   return html`
     <p class="note">
-      ${plural(count, "key")}, read at ${new Date(pages.at).toLocaleTimeString("en-GB")}${" "}
+      ${plural(count, "key")}, read at ${new Date(at).toLocaleTimeString("en-GB")}${" "}
       <button type="button" class="quiet" onClick=${onRefresh}>Refresh</button>
     </p>
     ${count > 0 && html`<${Rows} key=${pages.at} prefix=${prefix} kvs=${kvs} />`}
