@@ -171,7 +171,7 @@ class ChangeTests(FolderTestCase):
         self.assertEqual(self.node.get("a/1"), "default")
 
     def test_lost_answer(self) -> None:
-        """If the answer to a delete is lost, the page also has the command that brings the keys back."""
+        """If the answer to a delete is lost, the page has the command that restores the keys, also after a repeat."""
         self.put({"a/1": "value"})
         self.go("folder", "a/", "1 key,")
         self.browser.run(
@@ -183,6 +183,10 @@ class ChangeTests(FolderTestCase):
         self.click("Delete")
         self.see("The change may have been applied", "brings back")
         self.assertEqual(self.stored(), {})
+        self.browser.run("window.fetch = real")
+        self.click("Delete")
+        self.see("the folder has no keys")
+        self.assertIn("It overwrites keys that were set since", self.text())
         self.run_command()
         self.assertEqual(self.stored(), {"a/1": "value"})
 

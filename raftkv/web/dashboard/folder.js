@@ -73,12 +73,14 @@ export function FolderView({ prefix, rights, refreshes, onChanged }) {
   const [deleted, setDeleted] = useState(null);
   const confirm = (count) => ask("Delete this folder?", html`<${Text} value=${prefix} /> is deleted for all clients, with ${plural(count, "key")}.`, "Delete");
   const remove = async () => {
-    const result = await deleteFolder(prefix, confirm);
+    const result = await deleteFolder(prefix, confirm).catch((error) => {
+      if (error.isUnknown) setDeleted({ revision: error.revision });
+      throw error;
+    });
     if (!result) return;
     setDeleted(result);
     onChanged();
   };
-  const removal = error?.isUnknown ? error : deleted;
   return html`
     <div class="detail-head">
       <${Path} name=${prefix} rights=${rights} />
@@ -89,10 +91,10 @@ export function FolderView({ prefix, rights, refreshes, onChanged }) {
       </div>`}
     </div>
     <${Failure} error=${error} />
-    ${removal &&
+    ${deleted &&
     html`<${Message} kind="warning">
-      <p>${removal.count && `${plural(removal.count, "key was", "keys were")} deleted. `}Until the next compaction, this command brings back the keys that had no lease:</p>
-      <${RestoreCommand} prefix=${prefix} revision=${removal.revision} />
+      <p>${deleted.count && `${plural(deleted.count, "key was", "keys were")} deleted. `}Until the next compaction, this command brings back the keys that had no lease. It overwrites keys that were set since.</p>
+      <${RestoreCommand} prefix=${prefix} revision=${deleted.revision} />
     </${Message}>`}
     <${Contents} key=${refreshes} prefix=${prefix} onRefresh=${onChanged} />
   `;
