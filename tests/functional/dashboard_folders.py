@@ -49,7 +49,7 @@ class FolderTestCase(DashboardTestCase):
 
     def go(self, view: str, name: str, *texts: str) -> None:
         """Open a folder or a key, and wait for some texts."""
-        self.browser.run("location.hash = 'locks'")
+        self.browser.run("location.hash = 'locks@shop'")
         self.wait_for("document.title.startsWith('Locks')")
         self.browser.run(f"location.hash = {f'{view}@shop/{quote(os.fsencode(name))}'!r}")
         self.see(*texts)

@@ -218,7 +218,9 @@ class KeyTests(DashboardTestCase):
         self.edit()
         self.click("after", "a")
         self.see("Discard your changes?")
-        self.click("Discard", "New key")
+        self.click("Discard")
+        self.wait_for("!document.querySelector('form.fields')")  # a dialog reports its end in a later frame
+        self.click("New key")
         self.fill("Key", "only a name")
         self.click("Cancel", "Discard")
         self.see("No key selected")
