@@ -17,7 +17,7 @@ _SETTINGS = {"tls": True, "electionTimeout": 5, "heartbeatInterval": 0.2, "logLe
 
 
 class SizedRequestTests(MixedClusterTestCase):
-    release = "887d700f"
+    release = "0.9.0"
     forks_nodes = False  # grpcio starts threads
     timeout = 1800
 

@@ -166,4 +166,4 @@ class ReleaseTests(MixedClusterTestCase, CommandTestCase):
 class FileWithFieldTests(ReleaseTests):
     """Release 0.9.0 writes a field into the file ``new``."""
 
-    release = "887d700f"
+    release = "0.9.0"
