@@ -172,14 +172,15 @@ class RunTests(SynchronousTestCase):
 
 class MemoryTests(SynchronousTestCase):
     def test_catches_are_remembered(self) -> None:
-        """A resumed run skips caught mutants, and repeats those that survived or could not be run."""
+        """A resumed run skips caught mutants, and repeats those that survived, timed out or could not be run."""
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         memory = ResultFile(Path(folder.name) / "memory")
         self.assertEqual(memory.recall(), {})
-        first, second, third = MUTANTS[:3]
-        caught = verdict(first, Catch(by="suite", check="tests.unit.raft", timed_out=True))
-        for each in (caught, verdict(second, None), verdict(third, None, broken="no import")):
+        first, second, third, fourth = MUTANTS[:4]
+        caught = verdict(first, Catch(by="suite", check="tests.unit.raft"))
+        late = verdict(fourth, Catch(by="suite", check="tests.unit.raft", timed_out=True))
+        for each in (caught, verdict(second, None), verdict(third, None, broken="no import"), late):
             memory.keep(each)
         self.assertEqual(memory.recall(), {first.name: caught})
 

@@ -60,7 +60,8 @@ class Verdict:
 class ResultFile:
     """A file with one result per line, with which an interrupted run can continue.
 
-    Mutants that survived are tested again, since there may be new tests, and so are mutants that have changed.
+    Mutants that survived are tested again, since there may be new tests, and so are mutants that have changed. So are
+    those that timed out, since a busy machine can make a survivor do that.
 
     :param path: ``None`` for no file.
     """
@@ -73,7 +74,7 @@ class ResultFile:
         if self._path is None or not self._path.exists():
             return {}
         verdicts = (Verdict.from_json(json.loads(line)) for line in self._path.read_text().splitlines() if line)
-        return {verdict.name: verdict for verdict in verdicts if verdict.catch is not None}
+        return {verdict.name: verdict for verdict in verdicts if verdict.catch and not verdict.catch.timed_out}
 
     def keep(self, verdict: Verdict) -> None:
         """Store a result."""
