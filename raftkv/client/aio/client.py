@@ -311,6 +311,8 @@ class KVClient(ClientHandle):
     def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
         return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
 
+    settings.__doc__ = ClientHandle.settings.__doc__  # for functools.wraps, which sees no inherited text
+
     range = returns(Items[Record], Calls.range)
     keys = returns(Items[str], Calls.keys)
     pages = returns(Pages, Calls.pages)

@@ -54,7 +54,7 @@ class FlavourTests(SynchronousTestCase):
                 remedy = f"list {name} of {calls.__name__} in {client.__module__.replace('.', '/')}.py"
                 self.assertTrue(hasattr(client, name), remedy)
                 listed, method = getattr(client, name), getattr(calls, name)
-                self.assertEqual(getdoc(listed), getdoc(getattr(CallsHandle, name, method)), remedy)
+                self.assertEqual(listed.__doc__, getattr(CallsHandle, name, method).__doc__, remedy)
                 self.assertEqual(signature(listed).parameters, signature(method).parameters, remedy)
 
     def test_shared_docs(self) -> None:
