@@ -75,6 +75,7 @@ class BuiltManualTests(FunctionalTestCase):
             ("restore", "backup.html"),
             ("leader election", "locks.html"),
             ("put_many", "api.html"),
+            ("release notes", "news.html"),
         ):
             self.browser.visit(f"{self.url}/search.html?{urlencode({'q': query})}")
             self.wait_until(lambda: len(self.browser.run(_RESULTS)) >= 3, f"the results for {query}")
