@@ -67,6 +67,21 @@ def write_each(
         write(commands, written)
 
 
+def _parts_to_forward(
+    requests: Sequence[_Request], commands: Sequence[Command], count_of: Callable[[_Request], int]
+) -> Iterator[tuple[Sequence[_Request], Sequence[Command]]]:
+    """End a part after each request that returns records, since the leader sends the results of a write in one message.
+
+    The requests before it stay in its part. Alone, it would be forwarded at once, and overtake them.
+    """
+    first_request = first_command = stop = 0
+    for taken, request in enumerate(requests, 1):
+        start, stop = stop, stop + count_of(request)
+        if taken == len(requests) or any(map(returns_records, commands[start:stop])):
+            yield requests[first_request:taken], commands[first_command:stop]
+            first_request, first_command = taken, stop
+
+
 class Access:
     """Reads and writes like :class:`~raftkv.interfaces.IKeyValue`, for one client in one namespace.
 
@@ -165,9 +180,11 @@ class Access:
         """Write several requests, of which each gets the outcome that it would get alone; see :func:`write_each`."""
         # During a long command, a write of keepalives is answered early only if all its leases exist.
         is_alone = self._key_value.state().is_applying and only_renews(commands)
-        if not is_alone and len(requests) > 1 and not self._local.node.leadership().is_leader:
-            is_alone = any(map(returns_records, commands))  # the leader sends the results of a write in one message
-        write_each(self.write, requests, commands, done, count_of, is_alone=is_alone)
+        if len(requests) > 1 and not self._local.node.leadership().is_leader and any(map(returns_records, commands)):
+            for part, its_commands in _parts_to_forward(requests, commands, count_of):
+                write_each(self.write, part, its_commands, done, count_of)
+        else:
+            write_each(self.write, requests, commands, done, count_of, is_alone=is_alone)
 
     def _scan_refusal(self, commands: Sequence[Command]) -> RaftKVError | None:
         try:

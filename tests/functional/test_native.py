@@ -53,6 +53,22 @@ class UseTests(NativeTestCase):
 
         self.assertEqual([len(each.results[1].value) for each in self.driver.run(send_all)], [100_000] * 100)
 
+    def test_order_through_follower(self) -> None:
+        """A transaction that reads does not overtake the writes that arrive at a follower together with it."""
+        nodes = self.make_cluster(electionTimeout=2)
+        leader = self.leader(nodes)
+        native = self.make_native(next(node for node in nodes if node is not leader), follow_leader=False)
+        self.driver.run(lambda: native.set("key", "first"))
+
+        def send_all() -> Any:
+            sent = [native.set("key", "0")]
+            for number in range(1, 10):
+                sent += [native.transaction(success=[Get("key")]), native.set("key", str(number))]
+            return gatherResults(sent, consumeErrors=True)
+
+        read = [each.results[0].value for each in self.driver.run(send_all)[1::2]]
+        self.assertEqual((read, leader.get("key")), ([b"%d" % number for number in range(9)], "9"))
+
     def test_agrees(self) -> None:
         """Both clients read the same values through any node, whichever client wrote them."""
         nodes = self.make_cluster()
