@@ -325,7 +325,7 @@ class HTTPCall(Generic[T]):
         If each third request gets that error, pages would otherwise stay at a few records.
         """
         is_repeated, self._has_proxy_failed = self._has_proxy_failed, True
-        return (is_repeated or error.status not in (502, 503)) and self._shorten()
+        return (is_repeated or not worth_retrying(error)) and self._shorten()
 
     def _shorten(self) -> bool:
         """Let further attempts ask for less; return whether the operation allows that."""
