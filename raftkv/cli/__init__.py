@@ -195,7 +195,7 @@ class LazyCommands(click.Group):
             ):
                 shown = click.ClickException(str(error))
             elif isinstance(error, click.UsageError) and _quotes_secret(error):
-                shown = click.UsageError(f"expected {NOT_CONTENT}", error.ctx)
+                shown = click.UsageError(f"an unexpected argument may be a secret; give {NOT_CONTENT}", error.ctx)
             elif isinstance(error, click.ClickException):
                 shown = error
             elif isinstance(error, OSError) and not isinstance(error, BrokenPipeError):  # click handles that one

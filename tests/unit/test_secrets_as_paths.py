@@ -102,6 +102,10 @@ class CommandTests(SecretTestCase):
                 )
         self.assertIn("(host:8080)", CliRunner().invoke(main, "snapshot status x host:8080").output)
 
+    def test_digest_as_extra_argument(self):
+        """A digest looks like a key, so it is not quoted either. The error still says what is wrong."""
+        self.assertIn("unexpected argument", CliRunner().invoke(main, ["set", "sum", "file", MARK * 8]).output)
+
     def test_unusual_names(self):
         """A file that exists may have any name, and a new one may have a colon or be a digest."""
         for name in ("keys-12:30", MARK * 8):
