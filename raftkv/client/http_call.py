@@ -40,6 +40,7 @@ _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving
 _BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its node no time to respond
 _WAITED_SECONDS: Final = 0.5  # unless cancelled calls have waited this long in all, as after a queue of their caller
 _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
+_FAILED_NODES: Final = 2  # the most that a cluster of five survives
 _IN_NAMESPACES: Final = tuple(
     f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
 )
@@ -196,7 +197,8 @@ class HTTPCall(Generic[T]):
         self._token = ""  # of the last attempt
         self._is_repeat = False
         self._began = self._sent = now
-        self._is_under_way = self._is_answered = self._has_proxy_failed = False
+        self._is_under_way = self._is_answered = False
+        self._proxy_errors = 0
         self._retries = RetryState(  # keyword arguments would double the time of this call
             operation.description,
             core.route,
@@ -320,12 +322,12 @@ class HTTPCall(Generic[T]):
         return GiveUp(RequestTimeout(f"{message}; {advice}", "not_applied"))
 
     def _shorten_for_proxy(self, error: UnexpectedAnswer) -> bool:
-        """Like :meth:`_shorten`, but not at the first error that can mean that one of the proxy's nodes is down.
+        """Like :meth:`_shorten`, but not at the first errors that can mean that some of the proxy's nodes are down.
 
-        If each third request gets that error, pages would otherwise stay at a few records.
+        If the proxy tries its nodes in turn, pages would otherwise stay at a few records.
         """
-        is_repeated, self._has_proxy_failed = self._has_proxy_failed, True
-        return (is_repeated or not worth_retrying(error)) and self._shorten()
+        self._proxy_errors += 1
+        return (self._proxy_errors > _FAILED_NODES or not worth_retrying(error)) and self._shorten()
 
     def _shorten(self) -> bool:
         """Let further attempts ask for less; return whether the operation allows that."""

@@ -123,7 +123,7 @@ class LinkTests(ClientTestCase):
     def test_error_of_proxy(self) -> None:
         """If a proxy refuses a large response, the same call asks for one record."""
         self.sizes = [0] * 3
-        for statuses in ([500], [502, 502], [503, 503], [504, 504]):
+        for statuses in ([500], [502] * 3, [503] * 3, [504] * 3):
             call = Deferred.fromCoroutine(listed(self.client.range()))
             for status in statuses:
                 self.treq.last.answer(status, b"<h1>The response is too large</h1>")
@@ -134,13 +134,14 @@ class LinkTests(ClientTestCase):
             self.assertEqual(self.limits[-2:], [1, 2])
             self.assertEqual(len(self.successResultOf(call)), 3)
 
-    def test_proxy_with_failed_node(self) -> None:
-        """A single 502, 503 or 504 shrinks no page, or pages would stay short while a proxy's node is down."""
+    def test_proxy_with_failed_nodes(self) -> None:
+        """Two errors 502, 503 or 504 shrink no page, or pages would stay short while two of five nodes are down."""
         self.sizes = [0] * 3
         for status in (502, 503, 504):
             call = Deferred.fromCoroutine(listed(self.client.range()))
-            self.treq.last.answer(status, b"<h1>The node is down</h1>")
-            self.clock.advance(0.5)
+            for _ in range(2):
+                self.treq.last.answer(status, b"<h1>The node is down</h1>")
+                self.clock.advance(0.5)
             self.serve(self.treq.last)
             self.assertEqual(self.limits[-1], 500)
             self.successResultOf(call)
