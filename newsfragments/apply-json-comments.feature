@@ -1,1 +1,0 @@
-``raftkv apply`` reads JSON with comments and trailing commas.

@@ -1,1 +1,0 @@
-The dashboard has a page for each folder, with the start of each value. It copies a key or a folder without overwriting anything, and deletes a folder after a question; it then shows the command that brings the keys back. A key that ``raftkv apply`` manages says so.
