@@ -135,6 +135,15 @@ class PromoterTests(SynchronousTestCase):
         self.rounds(3)
         self.assertEqual({"a", "b", "c", "d"}, self.node.proposed[0].voters)
 
+    def test_silent_beside_majority(self) -> None:
+        """A silent learner stays one even if a majority would answer without it."""
+        before = self.node.configuration
+        members = {**before.members, **{name: Member(id=name, incarnation=f"i{name}") for name in "cd"}}
+        self.node.configuration = dataclasses.replace(before, members=members, voters=frozenset("acd"))
+        self.node.silent = {"b"}
+        self.rounds(5)
+        self.assertEqual([], self.node.proposed)
+
     def test_unknown_incarnation(self) -> None:
         """A learner with an unknown incarnation is not promoted, since its votes could not be verified (B24)."""
         members = {**self.node.configuration.members, "b": Member(id="b", raft_addr="b:1")}

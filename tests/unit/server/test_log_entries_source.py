@@ -16,7 +16,7 @@ from raftkv.server.log_repair_service import LogEntriesSource
 class FakeLog:
     """A node and its storage: three entries of term 1."""
 
-    stable_index = 3
+    stable_index = last_index = 3
     may_lack_entries = False
     entries = tuple(Entry(index=index, term=1, kind=EntryKind.COMMANDS, payload=b"%d" % index) for index in (1, 2, 3))
 
@@ -48,6 +48,12 @@ class EntriesSourceTests(SynchronousTestCase):
         for self.is_removed in (False, True):
             answer = self.answer(request)
             self.assertEqual((answer.previous_term, answer.entries), (1, self.log.entries[1:]))
+
+    def test_not_yet_synced(self) -> None:
+        """B4: a node sends only the entries that are on its disk."""
+        self.log.stable_index = 2
+        answer = self.answer(EntriesRequest(anchor_index=3, anchor_term=1, first=2, stop=4))
+        self.assertEqual(answer.entries, self.log.entries[1:2])
 
     def test_lacks(self) -> None:
         """B42: a member says that it lacks an entry, and whether it may have had it."""
