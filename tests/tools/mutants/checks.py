@@ -152,7 +152,8 @@ class Copy:
     def _run(self, command: list[str], limit_seconds: float, until: re.Pattern[str] | None = None) -> _Run:
         environment = {**os.environ, "PYTHONPATH": str(self._root), "PYTHONUNBUFFERED": "1"}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        limited = ["sh", "-c", 'ulimit -v "$0" && exec "$@"', str(MEMORY_LIMIT_KIB), *command]
+        # Only the soft limit, since a test of LMDB sets a higher one for its own process.
+        limited = ["sh", "-c", 'ulimit -S -v "$0" && exec "$@"', str(MEMORY_LIMIT_KIB), *command]
         process = self._running.start(
             limited,
             cwd=self._root,
