@@ -113,7 +113,7 @@ class TakingTests(ReplicaTestCase):
         self.run_for(1)
         self.assertEqual(snapshotter.taken, 1)
         name = f"snapshots/{first.name}"
-        self.disk.flip_bit(name, first.size_bytes // 2)
+        self.disk.flip_bit(name, self.disk.read(name).rindex(b"CHNK") + 20)  # a listing reads only head and tail
         snapshotter.found(0)
         self.run_for(1)
         self.assertEqual((snapshotter.taken, node.snapshot_index), (2, first.meta.index))
