@@ -180,6 +180,8 @@ class InterruptedTests(ReplicaTestCase):
                 recover(disk)
             except PowerLoss:
                 disk.crash(random.Random(0))
+            else:
+                self.fail("no step of the recovery leaves work for the start")
             meta = load_meta(disk)
             assert meta is not None
             if meta.founding is not None:
