@@ -26,10 +26,19 @@ MUTANTS = (
         "tests.unit.etcd.test_etcd_rights",
     ),
     _mutant(
-        "failed-swap-reads-stale",
+        "failed-swap-reads-at-once",
         "A compare-and-swap that has failed reads its key after a barrier.",
-        Edit(SWAP, "await call.barrier()", 'await call.barrier("stale")'),
+        Edit(SWAP, "await call.barrier()", "call.store.state()"),
         "tests.unit.etcd.test_call_batches",
+    ),
+    Mutant(
+        name="failed-swap-reads-stale",
+        rule="The read of a compare-and-swap that has failed is linearizable.",
+        reference="our design",
+        edits=(Edit(SWAP, "await call.barrier()", 'await call.barrier("stale")'),),
+        hints=("tests.unit.etcd.test_call_batches",),
+        survives_because="A stale read waits for the position that the leader has sent with the swap's result. So it "
+        "sees the swap's own entry, and with it each write that was acknowledged before the call.",
     ),
     _mutant(
         "swap-fails-although-compare-holds",
