@@ -207,6 +207,17 @@ class SwapTests(BatchTestCase):
         self.assertEqual(lost["responses"][0]["response_range"]["kvs"][0]["mod_revision"], won["header"]["revision"])
         self.assertEqual(self.replica(self.node).state().feature_level, 0)
 
+    def test_lagging_follower(self) -> None:
+        """A failed swap returns the record that another node has acknowledged, although this one lacked it."""
+        deaf = self.patch(self.cluster.nodes[self.node].raft, "step", lambda message: None)
+        written = self.write(self.cluster.leader(), commands.put(b"old", b"2"))
+        self.wait(lambda: written)
+        outcomes = self.begin("Txn", **swap(b"old", 1))
+        self.run_for(0.2)
+        deaf.restore()
+        self.wait(lambda: outcomes)
+        self.assertEqual(outcomes[0]["responses"][0]["response_range"]["kvs"][0]["value"], b"2")
+
     def test_compare_holds_again(self) -> None:
         """A create that has met a key is not reported as failed at a revision at which the key is gone."""
         delete = {"request_delete_range": {"key": b"old"}}
