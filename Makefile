@@ -145,7 +145,7 @@ stalls: $(VENV)/.tests ## Find quick tests that fail if their process stops for 
 planted: $(VENV)/.installed ## Check that the simulator finds a seed for each planted bug
 	@$(BIN)/python tests/run.py -j $(JOBS) tests.tools.planted_bugs
 
-mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes hours and can be resumed, or FLAGS="--sample 100")
+mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes over an hour and can be resumed, or FLAGS="--sample 100")
 	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) $(or $(FLAGS),--resume _trial_temp_mutants.jsonl)
 
 released: $(VENV)/.tests ## Record the last release for the tests of compatibility (FLAGS=--data if it has a new format)
