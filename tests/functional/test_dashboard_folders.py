@@ -40,7 +40,7 @@ class PageTests(FolderTestCase):
         self.click("Previous", "(the folder's own key)")
         self.see("3 bytes, text")
         self.go("keys", "a/b/c", "200 bytes")
-        self.click("b/")
+        self.browser.run("document.querySelector('h2 a:last-of-type').click()")  # the tree has a "b/" too
         self.see("1 key,")
         self.go("folder", "a", "55 keys")
         self.click("List all keys with their values")
