@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from http import HTTPStatus
 from random import Random, SystemRandom
 from typing import Final, Generic, TypeVar
 
@@ -40,7 +41,7 @@ _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving
 _BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its node no time to respond
 _WAITED_SECONDS: Final = 0.5  # unless cancelled calls have waited this long in all, as after a queue of their caller
 _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
-_FAILED_NODES: Final = 2  # the most that a cluster of five survives
+_FAILED_NODES: Final = 3  # the most that a cluster of seven survives
 _IN_NAMESPACES: Final = tuple(
     f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
 )
@@ -198,7 +199,7 @@ class HTTPCall(Generic[T]):
         self._is_repeat = False
         self._began = self._sent = now
         self._is_under_way = self._is_answered = False
-        self._proxy_errors = 0
+        self._failed_proxies: tuple[str, ...] = ()  # an address for each error
         self._retries = RetryState(  # keyword arguments would double the time of this call
             operation.description,
             core.route,
@@ -324,10 +325,12 @@ class HTTPCall(Generic[T]):
     def _shorten_for_proxy(self, error: UnexpectedAnswer) -> bool:
         """Like :meth:`_shorten`, but not at the first errors that can mean that some of the proxy's nodes are down.
 
-        If the proxy tries its nodes in turn, pages would otherwise stay at a few records.
+        If each proxy tries its nodes in turn, pages would otherwise stay at a few records.
         """
-        self._proxy_errors += 1
-        return (self._proxy_errors > _FAILED_NODES or not worth_retrying(error)) and self._shorten()
+        if not worth_retrying(error):
+            return error.status != HTTPStatus.TOO_MANY_REQUESTS and self._shorten()
+        self._failed_proxies += (self.address,)
+        return self._failed_proxies.count(self.address) > _FAILED_NODES and self._shorten()
 
     def _shorten(self) -> bool:
         """Let further attempts ask for less; return whether the operation allows that."""

@@ -123,8 +123,8 @@ class LinkTests(ClientTestCase):
     def test_error_of_proxy(self) -> None:
         """If a proxy refuses a large response, the same call asks for one record."""
         self.sizes = [0] * 3
-        for statuses in ([500], [502] * 3, [503] * 3, [504] * 3):
-            call = Deferred.fromCoroutine(listed(self.client.range()))
+        for statuses in ([500], [502] * 10, [503] * 10, [504] * 10):  # the tenth is the fourth of the first address
+            call = Deferred.fromCoroutine(listed(self.make().range()))
             for status in statuses:
                 self.treq.last.answer(status, b"<h1>The response is too large</h1>")
                 self.clock.advance(0.5)
@@ -135,11 +135,11 @@ class LinkTests(ClientTestCase):
             self.assertEqual(len(self.successResultOf(call)), 3)
 
     def test_proxy_with_failed_nodes(self) -> None:
-        """Two errors 502, 503 or 504 shrink no page, or pages would stay short while two of five nodes are down."""
+        """Three errors 502, 503 or 504 of each proxy shrink no page, or pages would stay short while nodes are down."""
         self.sizes = [0] * 3
         for status in (502, 503, 504):
-            call = Deferred.fromCoroutine(listed(self.client.range()))
-            for _ in range(2):
+            call = Deferred.fromCoroutine(listed(self.make().range()))
+            for _ in range(3 * len(self.addresses)):
                 self.treq.last.answer(status, b"<h1>The node is down</h1>")
                 self.clock.advance(0.5)
             self.serve(self.treq.last)
@@ -156,6 +156,12 @@ class LinkTests(ClientTestCase):
                 self.clock.advance(0)
             self.error_of(call, UnexpectedAnswer)
             self.assertEqual([url.partition("?")[2] for url in self.treq.urls], limits)
+
+    def test_rate_limit_of_proxy(self) -> None:
+        """A proxy that refuses the number of requests gets no further one."""
+        call = self.client.range().__anext__()
+        self.treq.last.answer(429, b"<h1>Too many requests</h1>")
+        self.error_of(call, UnexpectedAnswer)
 
     def test_refusal_of_node(self) -> None:
         """A node's own error shrinks no page."""
