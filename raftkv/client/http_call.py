@@ -6,10 +6,10 @@ the results, and follows its decisions. :class:`Core` has the state that all cal
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from http import HTTPStatus
 from random import Random, SystemRandom
 from typing import Final, Generic, TypeVar
 
@@ -42,6 +42,7 @@ _BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its no
 _WAITED_SECONDS: Final = 0.5  # unless cancelled calls have waited this long in all, as after a queue of their caller
 _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
 _FAILED_NODES: Final = 3  # the most that a cluster of seven survives
+_RATE_LIMITS: Final = (429, 503)  # statuses of proxies; nginx uses the second. Smaller pages would need more requests.
 _IN_NAMESPACES: Final = tuple(
     f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
 )
@@ -327,10 +328,11 @@ class HTTPCall(Generic[T]):
 
         If each proxy tries its nodes in turn, pages would otherwise stay at a few records.
         """
-        if not worth_retrying(error):
-            return error.status != HTTPStatus.TOO_MANY_REQUESTS and self._shorten()
+        if error.status in _RATE_LIMITS:
+            return False
         self._failed_proxies += (self.address,)
-        return self._failed_proxies.count(self.address) > _FAILED_NODES and self._shorten()
+        fewest_errors = min(Counter(self._failed_proxies).values())
+        return (fewest_errors > _FAILED_NODES or not worth_retrying(error)) and self._shorten()
 
     def _shorten(self) -> bool:
         """Let further attempts ask for less; return whether the operation allows that."""

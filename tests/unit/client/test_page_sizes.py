@@ -123,7 +123,7 @@ class LinkTests(ClientTestCase):
     def test_error_of_proxy(self) -> None:
         """If a proxy refuses a large response, the same call asks for one record."""
         self.sizes = [0] * 3
-        for statuses in ([500], [502] * 10, [503] * 10, [504] * 10):  # the tenth is the fourth of the first address
+        for statuses in ([500], [502] * 4 * len(self.addresses), [504] * 4 * len(self.addresses)):
             call = Deferred.fromCoroutine(listed(self.make().range()))
             for status in statuses:
                 self.treq.last.answer(status, b"<h1>The response is too large</h1>")
@@ -135,11 +135,11 @@ class LinkTests(ClientTestCase):
             self.assertEqual(len(self.successResultOf(call)), 3)
 
     def test_proxy_with_failed_nodes(self) -> None:
-        """Three errors 502, 503 or 504 of each proxy shrink no page, or pages would stay short while nodes are down."""
+        """No page shrinks before each proxy has failed four times, and none for the 503 of nginx's rate limit."""
         self.sizes = [0] * 3
-        for status in (502, 503, 504):
+        for status, times in ((502, 11), (504, 11), (503, 15)):
             call = Deferred.fromCoroutine(listed(self.make().range()))
-            for _ in range(3 * len(self.addresses)):
+            for _ in range(times):
                 self.treq.last.answer(status, b"<h1>The node is down</h1>")
                 self.clock.advance(0.5)
             self.serve(self.treq.last)
