@@ -329,6 +329,7 @@ class HTTPCall(Generic[T]):
         If each proxy tries its nodes in turn, pages would otherwise stay at a few records.
         """
         if error.status in _RATE_LIMITS:
+            self._failed_proxies = ()  # or another proxy's errors would add up during the wait
             return False
         self._failed_proxies += (self.address,)
         fewest_errors = min(Counter(self._failed_proxies).values())

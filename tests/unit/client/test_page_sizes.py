@@ -157,6 +157,17 @@ class LinkTests(ClientTestCase):
             self.error_of(call, UnexpectedAnswer)
             self.assertEqual([url.partition("?")[2] for url in self.treq.urls], limits)
 
+    def test_failed_proxy_beside_rate_limit(self) -> None:
+        """The errors of a failed proxy shrink no page while the call waits for the rate limit of the others."""
+        self.sizes = [0] * 3
+        call = Deferred.fromCoroutine(listed(self.client.range()))
+        for status in (502, 503, 503) * 5:
+            self.treq.last.answer(status, b"<h1>Not now</h1>")
+            self.clock.advance(0.5)
+        self.serve(self.treq.last)
+        self.assertEqual(self.limits, [500])
+        self.successResultOf(call)
+
     def test_rate_limit_of_proxy(self) -> None:
         """A proxy that refuses the number of requests gets no further one."""
         call = self.client.range().__anext__()
