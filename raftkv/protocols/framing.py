@@ -28,7 +28,7 @@ from raftkv.protocols.object_weight import ObjectWeight
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.silence import CHECK_SECONDS, Silence, seconds_to_next_check
 from raftkv.transport.scheduler import place_of
-from raftkv.transport.sending import receive_at_once, send_at_once, set_up_socket
+from raftkv.transport.sending import abort_at_once, receive_at_once, send_at_once, set_up_socket
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -347,7 +347,7 @@ class MessageLineReceiver(Protocol):
         if not self.closing:
             self._stop()
         self._cancel_timers()
-        self.transport.abortConnection()
+        abort_at_once(self.transport)
 
     def respond_and_close(self, data: bytes) -> None:
         """Send bytes in another protocol, and close after the other side has closed, or after ``linger_seconds``.

@@ -114,6 +114,18 @@ def send_at_once(transport: Any, data: bytes) -> None:
     transport.write(data)
 
 
+def abort_at_once(transport: Any) -> None:
+    """Abort any transport. A TCP transport also frees its unsent data before this returns.
+
+    Twisted keeps that data until a later turn, and one turn can fill and evict hundreds of connections.
+    """
+    transport.abortConnection()
+    if type(transport) in _OWN_SOCKET and (transport._tempDataBuffer or transport.dataBuffer):
+        transport.disconnecting = True  # or send_at_once would continue the stream after the gap
+        transport._tempDataBuffer.clear()
+        transport.dataBuffer = b""
+
+
 def receive_at_once(transport: Any, max_bytes: int) -> bytes:
     """Return data that a TCP transport would read in the next turn; empty if there is none, and for other transports.
 

@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 
 from raftkv.tls import ssl_problem
 from raftkv.transport.scheduler import Scheduler, place_of
-from raftkv.transport.sending import send_at_once
+from raftkv.transport.sending import abort_at_once, send_at_once
 
 _RECORD_BYTES: Final = 16 * 1024  # most plain text in one record
 _SLICE_BYTES: Final = 4 * _RECORD_BYTES  # encrypted at once, since a memory BIO keeps its largest size
@@ -240,7 +240,7 @@ class TlsConnection(Protocol):
             self._encrypt_held()
             self._flush()
         self.disconnecting = True
-        self.transport.abortConnection()
+        abort_at_once(self.transport)
 
     @property
     def bufferSize(self) -> int:

@@ -247,7 +247,7 @@ class RangeDocument:
         ending = orjson.dumps({"count": count, "continue": token, "revision": self._steps.revision}, None, LINE)
         out += (b"],", ending[1:])
         self.is_done = True
-        yield b"".join(out)
+        yield _taken(out)
 
     def count_alone(self) -> Iterator[bytes]:
         """Yield the document for ``count_only``."""
@@ -275,8 +275,8 @@ class RangeDocument:
             if place is None or (left and found == left) or bytes_left <= 0:
                 return place
             left -= found if left else 0
-            yield b"".join(out)
-            out.clear()
+            del listed  # the connection counts its own copy, and a client may not read for a minute
+            yield _taken(out)
 
     def _folders(self, page: RangePage, request: RangeRequest) -> bytes:
         """Return the folders of a page as the elements of a JSON list."""
@@ -285,6 +285,13 @@ class RangeDocument:
 
 
 _Render = Callable[[RangePage, RangeRequest], bytes]
+
+
+def _taken(parts: list[bytes]) -> bytes:
+    """Join the parts of a piece, and clear their list."""
+    piece = b"".join(parts)
+    parts.clear()
+    return piece
 
 
 def _records(page: RangePage, request: RangeRequest) -> bytes:

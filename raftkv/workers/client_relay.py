@@ -20,7 +20,7 @@ from raftkv.config import Limits, NodeConfig
 from raftkv.errors import ConfigurationError
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.scheduler import Lane, place_of
-from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
+from raftkv.transport.sending import abort_at_once, limit_silence, send_at_once, set_up_socket
 from raftkv.web.http.exchange import JSON, STATUS_LINES, header_lines
 from raftkv.workers.key_requests import KeyRequest, KeyRequestParser
 from raftkv.workers.worker_link import INPUT_WINDOW_BYTES, LinkEnd
@@ -198,7 +198,7 @@ class ClientRelay(Protocol):
         self.transport.connectionLost(connectionDone)
 
     def on_abort(self) -> None:
-        self.transport.abortConnection()
+        abort_at_once(self.transport)
 
 
 class LinkToNode(LinkEnd[ClientRelay]):

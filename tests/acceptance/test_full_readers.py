@@ -15,6 +15,7 @@ import itertools
 import os
 import random
 import re
+import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -38,6 +39,7 @@ WAYS = ALONE, CROWDED, STALLED = ("alone", "crowded", "stalled")
 HAS_ALL_WAYS = os.environ.get("RAFTKV_FULL_READERS") == "all"
 CROWD = 8
 FLOOD = 32  # connections
+BURST = 128
 PATIENCE_SECONDS = 40  # for a request that must work beside stalled clients, which a node closes after 75 s
 SPARE_KEYS = 1024
 MEDIUM_WRITES = 160
@@ -345,6 +347,20 @@ class FullReaderTests(SupervisedTestCase):
                 stack.enter_context(self.stalled(case, [node] * CROWD, 1000))
             self.probe(node)
 
+    def run_burst(self, case: Case, node: Node) -> None:
+        """Let the reads of many stalled clients pass their barrier together, as after a pause of the leader."""
+        leader = self.leader(self.nodes)
+        with self.step(f"{case}: a burst at {node.name}"), contextlib.ExitStack() as stack:
+            clients = [stack.enter_context(contextlib.closing(connect(node, case.operation))) for _ in range(BURST)]
+            self.settle([node])
+            with contextlib.ExitStack() as pause:
+                pause.callback(leader.signal, signal.SIGCONT)
+                leader.signal(signal.SIGSTOP)
+                for client in clients * 8:
+                    client.send(case.request_for(self.data))
+                self.settle([node])
+            self.settle([node])
+
     def take_way_out(self) -> None:
         """Follow the manual, while each node has watches of previous values."""
         self.compact(self.nodes[0])
@@ -380,6 +396,14 @@ class FullReaderTests(SupervisedTestCase):
         """Nodes that are full of values of 1 MB survive every request, and the manual's way out."""
         self.start_full(write_large, Data(keys_per_write=1, keys_per_part=3, read_bytes=8 * MIB))
         self.survive(0, "n3", "n1", "n2")
+
+    def test_bursts(self) -> None:
+        """A full node survives if it answers many stalled readers of large values at the same moment."""
+        self.start_full(write_large, Data(keys_per_write=1, keys_per_part=3, read_bytes=8 * MIB))
+        for case in cases.READS:
+            if case.variant in ("of the data", "3 keys", "pages", "pages of 500") and not case.refusal:
+                self.run_burst(case, self.nodes[1])
+        self.assertEqual(self.faults, [])
 
     def test_small_values(self) -> None:
         """The same holds for values of 8 bytes."""

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Collection, Generator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -58,6 +59,7 @@ _PART_BYTES: Final = 8  # for each value that is neither text nor bytes, and for
 MAX_LISTED_AT_ONCE: Final = 1_000  #: in one response: records and folders, leases, or keys of a lease
 MAX_RANGE_ANSWER_BYTES: Final = 1024 * 1024  #: of packed records and folders, after which a response ends
 
+_PAUSED_SHARE: Final = 1 / 8  # of the memory for responses; beyond it, responses to ranges end early
 _MAX_TOKEN_CHARACTERS: Final = 16 * 1024  # much more than a token with the longest key
 _RECORD_ARGUMENTS: Final = READ_ARGUMENTS | {"key", "revision"}
 _RANGE_ARGUMENTS: Final = READ_ARGUMENTS | {
@@ -178,10 +180,21 @@ class StoreCalls:
 
     :param cluster_id: for the tokens of ``continue``, which are valid only in this cluster.
     :param rules: which keys are valid.
+    :param limit_bytes: returns the port's memory for responses.
     """
 
-    def __init__(self, *, cluster_id: str, rules: CommandRules, clock: IReactorTime, pages: PageCache) -> None:
+    def __init__(
+        self,
+        *,
+        cluster_id: str,
+        rules: CommandRules,
+        clock: IReactorTime,
+        pages: PageCache,
+        limit_bytes: Callable[[], int] = lambda: sys.maxsize,
+    ) -> None:
         self._pages = pages
+        self._limit_bytes = limit_bytes
+        self._paused_bytes = 0  # of the responses to ranges that wait for their next step
         self._limits = rules.limits
         self._tokens = ContinueTokens(lambda: cluster_id)
         self._turns = TurnBudget(clock)
@@ -274,7 +287,14 @@ class StoreCalls:
             continue_at = page.next
             if continue_at is None or left <= 0 or bytes_left <= 0:
                 break
-            yield b""
+            held_bytes = MAX_RANGE_ANSWER_BYTES - bytes_left
+            if held_bytes and self._paused_bytes + held_bytes > _PAUSED_SHARE * self._limit_bytes():
+                break  # no eviction frees an unfinished response
+            self._paused_bytes += held_bytes
+            try:
+                yield b""
+            finally:
+                self._paused_bytes -= held_bytes
         position = None if continue_at is None else RangePosition(steps.revision, count, continue_at)
         token = None if position is None else self._tokens.seal(request.identity(), position)
         return PackedRange(items, {"folders": folders, "count": count, "continue": token, "revision": steps.revision})

@@ -590,7 +590,9 @@ class RpcServerProtocol(HandshakeProtocol):
         frame = value.frame(request_id) if isinstance(value, PackedRange) else pack((RESULT, request_id, value))
         if len(frame) > self._limits.max_message_bytes:
             raise TooLarge(f"the response has {len(frame)} bytes, more than a message can hold; request less")
-        if not self.closing:
+        if len(frame) > self._max_group_bytes:
+            self.send_packed([frame])  # the limit of unread responses does not count the queue
+        elif not self.closing:
             self.queue_packed([frame], self._authorizer.at_turn_end)
         return len(frame)
 

@@ -9,7 +9,8 @@ locks. They read keys with GET. All other reads are a CALL with one of these nam
 - ``range``: ``prefix``, or ``start`` and ``end`` (bin); ``delimiter`` (bin), ``limit``, ``continue`` (str),
   ``reverse``, ``keys_only``, ``revision`` -> ``items`` (pairs of key and record), ``folders``, ``count`` of all keys in
   the range, ``continue`` (str or nil), ``revision``. A response ends after 1,000 records and folders or 1 MiB, and then
-  has a ``continue`` for the next request. With ``count_only`` -> ``count``, ``revision``.
+  has a ``continue`` for the next request. It can end earlier if memory is short. With ``count_only`` -> ``count``,
+  ``revision``.
 - ``lease``: ``lease``, ``limit`` of keys, ``after`` (bin), the last key of the previous response -> ``ttl_ms``,
   ``remaining_ms``, ``count`` of all keys, ``keys``, at most 1,000.
 - ``leases``: ``limit``, ``continue`` -> ``leases`` (each with number, ttl_ms, remaining_ms and count of keys),

@@ -61,7 +61,11 @@ class RpcService(Service):
         self._quota = quota or ConnectionQuota()
         self._totals = RpcPortTotals(settings.limits, self._quota, account)
         self._reads = StoreCalls(
-            cluster_id=identity.cluster_id, rules=settings.rules, clock=clock, pages=self._totals.pages
+            cluster_id=identity.cluster_id,
+            rules=settings.rules,
+            clock=clock,
+            pages=self._totals.pages,
+            limit_bytes=lambda: self._totals.unread_bound()[0],
         ).table()
         self._port = ListeningPort(
             endpoint=endpoint,

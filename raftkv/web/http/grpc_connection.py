@@ -28,7 +28,7 @@ from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import SHORTAGE
 from raftkv.transport.scheduler import Lane, place_of
-from raftkv.transport.sending import limit_silence, send_at_once
+from raftkv.transport.sending import abort_at_once, limit_silence, send_at_once
 from raftkv.web.http.grpc_call import STEP_BYTES, STOPPED, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
 
@@ -464,7 +464,7 @@ class GrpcConnection(Protocol):
     def abort(self) -> None:
         """Close at once. The API may be the caller, so :meth:`connectionLost` cancels the calls."""
         self._stop_serving()
-        self._tcp.abortConnection()
+        abort_at_once(self._tcp)
 
     def _stop_serving(self) -> None:
         self.is_closed = self.session.is_paused = True

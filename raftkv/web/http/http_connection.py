@@ -31,7 +31,7 @@ from raftkv.transport import wrongport
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
 from raftkv.transport.scheduler import Lane, place_of
-from raftkv.transport.sending import limit_silence, send_at_once, set_up_socket
+from raftkv.transport.sending import abort_at_once, limit_silence, send_at_once, set_up_socket
 from raftkv.web.etcd_gateway import GATEWAY_PREFIX, gateway_error
 from raftkv.web.event_stream import EVENT_STREAM, gives_up_on_errors
 from raftkv.web.http.error_responses import SlowRequest, error_response
@@ -844,4 +844,4 @@ class HttpConnection(Protocol):
 
     def abort(self) -> None:
         """Close at once and discard unsent data."""
-        self._tcp.abortConnection()
+        abort_at_once(self._tcp)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv import errors
+from raftkv.config import Limits
 from raftkv.kvstore import Store
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import EQUAL, TARGET_VERSION, compare, get, grant, in_session, put, transaction
@@ -283,6 +284,37 @@ class RoomTests(CallTestCase):
         (error,) = self.done
         self.assertIsInstance(error, errors.OutcomeUnknown)
         self.assertTrue(self.asker.is_ready)
+
+
+class LittleMemoryTests(CallTestCase):
+    """A port whose memory for responses has room for one unfinished page."""
+
+    settings = RpcSettings(limits=Limits(max_unread_bytes=8 * MIB))
+
+    def test_unfinished_pages(self) -> None:
+        """A page that would wait beside another one ends early, and its token leads to the rest."""
+        self.fill(2, bytes(MIB * 3 // 4))
+        for _ in range(2):  # the first round leaves nothing counted
+            self.done.clear()
+            self.key_value.holds = True
+            for _ in range(3):  # the first one ends before the others begin
+                self.begin("range")
+            self.key_value.holds = False
+            self.key_value.confirm()
+            self.network.flush()
+            self.assertEqual([len(page["items"]) for page in self.done], [2, 1, 2])
+        rest = self.ask("range", **{"continue": self.done[1]["continue"]})
+        self.assertEqual([key for key, _ in rest["items"]], [b"k00001"])
+
+    def test_large_response_counts_at_once(self) -> None:
+        """Large responses that are created in one turn count as unread before its end."""
+        self.fill(1, bytes(MIB))
+        server = self.server_connection()
+        self.key_value.holds = True
+        self.begin("record", key=b"k00000")
+        server.pauseProducing()
+        self.key_value.confirm()
+        self.assertGreater(self.service._totals.unread.total_bytes, MIB)
 
 
 class SmallMessageTests(CallTestCase):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import tracemalloc
 from typing import Any
 
 from twisted.internet import tcp
@@ -16,7 +17,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, MessageLineReceiver, pack_lines
 from raftkv.protocols.rate_limited_log import RateLimitedLog
-from raftkv.transport.sending import send_at_once
+from raftkv.transport.sending import abort_at_once, send_at_once
 from tests.unit.protocols.support import Recorder
 
 
@@ -131,6 +132,29 @@ class SendAtOnceTests(SynchronousTestCase):
         self.reactor.turn()
         assert self.protocol.lost is not None
         self.assertIsInstance(self.protocol.lost.value, ConnectionLost)
+
+    def test_abort(self) -> None:
+        """An abort frees the unsent data at once, and the connection ends in a later turn."""
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        self.fill()
+        self.reactor.turn()
+        self.fill()
+        abort_at_once(self.transport)
+        self.assertLess(tracemalloc.get_traced_memory()[0], 1 << 20)
+        self.assertIsNone(self.protocol.lost)
+        [(call, arguments)] = self.reactor.calls
+        call(*arguments)
+        self.assertIsNotNone(self.protocol.lost)
+
+    def test_no_gap_after_abort(self) -> None:
+        """Nothing follows the data that an abort has discarded, even if the socket has room again."""
+        self.fill()
+        abort_at_once(self.transport)
+        self.received()
+        send_at_once(self.transport, b"late")
+        self.reactor.turn()
+        self.assertEqual(self.received(), b"")
 
     def test_closing(self) -> None:
         """On a connection that is being closed nothing overtakes the close."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import tracemalloc
 from typing import Any
 from urllib.parse import quote
 
@@ -314,6 +315,16 @@ class StreamTests(BigRangeTestCase):
             server.clock.advance(0)
             server.key_value.apply(commands.delete_range(b"k/", b"l"), commands.put(b"k/00000x", b"new"))
             self.assertEqual([r["key"] for r in self.drawn(server)["kvs"]], list(self.keys))
+
+    def test_stalled_reader(self) -> None:
+        """A range that waits for its client keeps no copy of the last piece, which no limit would count."""
+        self.apply(*[commands.put(b"z%d" % number, b"v" * 1_000_000) for number in range(2)])
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        self.each(lambda server: server.connection.dataReceived(request("GET", "/v1/kv?prefix=z")))
+        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/web/range_routes.py")])
+        self.each(self.drawn)
+        self.assertLess(sum(trace.size for trace in snapshot.traces), 500_000)
 
     def test_steps_are_small(self) -> None:
         """No piece has more than a step's worth of records: others have their turn in between."""
