@@ -275,7 +275,7 @@ class RangeDocument:
             if place is None or (left and found == left) or bytes_left <= 0:
                 return place
             left -= found if left else 0
-            del listed  # the connection counts its own copy, and a client may not read for a minute
+            del listed, page  # the connection counts its own copy, and a client may not read for a minute
             yield _taken(out)
 
     def _folders(self, page: RangePage, request: RangeRequest) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import pickle
 import tracemalloc
 from typing import Any
 from urllib.parse import quote
@@ -319,10 +320,12 @@ class StreamTests(BigRangeTestCase):
     def test_stalled_reader(self) -> None:
         """A range that waits for its client keeps no copy of the last piece, which no limit would count."""
         self.apply(*[commands.put(b"z%d" % number, b"v" * 1_000_000) for number in range(2)])
+        page = ranges.RangeSteps.page  # with an engine, its values are copies
+        self.patch(ranges.RangeSteps, "page", lambda *arguments: pickle.loads(pickle.dumps(page(*arguments))))
         tracemalloc.start()
         self.addCleanup(tracemalloc.stop)
         self.each(lambda server: server.connection.dataReceived(request("GET", "/v1/kv?prefix=z")))
-        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/web/range_routes.py")])
+        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*range_routes.py")])
         self.each(self.drawn)
         self.assertLess(sum(trace.size for trace in snapshot.traces), 500_000)
 
