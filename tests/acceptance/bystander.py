@@ -71,7 +71,7 @@ class Bystander:
     """
 
     def __init__(self, nodes: Sequence[Node], *addresses: str, expects: Mapping[str, str] = {}, **options: Any) -> None:
-        manual = " ".join(word for page in ROOT.glob("docs/*.md") for word in page.read_text().split())
+        manual = " ".join(word for page in ROOT.glob("docs/**/*.md") for word in page.read_text().split())
         for name, sentence in expects.items():
             if not sentence or sentence not in manual:
                 raise FailTest(f"{name!r} is expected, but the manual does not say {sentence!r}")

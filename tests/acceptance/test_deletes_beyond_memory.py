@@ -172,9 +172,9 @@ class AllWaysTests(DeletesTestCase):
             "If several such leases end together, the waits add up, and can exceed a client's `timeout`.",
         )
         expected = timeouts | {
-            "expiry: Late": "When a lease of that size ends, other requests and expiries can wait for several seconds.",
+            "expiry: Late": "the largest size ends, other requests and expiries can wait for several seconds.",
             # A large lease leaves the leader that full until its next commit, which can outlast a call's timeout.
-            "delete: OverloadTimeout": "deletes and leases of up to 500 short keys, unless the leader is almost full.",
+            "delete: OverloadTimeout": "itself is almost full of compacted records, each delete of more than 64 keys",
         }
         with (
             Bystander(self.nodes, expects=expected) as bystander,
