@@ -167,11 +167,12 @@ class AllWaysTests(DeletesTestCase):
                 leases_gone.append(time.monotonic())
                 print("the large leases have ended", flush=True)
 
-        timeouts = dict.fromkeys(
+        by_leases = dict.fromkeys(
             ("*: RequestTimeout", "*: WriteTimeout"),
             "If several such leases end together, the waits add up, and can exceed a client's `timeout`.",
         )
-        expected = timeouts | {
+        by_leases["*: DiskFull"] = "The nodes can also be full for a few seconds, and refuse writes that need space."
+        expected = by_leases | {
             "expiry: Late": "the largest size ends, other requests and expiries can wait for several seconds.",
             # A large lease leaves the leader that full until its next commit, which can outlast a call's timeout.
             "delete: OverloadTimeout": "itself is almost full of compacted records, each delete of more than 64 keys",
@@ -202,7 +203,7 @@ class AllWaysTests(DeletesTestCase):
         self.assertLessEqual(len(timed_out), len(leases), timed_out)
         note_end_of_leases()  # if they were the last keys to go
         later = [harm for harm in bystander.harms if harm.began > leases_gone[0]]
-        self.assertEqual([harm for harm in later if any(fnmatchcase(harm.name, each) for each in timeouts)], [])
+        self.assertEqual([harm for harm in later if any(fnmatchcase(harm.name, each) for each in by_leases)], [])
         self.assert_same_state(self.nodes)
         logs = "".join(node.log() for node in self.nodes)
         self.assertIn("are compacted early", logs)
