@@ -286,12 +286,12 @@ class Snapshotter(Service):
 
     def _take_periodic(self) -> None:
         note = partial(self._cost.note, rule=self._rule(self._state_bytes), log=self._unsaved())
-        self.take().addCallbacks(lambda info: note(size_bytes=info.size_bytes), self._note_refusal)
+        self.take(may_wait=True).addCallbacks(lambda info: note(size_bytes=info.size_bytes), self._note_refusal)
 
     def take_out_of_turn(self) -> None:
         """Take a snapshot now, unless one has just failed for lack of space."""
         if self._clock.seconds() >= self._next_take:
-            self._take_quietly()
+            self.take(may_wait=True).addErrback(self._note_refusal)
 
     @property
     def is_replaying(self) -> bool:
@@ -387,13 +387,14 @@ class Snapshotter(Service):
         # The failure has already been logged, or has stopped the node.
         self._log.debug("no snapshot: {reason}", reason=failure.value)
 
-    def take(self, *, renews: bool = False) -> Deferred[SnapshotInfo]:
+    def take(self, *, renews: bool = False, may_wait: bool = False) -> Deferred[SnapshotInfo]:
         """Take a snapshot of the current state.
 
         Entries may be applied before they are on our disk, and a slow disk may never catch up completely. So the state
         is captured now, and written once the log on disk has reached it: a snapshot is never ahead of the log.
 
         :param renews: whether it may replace the newest snapshot by one of the same state.
+        :param may_wait: whether it is refused if a long entry postpones it, and :attr:`must_wait` holds after that.
         :return: fires with its description when it is complete on disk; fails with :exc:`raftkv.errors.Conflict` if a
             snapshot is being taken or restored, or nothing has changed since the last one.
         """
@@ -412,7 +413,7 @@ class Snapshotter(Service):
             return refused
         if store.is_applying:
             self._postponed = Deferred()
-            return self._postponed.addCallback(lambda _: self.take(renews=renews)).addBoth(self._postponed_ended)
+            return self._postponed.addCallback(self._take_after_entry, renews, may_wait).addBoth(self._postponed_ended)
         newest = self._node.snapshot_index
         if index < newest or (index == newest and not renews) or not index or term is None:
             refused.errback(Conflict(f"no entries have been applied since the snapshot at index {newest}"))
@@ -442,6 +443,11 @@ class Snapshotter(Service):
         if self._postponed is not None:
             postponed, self._postponed = self._postponed, None
             postponed.callback(None)
+
+    def _take_after_entry(self, _: None, renews: bool, may_wait: bool) -> Deferred[SnapshotInfo]:
+        if may_wait and self.must_wait():  # the entry may have been a delete that has filled the memory
+            raise Conflict("the snapshot waits for memory")
+        return self.take(renews=renews)
 
     def _postponed_ended(self, result: SnapshotInfo | Failure) -> SnapshotInfo | Failure:
         return result if self.is_busy else self._ended(result)

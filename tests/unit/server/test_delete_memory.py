@@ -365,6 +365,35 @@ class SlowCommitTests(DeleteTestCase):
         self.assertEqual(self.memories["n2"].untrimmed_keys, 0)
         self.wait(lambda: snapshotter.taken > taken)
 
+    def commits_after_long_delete(self, other_bytes):
+        """Let a commit become due in the middle of a delete; return whether it begins before any compaction."""
+        [lease] = self.fill_leases(1, 1500)
+        replica = self.replica("n2")
+        self.run_in("n2", replica.snapshotter.take_out_of_turn)
+        self.memories["n2"].buffer_bytes = other_bytes
+        self.run_for(3)
+        self.run_in("n1", lambda: self.replica("n1").write([revoke(lease)], lambda _: None))
+        self.wait(lambda: replica.state().is_applying)
+        taken = replica.snapshotter.taken
+        self.assertTrue(replica.snapshotter.can_take)
+        self.run_in("n2", replica.snapshotter.take_out_of_turn)
+        self.cluster.network.partition(["n1"], ["n2"], ["n3"])
+        self.run_for(2)
+        self.assertEqual(replica.state().key_count, 0)
+        return replica.snapshotter.taken > taken
+
+    def test_postponed_commit_waits(self):
+        """A commit that became due during a long delete also waits, if the node has no room for its records."""
+        self.assertFalse(self.commits_after_long_delete(int(0.61 * LIMIT_BYTES)))
+        snapshotter = self.replica("n2").snapshotter
+        taken = snapshotter.taken
+        self.cluster.network.heal()
+        self.wait(lambda: snapshotter.taken > taken)
+
+    def test_postponed_commit_with_room(self):
+        """On a node with room, it begins after the delete."""
+        self.assertTrue(self.commits_after_long_delete(PROGRAM_BYTES))
+
     def test_commit_waits_for_freeing(self):
         """On a node that is only nearly full, the wait is also long while compacted records are not freed yet."""
         unfreed = self.patch(memory_monitor.MemoryMonitor, "_unfreed_bytes", lambda monitor: 4 * MIB)
