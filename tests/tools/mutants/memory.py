@@ -129,6 +129,13 @@ MUTANTS = (
         hints=DELETES,
     ),
     Mutant(
+        name="postponed-commit-before-compacting",
+        rule="A commit that a long delete has postponed also waits for the compaction.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/server/snapshots/snapshotter.py", "if may_wait and self.must_wait():", "if False:"),),
+        hints=DELETES,
+    ),
+    Mutant(
         name="commits-before-trimming",
         rule="A full node returns the memory of compacted records before it begins a commit.",
         reference="docs/decisions/full-memory.md",
