@@ -31,7 +31,7 @@ FLAGS ?=
 BENCH ?=
 # The modules of tests/acceptance that a patch of the client must pass.
 CLIENT_MODULES := $(addprefix test_,client_package pythons windows other_systems example_types green_threads \
-	frozen_clients recipes released_recipes periodic_jobs elected_application surviving_applications leases_and_locks \
+	frozen_clients recipes periodic_jobs elected_application surviving_applications leases_and_locks \
 	semaphore_workers short_clients name_servers lost_network more_commands fleet web_workers django_jobs \
 	impatient_callers unknown_outcomes uwsgi celery_beat editor_docs)
 

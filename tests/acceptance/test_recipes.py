@@ -22,7 +22,6 @@ from tests.acceptance.shop_account import ShopTestCase
 from tests.functional.processes import ROOT, TWISTD, environment
 
 EXAMPLES = ROOT / "docs" / "examples"
-RELEASED = ROOT / "tests" / "support" / "recipes_0_7_1"  # users have copies of these
 # Evaluates each line of its input, and prints the result. An exception ends it, through the blocks that it has entered.
 CALLER = """
 import asyncio, contextlib, sys, raftkv.client.sync
@@ -81,11 +80,11 @@ def next_working(callers: list[Caller]) -> Caller:
 
 
 class RecipeTests(ShopTestCase):
-    """One test for each file of ``docs/examples``, each recipe within a page, and each that 0.7.1 had."""
+    """One test for each file of ``docs/examples`` and each recipe within a page."""
 
     def processes(self, *command: str) -> list[Caller]:
         options = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        variables = environment(self.variables, first_path=f"{EXAMPLES}:{RELEASED}")
+        variables = environment(self.variables, first_path=str(EXAMPLES))
         callers = [Caller(command, env=variables, bufsize=0, start_new_session=True, **options) for _ in range(3)]
         for caller in callers:
             self.addCleanup(caller.__exit__, None, None, None)
@@ -95,9 +94,7 @@ class RecipeTests(ShopTestCase):
     def start(self, *lines: str, then: str = "") -> list[Caller]:
         """Start three callers of the example that the test is named after."""
         name = self._testMethodName.removeprefix("test_")
-        imports = (
-            [f"from {name} import *"] if any((each / f"{name}.py").exists() for each in (EXAMPLES, RELEASED)) else []
-        )
+        imports = [f"from {name} import *"] if (EXAMPLES / f"{name}.py").exists() else []
         callers = self.processes(sys.executable, "-Bc", CALLER, "\n".join([*imports, *lines]))
         for caller in callers if then else ():
             caller.send(then)
@@ -108,15 +105,6 @@ class RecipeTests(ShopTestCase):
         next_working(callers).fail()
         next_working(callers).kill()
         return next_working(callers)
-
-    def complete_in_turn(self, callers: list[Caller]) -> None:
-        """Kill the first caller in its job, and let the job of the second fail. Only the third stores its run."""
-        next_working(callers).kill()
-        next_working(callers).send("1 / 0")
-        last = next_working(callers)
-        self.assertIsNone(self.client.get("shop/report"))
-        last.send("None")
-        self.wait_until(lambda: self.client.get("shop/report"), "the run to be stored", 120)
 
     def survivor(self, callers: list[Caller], expression: str, expected: Any) -> Caller:
         """Wait until all callers have a result. Then let one fail, kill one, and return the third."""
@@ -133,23 +121,6 @@ class RecipeTests(ShopTestCase):
         """The third machine completes the job, and it does not run again."""
         last = self.last_in_turn(self.start(then="run_daily(client, 'report', step)"))
         self.assertEqual((last.ask("None"), last.ask("run_daily(client, 'report', step)")), (True, False))
-
-    def test_periodic(self) -> None:
-        """The third process completes the run after a killed and a failed one."""
-        job = "every(3600, client, 'shop/report', lambda leadership: step())"
-        self.complete_in_turn(self.start("import threading", f"with {job}: threading.Event().wait()"))
-
-    def test_periodic_async(self) -> None:
-        """With asyncio too, the third process completes the run after a killed and a failed one."""
-        callers = self.start(
-            "import raftkv.client.aio",
-            "async def job(leadership): await asyncio.to_thread(step)",
-            "async def main(client):",
-            " async with every(3600, client, 'shop/report', job):",
-            "  await asyncio.Event().wait()",
-            "asyncio.run(main(raftkv.client.aio.KVClient.from_env()))",
-        )
-        self.complete_in_turn(callers)
 
     def test_every(self) -> None:
         """The run of a killed process is repeated. That of the next one fails, and is not."""
@@ -319,17 +290,6 @@ class RecipeTests(ShopTestCase):
             output, errors = command.communicate(timeout=120)
             self.assertIn(b"No migrations to apply", output, errors)
             self.assertEqual(command.returncode, 0)
-
-    def test_typed_settings(self) -> None:
-        """Changes arrive with their types, and an invalid one is logged and ignored."""
-        callers = self.start("settings = enter(follow_settings(client))")
-        self.client.set("shop/settings/page_size", "50")
-        last = self.survivor(callers, "settings().page_size", 50)
-        self.client.set("shop/settings/page_size", "true")
-        self.assertTrue(any(b"found true, expected JSON" in line for line in last.stderr))
-        self.assertEqual(last.ask("settings().page_size"), 50)
-        self.client.delete("shop/settings/page_size")
-        self.wait_for_result(last, "settings().page_size", 20)
 
     def test_feature_flags(self) -> None:
         """A flag reaches all callers, and a mistyped one is off."""

@@ -44,17 +44,6 @@ def release_table() -> list[tuple[str, str]]:
     return re.findall(r"(?m)^\| ([\d.]+).*? \| `([\w.]+)` \|", section("Releases"))
 
 
-def release_notes(heading: str) -> str:
-    """Return a section of ``NEWS.rst`` or of the next release's draft, with its code marked as in Markdown."""
-    text = (ROOT / "NEWS.rst").read_text()
-    if f"\n{heading}\n" not in text:
-        draft = [sys.executable, "-m", "towncrier", "build", "--draft", "--version", "next"]
-        text = subprocess.run(draft, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    text = text.split(f"\n{heading}\n")[1]
-    text = re.split(r"\n.+\n[-=]{3,}\n", text)[0].replace("``", "`")
-    return re.sub(r"\.\. code-block:: (\w+)\n\n((?: +.*\n)+)", r"```\1\n\2```\n", text)
-
-
 def commands_in(text: str) -> list[str]:
     """Return the commands in a part of the page, each with its continued lines."""
     return [

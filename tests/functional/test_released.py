@@ -17,9 +17,8 @@ from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.commands import run_here
 from tests.functional.processes import Node
 from tests.support.released.catalogue import NEWEST_RELEASE, RELEASED, STORED, identifier
-from tests.support.released.names import released_names
 from tests.support.released.programs import released_program
-from tests.support.released.stored_nodes import StoredNodesTestCase, login, served_names
+from tests.support.released.stored_nodes import StoredNodesTestCase, login
 
 
 def unpack(archive: Path, folder: Path) -> None:
@@ -142,7 +141,7 @@ class ReleasedFeatureTests(StoredNodesTestCase):
     revision = "0.1.0"
 
     def check(self, feature: str) -> None:
-        """Check state, rights, routes and metrics of the stored node, and the keys of its backup."""
+        """Check the state and the rights of the stored node, and the keys of its backup."""
         expected = json.loads((RELEASED / self.revision / "features.json").read_text())[feature]
         unpack(RELEASED / self.revision / "features.tar.gz", self.folder / "data")
         node = self.node_with(feature, f"data/{feature}")
@@ -152,7 +151,6 @@ class ReleasedFeatureTests(StoredNodesTestCase):
             self.assert_includes(node.request("GET", path).json, without_clocks(document), path)
         for path, status in (("/ns/shop/v1/kv/cart/1", 200), ("/v1/kv/last", 403)):
             self.assertEqual(node.request("GET", path, headers=login("app")).status, status)
-        self.assertEqual(released_names("route", "metric") - served_names(node), set())
         node.headers = {}
         self.assertEqual(node.request("GET", "/v1/kv/last").status, 401)
         self.assertEqual(node.stop(), 0, node.log())

@@ -18,6 +18,7 @@ from typing import Any
 from raftkv.client.sync import KVClient
 from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment, require_package
 
+_EXAMPLES = ROOT / "docs/examples"
 # Records which beat has sent each task.
 _SHOP = """
 import os
@@ -53,8 +54,6 @@ input()
 class SchedulerTests(FunctionalTestCase):
     """Schedulers that take over from each other."""
 
-    recipes = ROOT / "docs/examples"
-
     def start_node(self) -> KVClient:
         self.node = self.make_node()
         self.node.start()
@@ -66,7 +65,7 @@ class SchedulerTests(FunctionalTestCase):
     def start_scheduler(self, add_jobs: Any) -> Any:
         """Run the recipe for APScheduler with a client of its own; return the function that stops it."""
         require_package("apscheduler")
-        recipe = runpy.run_path(str(self.recipes / "one_scheduler.py"))
+        recipe = runpy.run_path(str(_EXAMPLES / "one_scheduler.py"))
         client = KVClient(self.node.url)
         self.addCleanup(client.close)
         stop = recipe["start_scheduler"](client, add_jobs)
@@ -192,7 +191,7 @@ class SchedulerTests(FunctionalTestCase):
         election = self.start_node().election("shop/scheduler")
 
         def start() -> subprocess.Popen[bytes]:
-            variables = environment({"RAFTKV_ADDRESSES": self.node.url}, first_path=str(self.recipes))
+            variables = environment({"RAFTKV_ADDRESSES": self.node.url}, first_path=str(_EXAMPLES))
             pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
             process = subprocess.Popen([sys.executable, "-Bc", _EXITING], cwd=self.folder, env=variables, **pipes)
             self.addCleanup(process.__exit__, None, None, None)

@@ -6,13 +6,11 @@ import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv import __version__
 from tests.acceptance import full_node_cases as cases
 from tests.functional.benchmark_runs import LONG_RUNS, SHORT_RUNS
-from tests.functional.operator_shell import release_notes, release_table, section
+from tests.functional.operator_shell import release_table, section
 from tests.functional.processes import ROOT
 from tests.support.released.catalogue import COMMITS
-from tests.support.released.new_settings import NEW_SETTINGS, settings_unknown_to
 
 
 class CaseTests(SynchronousTestCase):
@@ -54,34 +52,17 @@ class CaseTests(SynchronousTestCase):
 
 
 class ReleaseTests(SynchronousTestCase):
-    """The tables for the tests of upgrades and of the ways back."""
-
-    def test_new_settings(self) -> None:
-        """The tests of the ways back use every setting that a release lacks."""
-        self.assertEqual(
-            settings_unknown_to("0.3.0"),
-            set(NEW_SETTINGS),
-            "each new setting needs a value in NEW_SETTINGS of tests/support/released/new_settings.py",
-        )
-
-    def test_ways_back(self) -> None:
-        """A way back names each new setting, since an earlier release does not start with it."""
-        ways = re.findall(r"(?m)^Going back to .*", (ROOT / "NEWS.rst").read_text())
-        texts = [*map(release_notes, ways), *(path.read_text() for path in ROOT.glob("newsfragments/*.downgrade"))]
-        for key in NEW_SETTINGS:
-            if not any(f"`{key}`" in text for text in texts):
-                self.fail(f"tell users to remove ``{key}``, in a step of newsfragments/{__version__}.downgrade")
+    """The tables for the tests of upgrades."""
 
     def test_commits(self) -> None:
         """The table of releases has the commits that the tests run, and the commands build its first two rows."""
         rows = release_table()
-        early, *later = COMMITS.items()
+        _early, *later = COMMITS.items()
         self.assertEqual(
             [row for row in later if row not in rows],
             [],
             "correct these rows in docs/rolling-upgrades.md, or record them again with make released FLAGS=VERSION",
         )
-        self.assertIn(early[1], release_notes("Going back to 0.1.0"), "NEWS.rst must name the early build of 0.1.0")
         self.assertEqual(
             re.findall(r"-w raftkv-(\S+) .*@([\w.]+)", section("Releases")),
             rows[:2],

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import re
 import socket
 from typing import Any
 
-from tests.functional.cluster_test_case import ClusterTestCase, metrics_of
+from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import Node
 
 #: For HTTP, RPC and Raft. The stored data has these addresses.
@@ -19,13 +18,6 @@ PASSWORD = "test password"
 def login(user: str) -> dict[str, str]:
     """Return the headers of a stored account."""
     return {"Authorization": "Basic " + base64.b64encode(f"{user}:{PASSWORD}".encode()).decode()}
-
-
-def served_names(node: Node) -> set[str]:
-    """Return the routes and metrics of a node, as lines of ``names.txt``."""
-    paths = node.request("GET", "/openapi.json").json["paths"]
-    routes = {f"route {method} {path}" for path in paths for method in paths[path]}
-    return routes | {f"metric {name}" for name in re.findall(r"(?m)^# TYPE (raftkv\S+)", metrics_of(node))}
 
 
 class StoredNodesTestCase(ClusterTestCase):

@@ -1,4 +1,4 @@
-"""Add a release of the table in docs/rolling-upgrades.md to tests/support/released: its commit and its names."""
+"""Add a release of the table in docs/rolling-upgrades.md to tests/support/released: its commit, and a new format."""
 
 from __future__ import annotations
 
@@ -6,15 +6,12 @@ import argparse
 import contextlib
 import json
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest import SkipTest
 
 from tests.functional.operator_shell import release_table
-from tests.functional.processes import ROOT, environment
-from tests.support.released import names
+from tests.functional.processes import ROOT
 from tests.support.released.catalogue import COMMITS, RELEASED
 from tests.support.released.programs import released_program
 from tests.tools.released.recorder import Recorder
@@ -30,27 +27,16 @@ def find_release(wanted: str | None) -> tuple[str, str]:
     raise SystemExit(f"the table in docs/rolling-upgrades.md has no release {wanted}; expected one of {known}")
 
 
-def add_names(path: Path, lines: set[str]) -> int:
-    """Add lines to the list, and return how many are new. The list keeps every line that it has."""
-    known = set(path.read_text().splitlines())
-    path.write_text("".join(f"{line}\n" for line in sorted(known | lines)))
-    return len(lines - known)
-
-
 def record(version: str, commit: str, *, with_data: bool) -> None:
-    """Run a release, and change the checkout only after that has succeeded."""
+    """Record the commit of a release. With its data, change the checkout only after the nodes have written it."""
     program = released_program(commit)
-    command = [sys.executable, "-m", names.__name__]
-    output = subprocess.check_output(command, cwd=program, env=environment(first_path=program), text=True)
-    with TemporaryDirectory() as folder, contextlib.chdir(folder), Recorder.running(program) as recorder:
-        lines = {*output.splitlines(), *recorder.routes_and_metrics()}
-        if with_data:
+    if with_data:
+        with TemporaryDirectory() as folder, contextlib.chdir(folder), Recorder.running(program) as recorder:
             (data := Path(folder, "recorded")).mkdir()
             recorder.write_cluster(data)
             recorder.write_features(data)
             shutil.copytree(data, RELEASED / version)
-            print(f"{(RELEASED / version).relative_to(ROOT)}: the stored data")
-    print(f"{names.NAMES.relative_to(ROOT)}: {add_names(names.NAMES, lines)} new lines")
+        print(f"{(RELEASED / version).relative_to(ROOT)}: the stored data")
     commits = {**COMMITS, version: commit}
     order = sorted(commits, key=lambda each: [int(part) for part in each.partition("-")[0].split(".")])
     path = RELEASED / "commits.json"

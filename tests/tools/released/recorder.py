@@ -13,7 +13,7 @@ from pathlib import Path, PurePath
 from typing import Any
 
 from tests.functional.processes import PATIENCE_SECONDS, Node, Response
-from tests.support.released.stored_nodes import PASSWORD, PORTS, StoredNodesTestCase, served_names
+from tests.support.released.stored_nodes import PASSWORD, PORTS, StoredNodesTestCase
 
 FEATURES = ("rocksdb", "lmdb", "encrypted", "rocksdb-encrypted", "lmdb-encrypted")
 _FEATURE_READS = (
@@ -131,15 +131,6 @@ class Recorder(StoredNodesTestCase):
             recorder.addCleanup = cleanups.callback
             recorder.setUp()
             yield recorder
-
-    def routes_and_metrics(self) -> set[str]:
-        """Return the names that a node serves."""
-        node = self.node_with("encrypted", "data/names")
-        self._start(node)
-        _fill_features(node)  # some metrics exist only with namespaces and accounts
-        found = served_names(node)
-        node.kill()
-        return found
 
     def write_cluster(self, target: Path) -> None:
         """Write ``data.tar.gz`` and ``expected.json``: three nodes, their archive and a backup."""

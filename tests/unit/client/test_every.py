@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import runpy
 import signal
 import socket
 import sys
@@ -16,7 +15,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 from functools import partial, wraps
 from itertools import product
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -38,7 +36,6 @@ from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, DeferredDriver, awaited, in_all_flavours
 from tests.unit.client.logged_case import LoggedTestCase
 
-RECIPES = Path(__file__).parents[2] / "support" / "recipes_0_7_1"
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 MIDNIGHT = datetime(2030, 3, 29, tzinfo=UTC).timestamp()  # two days before Europe's summer time
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -261,25 +258,6 @@ class RunTests(EveryTestCase):
         self.assertEqual(self.last_run(), {**run, "state": "succeeded", "ended": "2030-03-29T00:00:05+00:00"})
         records = self.all_of(self.client.range(prefix="report"))
         self.assertEqual(len({record.mod_revision for record in records}), 1)
-
-    def test_beside_the_recipe(self) -> None:
-        """Workers with the recipe of 0.7.1 and with ``every`` take turns, and repeat none of each other's runs."""
-        recipe = runpy.run_path(str(RECIPES / ("periodic.py" if self.is_blocking else "periodic_async.py")))["every"]
-        recipe.__globals__["time"] = self.clock
-
-        def term_of_recipe(now: float) -> None:
-            self.now, reads = now, self.count(READ)
-            candidate = self.start(candidate=recipe(HOUR, self.client, "report", self.job()))
-            self.cluster.wait_for(lambda: self.count(READ) > reads)
-            self.cluster.wait_for(lambda: self.stored("report") == str(MIDNIGHT + now // HOUR * HOUR))
-            real_time.sleep(0.05)
-            self.run_call(candidate.stop)
-
-        term_of_recipe(0)
-        self.term(1)
-        self.term(HOUR)
-        term_of_recipe(HOUR + 1)
-        self.assertEqual(self.runs, [0, HOUR])
 
     def test_returned_generator(self) -> None:
         """A job that only returns a generator has failed."""

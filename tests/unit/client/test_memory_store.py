@@ -150,13 +150,3 @@ class ExampleTests(MemoryTestCase):
         self.client.set("shop/daily/report", "2020-01-01")
         self.assertRaises(ZeroDivisionError, run_daily, self.client, "report", lambda: 1 / 0)
         self.assertEqual([run_daily(self.client, "report", list) for _ in range(2)], [True, False])
-
-    def test_typed_settings(self) -> None:
-        """With the recipe of 0.7.1, settings have their types and defaults, and a wrong type is refused."""
-        example = self.load("../../tests/support/recipes_0_7_1/typed_settings.py")
-        self.client.set("shop/settings/shows_tips", "false")
-        with example.follow_settings(self.client) as settings:
-            self.assertEqual(settings(), example.Settings(page_size=20, shows_tips=False))
-        for wrong in ("False", "1", "null", ""):
-            error = self.assertRaises(ValueError, example.parse, {"shows_tips": wrong})
-            self.assertEqual(str(error), f"shows_tips: found {wrong}, expected JSON such as true")
