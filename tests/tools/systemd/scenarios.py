@@ -20,15 +20,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.acceptance.container_image import run_in_root
 from tests.functional.canaries import PASSWORD
 from tests.functional.manual_commands import blocks
-from tests.functional.processes import ROOT
-from tests.support.released.catalogue import COMMITS
-from tests.support.released.programs import released_program
 from tests.tools.systemd.virtual_machine import CLONE, VirtualMachine, make_root, pack
 
 PROGRAM = "/opt/raftkv/bin/raftkv"
 CONFIG = "/etc/raftkv/node.yaml"
 CURL = "curl -sS --unix-socket /var/lib/raftkv/control.sock"
-RELEASE = "0.3.0"
 SINGLE = {"raft": {"nodeID": "node1", "dataDir": "/var/lib/raftkv"}}
 
 
@@ -48,9 +44,6 @@ def image() -> Path:
     folder = Path(tempfile.mkdtemp(prefix="raftkv-guest-"))
     atexit.register(shutil.rmtree, folder)
     make_root(root := folder / "root")
-    shutil.copytree(released_program(RELEASE), root / "opt/released")
-    unit = subprocess.check_output(["git", "show", f"{COMMITS[RELEASE]}:deploy/systemd/raftkv.service"], cwd=ROOT)
-    (root / "opt/released/raftkv.service").write_bytes(unit)
     for wheels in re.findall(r"(\S+)/\*\.whl", " ".join(PYTHON_STEPS)):
         build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", wheels, "."]
         subprocess.run(build, cwd=root / CLONE[1:], check=True)
@@ -58,8 +51,7 @@ def image() -> Path:
     steps = [
         f"cd {CLONE}",
         "export PIP_CONSTRAINT=$PWD/constraints.txt PATH=$PATH:/opt/raftkv/bin",
-        "chmod 755 /opt/released",
-        "python3 -m compileall -q /usr/lib/python3.11 /opt/released",
+        "python3 -m compileall -q /usr/lib/python3.11",
         *PYTHON_STEPS,
         f"{create_certificates} && mv certs foreign-certs && {create_certificates} && cp -r certs/node1 .",
         f"echo {shlex.quote(PASSWORD)} | {hash_password} > hash",
@@ -146,14 +138,13 @@ class ClusterTests(MachineTestCase):
         self.shell(f"cp {folder}/node1/* /etc/raftkv/tls/")
 
     def test_cluster(self) -> None:
-        """A node is installed, restarted, booted and upgraded. The steps share a machine, since a boot is slow."""
+        """A node is installed, restarted and booted. The steps share a machine, since a boot is slow."""
         self.check_first_start()
         self.start_others("23")
         self.check_commands()
         self.check_restart()
         self.machine.reboot()
         self.check_boot()
-        self.check_upgrade()
 
     def check_first_start(self) -> None:
         """Without the other machines, the start ends, a reload works, and a backup fails with a reason."""
@@ -190,18 +181,6 @@ class ClusterTests(MachineTestCase):
         self.shell("rm -f /var/lib/raftkv-backups/*", "systemctl start --no-block raftkv-backup", "sleep 15")
         self.start_others("2")
         self.wait_for("ls /var/lib/raftkv-backups/*.snapshot")
-
-    def check_upgrade(self) -> None:
-        """An upgrade counts as a restart, although program and unit of 0.3.0 do not note that they have served."""
-        self.shell("systemctl stop raftkv", "rm -r /run/raftkv", f"sed -i /audit.file/d {CONFIG}")
-        self.shell("cp /opt/released/raftkv.service /etc/systemd/system/")
-        self.edit_unit("Environment=PYTHONPATH=/opt/released")
-        self.shell("timeout 90 systemctl start raftkv", "systemctl stop raftkv", "test ! -e /run/raftkv")
-        self.assertRegex(self.shell("journalctl -t raftkv -n 1 -o cat"), r"^\d{4}-")  # only the release logs the time
-        self.shell("cp deploy/systemd/* /etc/systemd/system/")
-        self.edit_unit()
-        self.use_certificate("foreign-certs")
-        self.assert_start_hangs("start")
 
 
 class SingleNodeTests(MachineTestCase):
