@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
+from raftkv.host_port import join_address, split_address
+
 _SCHEMES: Final = ("http", "https")
 _NAMESPACE_PATH: Final = re.compile(r"(/ns/[^/]+)?")
 UNIX_SCHEME: Final = "http+unix"  #: of URLs whose host is the percent-encoded path of a socket
@@ -132,20 +134,12 @@ def parse_rpc_address(text: str) -> str:
 
     :raises ValueError: it is invalid.
     """
-    host, _, port = text.strip().rpartition(":")
-    bare = host.removeprefix("[").removesuffix("]")
-    bracketed = host.startswith("[") and host.endswith("]")
     if "://" in text or text.startswith("unix:/"):
         raise ValueError(f"address {text!r}: expected the rpcAddr of a node, such as 'localhost:8081', not a URL")
-    if (
-        not bare
-        or ((":" in bare) is not bracketed)
-        or not (port.isascii() and port.isdigit() and 0 < int(port) < 65536)
-        or not bare.isascii()
-        or any(character.isspace() or character in "/?#@,[]" for character in bare)
-    ):
-        raise ValueError(f"address {text!r}: expected something like 'localhost:8081'")
-    return f"{host}:{int(port)}"
+    try:
+        return join_address(*split_address(text.strip()))
+    except ValueError:
+        raise ValueError(f"address {text!r}: expected something like 'localhost:8081'") from None
 
 
 def parse_rpc_address_or_none(text: object) -> str | None:

@@ -8,11 +8,12 @@ from __future__ import annotations
 import hashlib
 import math
 import os
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final, Literal
+
+from raftkv.host_port import is_loopback, join_address, split_address
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -27,9 +28,6 @@ MAX_PASSWORD_CHARACTERS: Final = 1024
 NODE_ID_PATTERN: Final = r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}"
 DEFAULT_NODE_NAME: Final = "raftkv:node:{id}"  #: of ``tls.nodeName``
 NO_SOCKET: Final = "none"  #: as ``controlSocket``
-_HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9_])?\.?")
-_IPV4 = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}")
-_IPV6 = re.compile(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.-]+)?")
 _WILDCARDS: Final = frozenset({"", "0.0.0.0", "::"})
 
 
@@ -50,16 +48,9 @@ class Address:
 
         :raises ValueError: the text has another format.
         """
-        host, colon, port = text.rpartition(":")
-        if not colon or not re.fullmatch(r"[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
-            raise ValueError(f"{text!r} does not end in a colon and a port between 1 and 65535")
-        if host.startswith("[") and host.endswith("]"):
-            host = host[1:-1]
-            if not (_IPV6.fullmatch(host) or _IPV4.fullmatch(host)):  # so that one file serves both
-                raise ValueError(f"{text!r} has no IP address between its brackets")
-        elif host and not _HOST.fullmatch(host):
-            raise ValueError(f"{text!r} has no host name or IP address before its port")
-        return cls(host, int(port))
+        if text.startswith(":"):
+            return cls("", split_address(f"0.0.0.0{text}")[1])
+        return cls(*split_address(text))
 
     @property
     def is_wildcard(self) -> bool:
@@ -69,10 +60,10 @@ class Address:
     @property
     def is_loopback(self) -> bool:
         """Whether only this machine can reach it."""
-        return self.host in ("localhost", "::1") or re.fullmatch(r"127(\.[0-9]{1,3}){3}", self.host) is not None
+        return is_loopback(self.host)
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_address(self.host, self.port)
 
 
 _DEFAULT_RPC_ADDR: Final = Address("127.0.0.1", 8081)

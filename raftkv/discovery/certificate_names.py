@@ -10,7 +10,8 @@ import socket
 from collections.abc import Mapping
 from typing import Final
 
-from raftkv.discovery.source_model import MAX_ADDRESSES, split_address
+from raftkv.discovery.source_model import MAX_ADDRESSES
+from raftkv.host_port import split_address
 from raftkv.tls import ClientTls, server_name
 
 _PROBE_SECONDS: Final = 1.0

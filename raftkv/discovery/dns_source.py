@@ -15,10 +15,9 @@ from raftkv.discovery.source_model import (
     SourceAccess,
     SourceFailed,
     SourceName,
-    join_address,
-    split_address,
     usable_addresses,
 )
+from raftkv.host_port import join_address, split_address
 
 _MAX_TIMEOUTS: Final = 3  # of the queries for hosts, after which the others are not asked
 _PAYLOAD_BYTES: Final = 4096  # without EDNS, Consul cuts its answers to three records, and does not mark them
@@ -31,7 +30,7 @@ class DnsSource:
     """
 
     def __init__(self, name: SourceName, access: SourceAccess) -> None:
-        self._domain, self._port = split_address(name.name)
+        self._domain, self._port = split_address(name.name, 0)
         self._server, self._server_port = name.server
         self._access = access
         self._failed_servers: list[str] = []  # they are asked last

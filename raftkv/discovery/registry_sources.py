@@ -12,10 +12,10 @@ from raftkv.discovery.source_model import (
     SourceAccess,
     SourceFailed,
     SourceName,
-    join_address,
     usable_addresses,
 )
 from raftkv.discovery.source_requests import SourceRefused, read_credentials, reading_response, request_json
+from raftkv.host_port import join_address
 
 LEASE_SECONDS: Final = 30
 

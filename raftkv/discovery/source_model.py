@@ -8,13 +8,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Literal, Protocol, runtime_checkable
 
+from raftkv.host_port import join_address, split_address
+
 PortName = Literal["raft", "rpc", "http"]
 
 SOURCE_FORMS: Final = "dns:NAME, etcd:URL/PREFIX or consul:URL/SERVICE"
 MAX_ADDRESSES: Final = 128  #: a node connects to all of them at once
 
-_HOST: Final = r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?|\[[0-9A-Fa-f:.]+\]"
-_ADDRESS: Final = re.compile(rf"({_HOST})(?::([0-9]{{1,5}}))?", re.ASCII)
 _FORMS: Final = {
     "dns": (r"()(?://([^/]*)/|//)?([^/]+)", "dns:kv.example, or dns://10.0.0.2:53/kv.example with a server's address"),
     "etcd": (r"(https?)://([^/]+)/(/*[^\s/?#][^\s?#]*?)/?", "etcd:http://10.0.0.2:2379/PREFIX"),
@@ -27,24 +27,6 @@ class SourceFailed(Exception):
     """A source has not returned a usable answer; the message says why."""
 
 
-def split_address(text: object, default_port: int = 0) -> tuple[str, int]:
-    """Return the host, without brackets, and the port of ``host[:port]``.
-
-    :raises ValueError: it is anything else, such as a URL.
-    """
-    match = _ADDRESS.fullmatch(text) if isinstance(text, str) and len(text) <= 260 else None
-    if match is None or (match[2] and not 0 < int(match[2]) < 65536):
-        raise ValueError("expected host:port")
-    if match[1].startswith("["):
-        ipaddress.IPv6Address(match[1][1:-1])
-    return match[1].strip("[]"), int(match[2] or default_port)
-
-
-def join_address(host: str, port: int) -> str:
-    """Return ``host:port``, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def usable_addresses(entries: Iterable[object]) -> tuple[str, ...]:
     """Return the entries of a source that are ``host:port``, sorted. A malformed one does not hide the others.
 
@@ -53,12 +35,8 @@ def usable_addresses(entries: Iterable[object]) -> tuple[str, ...]:
     found, problem = set(), "it lists no nodes"
     for entry in entries:
         try:
-            host, port = split_address(entry)
+            found.add(join_address(*split_address(entry)))
         except ValueError:
-            port = 0
-        if port:
-            found.add(join_address(host, port))
-        else:
             problem = f"it lists {entry!r:.80}, expected host:port"
     if len(found) > MAX_ADDRESSES:
         raise SourceFailed(f"it lists {len(found)} addresses, expected at most {MAX_ADDRESSES}")
@@ -100,7 +78,7 @@ class SourceName:
         try:
             server = split_address(authority, _SERVER_PORTS[scheme]) if authority else ("", 0)
             if kind == "dns":
-                split_address(name)
+                split_address(name, 0)
                 if authority:
                     ipaddress.ip_address(server[0])
         except ValueError:

@@ -15,8 +15,9 @@ import h11
 
 from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import connect_socket
-from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName, join_address
+from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
 from raftkv.file_kinds import read_secret
+from raftkv.host_port import join_address
 from raftkv.tls import ClientTls, pending_alert, server_name
 
 MAX_RESPONSE_BYTES: Final = 1024 * 1024

@@ -12,12 +12,12 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
 from raftkv.errors import BadRequest, Conflict, NotFound
+from raftkv.host_port import split_address
 from raftkv.raft.configuration import Configuration, Member
 
 _MEMBER_FIELDS: Final = frozenset(("id", "raft_addr", "rpc_addr", "http_addr", "role"))
 _CHANGE_FIELDS: Final = frozenset(("add", "remove", "promote", "demote", "force"))
 _ID: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
-_ADDRESS: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})")
 _MAX_NAMED: Final = 64  # maximum length of a list
 
 SILENT_TIMEOUTS: Final = 3  #: silent election timeouts after which a member may be gone, and can be replaced
@@ -119,9 +119,10 @@ def checked_address(value: Any, field: str, *, optional: bool = False) -> str:
         raise BadRequest(f"{field}: missing")
     if value == "":
         return ""
-    found = _ADDRESS.fullmatch(value) if isinstance(value, str) and len(value) <= 512 else None
-    if found is None or not 1 <= int(found[2]) <= 65535:
-        raise BadRequest(f"{field}: expected host:port, found {str(value)[:80]!r}")
+    try:
+        split_address(value)
+    except ValueError:
+        raise BadRequest(f"{field}: expected host:port, found {str(value)[:80]!r}") from None
     return str(value)
 
 

@@ -21,7 +21,6 @@ import orjson
 
 from raftkv.dialing.host_names import NEW_OWNER, Dialing
 from raftkv.dialing.socket_race import connect_socket
-from raftkv.discovery.source_model import join_address
 from raftkv.etcd.etcd_errors import (
     CANCELLED,
     DEADLINE_EXCEEDED,
@@ -31,6 +30,7 @@ from raftkv.etcd.etcd_errors import (
     UNIMPLEMENTED,
 )
 from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
+from raftkv.host_port import join_address
 from raftkv.tls import ClientTls, pending_alert, server_name
 
 TIMEOUT_SECONDS: Final = 15.0  #: for connecting, and for each call

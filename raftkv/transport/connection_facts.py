@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from ipaddress import ip_address
 from typing import Any, Final
+
+from raftkv.host_port import is_loopback
 
 USER_URI: Final = "raftkv:user:"  #: followed by the user's name, in a certificate of ``raftkv certs user``
 
@@ -60,11 +61,3 @@ def host_of(transport: Any) -> str:
     """Return the IP address of the other side; that of an IPv4 client also if the port listens on IPv6."""
     host = str(getattr(transport.getPeer(), "host", "-"))
     return host.removeprefix("::ffff:") if "." in host else host
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a host name or IP address can only be reached from this machine."""
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"

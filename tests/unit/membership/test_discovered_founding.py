@@ -136,7 +136,7 @@ class SearchTests(SynchronousTestCase):
     def test_invalid_address(self) -> None:
         """B72: an address that cannot be dialled counts as silent, and does not stop the node."""
         finder = NodeFinder("source", look_up=lambda: succeed(("-:1",)), ask=Address.parse, clock=Clock())
-        self.assertIn("no host name", self.successResultOf(finder.survey()).silent["-:1"])
+        self.assertIn("expected host:port", self.successResultOf(finder.survey()).silent["-:1"])
 
     def test_queries(self) -> None:
         """The source is read only while a member is missing, less often after a minute; other clusters are ignored."""
