@@ -69,6 +69,23 @@ class UseTests(NativeTestCase):
         read = [each.results[0].value for each in self.driver.run(send_all)[1::2]]
         self.assertEqual((read, leader.get("key")), ([b"%d" % number for number in range(9)], "9"))
 
+    def test_order_of_large_writes(self) -> None:
+        """Nor does it overtake writes that are too large for one group of the RPC port."""
+        nodes = self.make_cluster(electionTimeout=2)
+        leader = self.leader(nodes)
+        native = self.make_native(next(node for node in nodes if node is not leader), follow_leader=False)
+        self.driver.run(lambda: native.set("key", "first"))
+
+        def send_all(values: list[bytes]) -> Any:
+            sent = [native.set("key", value) for value in values]
+            return gatherResults([*sent, native.transaction(success=[Get("key"), Put("key", "last")])])
+
+        for count, size_bytes in ((1, 300_000), (3, 100_000), (300, 1000), (4, 1_500_000)) * 3:
+            values = [b"%0*d" % (size_bytes, number) for number in range(count)]
+            read = self.driver.run(lambda values=values: send_all(values))[-1].results[0].value
+            self.assertTrue(read == values[-1], f"after {count} writes of {size_bytes} bytes")
+            self.assertEqual(leader.get("key"), "last")
+
     def test_agrees(self) -> None:
         """Both clients read the same values through any node, whichever client wrote them."""
         nodes = self.make_cluster()

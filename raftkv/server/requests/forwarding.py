@@ -92,15 +92,23 @@ class Forwarding:
         is_crowded, is_applying = self._shared_limits.is_any_reached, self._store().is_applying
         for write in writes:
             renews = only_renews(write.commands)
-            if must_be_alone(write.commands) or (renews and is_applying):
+            if renews and is_applying:
+                self._forward(address, [write])
+            elif must_be_alone(write.commands):
+                self._send_groups(address, groups)  # it must not overtake them
                 self._forward(address, [write])
             elif renews:
                 keepalives.append(write)
             else:
                 groups[is_crowded and self._shared_limits.refusal(write) is not None].append(write)
-        for group in filter(None, (keepalives, *groups)):
-            for batch in self._batches(group):
+        self._send_groups(address, (keepalives, *groups))
+
+    def _send_groups(self, address: str, groups: Iterable[list[PendingWrite]]) -> None:
+        """Send the writes of each group together, and empty the groups."""
+        for group in filter(None, groups):
+            for batch in self._batches(group.copy()):
                 self._forward(address, batch)
+            group.clear()
 
     def _forward(self, address: str, writes: list[PendingWrite]) -> None:
         commands = commands_of(writes)

@@ -332,14 +332,14 @@ class FollowerTests(ProposalsTestCase):
 
     def test_large_answers_travel_alone(self) -> None:
         """A transaction that reads, in whatever it is wrapped or nested, shares no request: a message must hold its
-        answer."""
+        answer. It does not overtake earlier writes."""
         reads = transaction([], [], [transaction([], [get(b"k")])])
         self.submit("a")
-        self.submit("b", in_session(b"c", 1, fenced(b"l", 1, reads)))
         self.submit("c", transaction([], [put(b"k", b"")]))
+        self.submit("b", in_session(b"c", 1, fenced(b"l", 1, reads)))
         self.submit("d", transaction([], [range_of(b"", b"", 9)]))
         self.proposals.gather()
-        self.assertEqual([len(commands) for _, commands, _ in self.forwarder.sent], [1, 1, 2])
+        self.assertEqual([len(commands) for _, commands, _ in self.forwarder.sent], [2, 1, 1])
 
     def lose_leader(self) -> None:
         """Forward the submitted writes, and lose the connection before their responses."""
