@@ -129,6 +129,7 @@ class MemoryMonitor:
         self._gauge = gauge
         self._limits = config.limits
         self._has_engine = config.engine != "memory"
+        self._has_workers = config.http_workers > 0
         self._overlay_bytes = config.engine_overlay_bytes
         self._most_cache_bytes = self._cache_bytes = config.engine_cache_bytes
         self._limit_cache = limit_cache
@@ -446,7 +447,8 @@ class MemoryMonitor:
         limit = self._limit_bytes
         left_bytes = self._exhausted_bytes - _END_SHARE * limit - other_bytes
         least_bytes = max(min(least_bytes, (limit - other_bytes) / _REQUEST_GROWTH), least_bytes / 2)
-        self.account.resize(int(max(left_bytes, least_bytes)) if limit else sys.maxsize)
+        size_bytes = int(max(left_bytes, least_bytes)) if limit else sys.maxsize
+        self.account.resize(size_bytes, has_workers=self._has_workers)
 
     def _unapplied_bytes(self) -> int:
         return self._storage.log_bytes_behind(max(self._state_machine.store.applied_index, self._node.snapshot_index))

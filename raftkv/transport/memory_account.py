@@ -102,9 +102,12 @@ class MemoryAccount:
         """Return the total of all shares."""
         return self.responses.held_bytes() + self.requests.held_bytes() + self.writes.held_bytes()
 
-    def resize(self, size_bytes: int) -> None:
-        """Set how much requests may hold together, including what they hold now. It releases nothing."""
+    def resize(self, size_bytes: int, *, has_workers: bool = False) -> None:
+        """Set how much requests may hold together, including what they hold now. It releases nothing.
+
+        :param has_workers: then a response takes its memory twice: in the node's allocator, and in a worker's buffer.
+        """
         self.size_bytes = size_bytes
-        self.responses.size_bytes = size_bytes * 3 // 4
+        self.responses.size_bytes = size_bytes * 3 // (8 if has_workers else 4)
         self.requests.size_bytes = self.writes.size_bytes = size_bytes // 8
         self.is_short = size_bytes < PLENTY_BYTES

@@ -41,7 +41,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import checked_key, size_of
-from raftkv.kvstore.command_table import only_renews, passes_overload
+from raftkv.kvstore.command_table import only_renews, passes_overload, returns_records
 from raftkv.kvstore.commands import error_of_result
 from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.framing import KIB, pack
@@ -91,6 +91,7 @@ _CALL_TYPES: Final = (int, int, str, dict)
 _PING_TYPES: Final = (int, int)
 _UNADMITTED_OBJECT_BYTES: Final = 256 * KIB  # of a partial request from a client that may not use keys
 _MAX_SMALL_RESULT: Final = 3  # elements; only longer results, such as those of transactions, can hold values
+_MAX_READING_WRITES: Final = 64  # in a group, which is admitted by the sum of their largest possible results
 
 _RENEWING: Final = 2  # marks a group of keepalives: only these are answered during a long command
 _PASSING: Final = 4  # marks a group of other writes that an overloaded node accepts
@@ -290,6 +291,8 @@ class RpcServerProtocol(HandshakeProtocol):
             if flags == _RENEWING:
                 self._place.lane = Lane.RENEWALS
             self._add_write(request_id, commands, size_bytes, flags)
+            if len(self._write_ids) >= _MAX_READING_WRITES and returns_records(commands[0]):
+                self._start_writes()
 
     def _add_write(self, request_id: int, commands: tuple[Any, ...], size_bytes: int, flags: int) -> None:
         """Combine a write with those before it if they have the same flags, up to the limits of a group."""

@@ -90,8 +90,7 @@ class RpcPortTotals:
             lambda: limits.max_unread_bytes, lambda connection: connection.evict_unread(), account.responses
         )
         self.member_bytes: dict[_Evictable, int] = {}
-        # Results often share their values, so this sum can be far too high, and would evict clients without need.
-        account.responses.count(lambda: sum(self.member_bytes.values()) if account.is_short else 0)
+        account.responses.count(lambda: sum(self.member_bytes.values()))
         self.pages = PageCache(lambda: self.unread_bound()[0], lambda: self.unread.total_bytes)
         self.unread.make_room = self.pages.trim
         self.waiting_bytes = 0

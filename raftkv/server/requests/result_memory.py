@@ -5,8 +5,9 @@ A few bytes of such a write can ask for megabytes. They can be refused only befo
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final
 
 from raftkv.config import Limits
@@ -18,10 +19,12 @@ from raftkv.kvstore.commands import (
     COUNT_ONLY,
     DELETE_RANGE,
     GET,
+    KEEPALIVE,
     MAX_BIN_BYTES,
     MAX_READ_BYTES,
     RANGE,
     RECORD_BYTES,
+    SESSION,
     TARGET_VALUE,
     TXN,
     innermost,
@@ -32,19 +35,24 @@ from raftkv.transport.memory_account import SHORTAGE, Share
 _PATIENCE_SECONDS: Final = 1.0  # for clients that do not read their responses
 _OBJECT_BYTES: Final = 400  # memory of a record in a result and its response, without key and value
 _MOST_RECORDS: Final = MAX_READ_BYTES // RECORD_BYTES  # of an operation without a limit
+_MOST_SORTED_BYTES: Final = 128 * 1024 * 1024  # every member sorts, and may have less memory than this node
 
 
 class ResultMemory:
-    """The writes of a node with little memory, by the largest results that they can have.
+    """The writes of a node, by the largest results that they can have.
+
+    A write that waits is not overtaken by the later writes of its session: these wait with it.
 
     :param responses: the share of the account in which the results will be.
+    :ivar waiting_sessions: the number of waiting writes of each client id.
     """
 
     def __init__(self, responses: Share, limits: Limits, store: Callable[[], Store]) -> None:
         self._store = store
         self._responses = responses
         self._limits = limits
-        self._waiting: deque[PendingWrite] = deque()
+        self._waiting: deque[tuple[PendingWrite, set[bytes]]] = deque()  # with the ids of its sessions
+        self.waiting_sessions: Counter[bytes] = Counter()
         self._expected_bytes = 0  # of the writes that have passed
 
     def expected_bytes(self, commands: Sequence[Command]) -> int:
@@ -52,57 +60,99 @@ class ResultMemory:
 
         :raises LimitReached: they may never fit. The ports then send each request alone.
         """
-        size_bytes = sum([min(self._most_bytes(innermost(command)), MAX_READ_BYTES) for command in commands])
-        object_bytes = size_bytes and _OBJECT_BYTES * sum([self._most_records(innermost(each)) for each in commands])
-        room_bytes = self._responses.size_bytes // 2
-        if size_bytes + object_bytes > room_bytes and len(commands) > 1:
+        size_bytes = records = results = 0
+        for command in commands:
+            its_bytes, its_records = self._most_read((innermost(command),))
+            if its_bytes:
+                size_bytes += min(its_bytes, MAX_READ_BYTES)
+                records += its_records
+                results += 1
+        object_bytes, room_bytes = _OBJECT_BYTES * records, self._responses.size_bytes // 2
+        if size_bytes + object_bytes > room_bytes and results > 1:
             raise LimitReached(f"the results of these writes may exceed {SHORTAGE}; send fewer at once")
         return min(size_bytes, room_bytes) + object_bytes
 
-    def _most_bytes(self, operation: Command) -> int:
-        code, value_bytes = operation[0], self._limits.max_value_bytes
-        if code == TXN:
-            return max(sum(map(self._most_bytes, branch)) for branch in operation[3:5])
-        has_engine = self._store().records.large_bytes < MAX_BIN_BYTES
-        sorts_copies = has_engine and code == RANGE and operation[7:8] == (TARGET_VALUE,)
-        if sorts_copies and not 0 < 2 * operation[4] * value_bytes <= self._responses.size_bytes:  # twice the limit
-            raise LimitReached(f"sorting by value in a write may exceed {SHORTAGE}; read the range with a limit")
-        if not ROWS[code].holds(ROWS[code].returns_records, operation):
-            return 0
-        return value_bytes if code == GET else MAX_READ_BYTES
+    def _most_read(self, operations: Sequence[Command]) -> tuple[int, int]:
+        """Return how many bytes operations can return, and how many records of ranges: small ones take far more."""
+        size_bytes = records = 0
+        for operation in operations:
+            code = operation[0]
+            if code == GET:
+                size_bytes += self._limits.max_value_bytes
+            elif code == TXN:
+                success, failure = self._most_read(operation[3]), self._most_read(operation[4])
+                size_bytes += max(success[0], failure[0])
+                records += max(success[1], failure[1])
+            elif code in (RANGE, DELETE_RANGE) and (count := self._most_records(operation)):
+                size_bytes += count * (self._limits.max_key_bytes + self._limits.max_value_bytes)
+                if count > 1:
+                    stored = self._store().records
+                    records += min(count, len(stored) + stored.tombstones.size)
+        return size_bytes, min(records, _MOST_RECORDS)
 
     def _most_records(self, operation: Command) -> int:
-        """Return how many records the ranges of an operation can return. Small ones take far more than their size."""
-        code, records = operation[0], self._store().records
-        if code == TXN:
-            return max(sum(map(self._most_records, branch)) for branch in operation[3:5])
-        if code not in (RANGE, DELETE_RANGE) or not ROWS[code].holds(ROWS[code].returns_records, operation):
-            return 0
-        _, _, start, end, *options = operation
+        """Return how many records an operation on a range can return."""
+        code, _, start, end, *options = operation
         limit, flags = options[:2] if code == RANGE else (0, 0)
-        if flags & COUNT_ONLY or end == start + b"\0":
+        if flags & COUNT_ONLY or not ROWS[code].holds(ROWS[code].returns_records, operation):
             return 0
-        return int(min(limit or _MOST_RECORDS, _MOST_RECORDS, len(records) + records.tombstones.size))
+        if end == start + b"\0":
+            return 1
+        if options[3:4] == [TARGET_VALUE]:
+            self._check_sorting(limit, revision=options[2])
+        return int(limit or _MOST_RECORDS)
 
-    def add(self, write: PendingWrite) -> None:
-        """Queue a write that has ``result_bytes``."""
-        self._waiting.append(write)
+    def _check_sorting(self, limit: int, *, revision: int) -> None:
+        """Refuse to sort by value if a node with an engine would read too many values into its memory."""
+        records = self._store().records
+        if records.large_bytes < MAX_BIN_BYTES:
+            stored_bytes = inf if revision else sum(size_bytes for _, _, size_bytes in records.count_usage().rows())
+            sorted_bytes = min(2 * limit * self._limits.max_value_bytes or inf, stored_bytes)
+            if sorted_bytes > min(self._responses.size_bytes, _MOST_SORTED_BYTES):
+                raise LimitReached(f"sorting by value in a write may exceed {SHORTAGE}; read the range with a limit")
+
+    def delays(self, write: PendingWrite, commands: Sequence[Command]) -> bool:
+        """Return whether a write has to wait, and queue it if so. Otherwise its results count until :meth:`answered`.
+
+        :param commands: as they arrived, with all sessions.
+        """
+        if not self._waiting and self._fits(self._expected_bytes + write.result_bytes):
+            self._expected_bytes += write.result_bytes
+            return False
+        sessions = {command[1] for command in commands if command[0] == SESSION and command[4][0] != KEEPALIVE}
+        if not write.result_bytes and self.waiting_sessions.keys().isdisjoint(sessions):
+            return False
+        self._waiting.append((write, sessions))
+        for client_id in sessions:
+            self.waiting_sessions[client_id] += 1
+        return True
+
+    def _fits(self, size_bytes: int) -> bool:
+        return self._responses.used_bytes() + size_bytes <= self._responses.size_bytes
+
+    def _take_first(self) -> PendingWrite:
+        write, sessions = self._waiting.popleft()
+        for client_id in sessions:
+            self.waiting_sessions[client_id] -= 1
+            if not self.waiting_sessions[client_id]:
+                del self.waiting_sessions[client_id]
+        return write
 
     def take_fitting(self, now_seconds: float) -> list[PendingWrite]:
         """Remove the writes that may be proposed, in order. Their results count until :meth:`answered`."""
         responses, fitting = self._responses, []
         while self._waiting:
-            write = self._waiting[0]
+            write, _ = self._waiting[0]
             expected_bytes = self._expected_bytes + write.result_bytes
             # Alone, a write of any size passes. It is seldom as large as expected, so it gets no more than half.
             needed_bytes = expected_bytes if self._expected_bytes else min(expected_bytes, responses.size_bytes // 2)
-            fits = responses.used_bytes() + needed_bytes <= responses.size_bytes
+            fits = not write.result_bytes or self._fits(needed_bytes)
             # Results may take half of the share from clients that do not read.
             may_evict = not self._expected_bytes or expected_bytes <= responses.size_bytes // 2
             if not fits and not (may_evict and now_seconds >= write.arrived + self._patience_seconds()):
                 break
             self._expected_bytes = expected_bytes
-            fitting.append(self._waiting.popleft())
+            fitting.append(self._take_first())
             if not fits:
                 responses.make_room(needed_bytes)
         return fitting
@@ -113,8 +163,8 @@ class ResultMemory:
     def take_arrived_before(self, seconds: float) -> list[PendingWrite]:
         """Remove writes that will not be proposed."""
         taken = []
-        while self._waiting and self._waiting[0].arrived <= seconds:
-            taken.append(write := self._waiting.popleft())
+        while self._waiting and self._waiting[0][0].arrived <= seconds:
+            taken.append(write := self._take_first())
             write.result_bytes = 0
         return taken
 

@@ -12,6 +12,7 @@ LOG = "raftkv/raft/log.py"
 MONITOR = "raftkv/server/memory_monitor.py"
 NODE = "raftkv/raft/node.py"
 PERSISTENT_LOG = "raftkv/persistence/segmented_log.py"
+PROPOSALS = "raftkv/server/requests/proposals.py"
 READING = "raftkv/persistence/log_index.py"
 RECOVERY = "raftkv/raft/state.py"
 REPLICATION = "raftkv/raft/replication.py"
@@ -221,12 +222,35 @@ MUTANTS = (
         name="results-beyond-the-account",
         rule="Writes wait until their results fit into the account.",
         reference="docs/decisions/full-memory.md",
+        edits=(Edit(PROPOSALS, "and self._results.delays(write, commands):", "and False:"),),
+        hints=FULL_NODE,
+    ),
+    Mutant(
+        name="results-unbounded-with-much-memory",
+        rule="Writes wait for the memory of their results on a large node too.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(PROPOSALS, "and self._results.delays(", "and self._account.is_short and self._results.delays("),),
+        hints=("tests.unit.server.test_result_memory",),
+    ),
+    Mutant(
+        name="overtakes-waiting-results",
+        rule="A write that waits for memory is not overtaken by later writes of its session.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(PROPOSALS, "(write.result_bytes or self._results.waiting_sessions)", "write.result_bytes"),),
+        hints=("tests.unit.server.test_result_memory",),
+    ),
+    Mutant(
+        name="results-of-members-uncounted",
+        rule="The results that a member has not read count in an account of any size.",
+        reference="docs/decisions/full-memory.md",
         edits=(
             Edit(
-                "raftkv/server/requests/proposals.py", "is_short and self._awaits_memory(write):", "is_short and False:"
+                "raftkv/protocols/rpc_port/rpc_limits.py",
+                "sum(self.member_bytes.values())",
+                "sum(self.member_bytes.values()) * account.is_short",
             ),
         ),
-        hints=FULL_NODE,
+        hints=("tests.unit.protocols.test_member_limits",),
     ),
     Mutant(
         name="previous-values-beyond-the-account",

@@ -148,6 +148,12 @@ class UnreadResultTests(MemberTestCase):
         self.server_connection().resumeProducing()
         self.test_follower_reads()
 
+    def test_much_memory(self):
+        """The results count in a large account too: with an engine, each has its own copy of the values."""
+        self.totals.account.resize(2 * 2**30)
+        self.block()
+        self.assertEqual(self.totals.account.responses.used_bytes(), 16_000)
+
     def test_little_memory(self):
         """If memory is short, the results count in the account, so that further ones wait. They are not discarded."""
         self.totals.account.resize(10_000)

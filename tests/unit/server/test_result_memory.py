@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from raftkv.config import Limits
 from raftkv.errors import LimitReached, Overloaded, ShuttingDown
 from raftkv.kvstore import commands
 from tests.unit.server.proposals_test_case import ProposalsTestCase
@@ -57,10 +58,61 @@ class ResultMemoryTests(ProposalsTestCase):
         self.assertEqual([self.answers[name].outcome for name in "abc"], ["unknown", "unknown", "not_applied"])
 
     def test_sorting_by_value(self):
-        """With an engine, every node would hold all values of the range."""
+        """With an engine, every node would hold all values of the range. That is refused if they may not fit."""
         self.store.records.large_bytes = 1024
+        self.submit("few", BY_VALUE)
+        self.assertNotIn("few", self.answers)
+        self.store.apply(1, commands.pack_batch(0, 0, [commands.put(b"k", bytes(2**20))]))
         self.submit("sorted", BY_VALUE)
         self.assertIsInstance(self.answers["sorted"], LimitReached)
+
+
+class LargeAccountTests(ProposalsTestCase):
+    """The account has 2 GiB, which is room for the largest results of 1,024 reads of a key."""
+
+    limits = Limits()
+
+    def setUp(self):
+        super().setUp()
+        self.account.resize(2 * 2**30)
+
+    def in_session(self, name, client_id, command):
+        self.submit(name, commands.in_session(client_id, len(self.answers) + self.proposals.pending_commands, command))
+
+    def finish(self):
+        while self.proposals.pending_commands:
+            self.proposals.gather()
+            for entry in self.node.log[self.store.applied_index :]:
+                self.commit(entry)
+
+    def test_burst(self):
+        """Of 600 transactions that can each read 4 MiB, only those that fit are proposed at once; none is refused."""
+        for number in range(600):
+            self.submit(str(number), commands.transaction([], [commands.delete(b"k"), *[commands.get(b"v")] * 4]))
+        self.proposals.gather()
+        self.assertEqual(self.proposals.proposed_commands, 384)
+        self.finish()
+        self.assertEqual({results[0][0] for results in self.answers.values()}, {commands.OK})
+
+    def test_range_of_one_key(self):
+        """A range of one key, or with a limit of one, expects one value."""
+        for number in range(500):
+            self.submit(f"key {number}", commands.transaction([], [commands.sorted_range(b"k", b"k\0")]))
+            self.submit(f"first {number}", commands.transaction([], [commands.sorted_range(b"a", b"z", 1)]))
+        self.proposals.gather()
+        self.assertGreaterEqual(self.proposals.proposed_commands, 1000)
+
+    def test_order_of_a_session(self):
+        """The later writes of a session wait with its transactions. Keepalives and other sessions do not."""
+        for number in range(400):
+            self.in_session(str(number), b"one", READING)
+        self.in_session("later", b"one", commands.put(b"k", b""))
+        self.in_session("keepalive", b"one", commands.keepalive(1))
+        self.in_session("other", b"two", commands.put(b"k", b""))
+        self.finish()
+        self.assertEqual([*self.answers][-2:], ["399", "later"])
+        self.assertLess([*self.answers].index("keepalive"), [*self.answers].index("399"))
+        self.assertLess([*self.answers].index("other"), [*self.answers].index("399"))
 
 
 class SmallRecordTests(ProposalsTestCase):
