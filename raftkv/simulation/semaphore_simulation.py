@@ -1,8 +1,8 @@
 """Simulates one seed of Python clients that compete for a semaphore, give up, are cancelled and are cut off.
 
-Meanwhile, an import sets earlier keys of the queue again, without their leases.
+Some clients have several callers. Meanwhile, an import sets earlier keys of the queue again, without their leases.
 
-A holder is a client whose ``acquire`` has returned, for as long as the log has not ended its lock.
+A holder is a caller whose ``acquire`` has returned, for as long as the log has not ended its lock.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from raftkv.simulation.shrinking import COMPLETE, Reduction
 from raftkv.testing.clock import NodeClock
 
 _FAULT_SECONDS: Final = 12.0
-_CLIENTS: Final = 5
+_CALLERS: Final = (4, 2, 1, 1)  # of each client
 _NAME: Final = "slots"
 _TTL_SECONDS: Final = 2.0
 
@@ -57,10 +57,11 @@ class SemaphoreSimulation(ClientScenario):
         """Inject faults, and then require that all waiters are served and the queue becomes empty."""
         cluster = self.cluster
         cluster.start_all()
-        for number in range(min(_CLIENTS, self._reduction.clients or _CLIENTS)):
+        for number, callers in enumerate(_CALLERS[: self._reduction.clients or None]):
             # A short attempt times out before it is overdue. A long one moves when the client hears of a new leader.
             machine = self.machine(timeout=2, attempt_timeout=4 if number % 2 else 1)
-            self._start(self._compete(machine, Random(self._rng.getrandbits(64))))
+            for _ in range(callers):
+                self._start(self._compete(machine, Random(self._rng.getrandbits(64))))
         self._start(self._undo(Random(self._rng.getrandbits(64))))
         self.faults.start()
         cluster.clock.run_until(min(_FAULT_SECONDS, self._reduction.seconds or _FAULT_SECONDS))

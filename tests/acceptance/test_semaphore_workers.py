@@ -1,11 +1,14 @@
-"""Blocking clients on a real node of the newest release, which knows nothing of semaphores."""
+"""Semaphores on real nodes: an earlier release, which knows nothing of them, and a long queue."""
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
+from raftkv.client import aio
 from raftkv.client.sync import KVClient
 from tests.functional.processes import FunctionalTestCase
 from tests.support.released.programs import released_program
@@ -56,3 +59,21 @@ class WorkerTests(FunctionalTestCase):
         with KVClient(self.node.url) as client:
             client.election("e").lead(job, "me", ttl=60)
         self.assertEqual(len(tokens), 2)
+
+
+class LongQueueTests(FunctionalTestCase):
+    """Three nodes."""
+
+    def test_tasks(self) -> None:
+        """2,000 tasks of one client pass a semaphore with the default time limits."""
+        urls = [node.url for node in self.make_cluster()]
+
+        async def work(client: aio.KVClient) -> None:
+            async with client.semaphore("api", 10):
+                await asyncio.sleep(0)
+
+        async def run() -> list[BaseException | None]:
+            async with aio.KVClient(urls) as client:
+                return await asyncio.gather(*(work(client) for _ in range(2000)), return_exceptions=True)
+
+        self.assertEqual(Counter(type(error).__name__ for error in asyncio.run(run()) if error), {})

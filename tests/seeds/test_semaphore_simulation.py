@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
+from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.client import Delete, SemaphoreFull
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.semaphore_program import SemaphoreProgram
@@ -33,7 +35,8 @@ class SeedTests(SynchronousTestCase):
         join = SemaphoreProgram._join
 
         async def miscount(*arguments):
-            return await join(*arguments) - 1
+            length, revision = await join(*arguments)
+            return length - 1, revision
 
         self.patch(SemaphoreProgram, "_join", miscount)
         assert_caught(self, run_semaphore_seed, "^Violation: semaphore limit:")
@@ -110,6 +113,62 @@ class OutageTests(SynchronousTestCase):
         self.assertTrue(self.result(lost))
         self.assertNoResult(waiting)
         self.assertTrue(self.result(self.result(waiting).release()))
+
+    def waiters(self, client, count, limit=1, **options):
+        """Begin waits one after the other, with leases that need no keepalive."""
+        calls = []
+        for _ in range(count):
+            calls.append(client.semaphore("s", limit, **{"ttl": 600, **options}).acquire())
+            self.clock.advance(0.2)
+        return calls
+
+    def queue(self, client):
+        records = self.result(client.page(prefix="s.")).records
+        return [each.key for each in sorted(records, key=lambda each: each.create_revision)]
+
+    def test_waiters_leave(self) -> None:
+        """The next waiter of a client takes over from one that is cancelled, times out, or loses its place."""
+        client = self.simulation.machine().client
+        holder, cancelled = self.waiters(client, 2)
+        late, later = self.waiters(client, 1, wait=3) + self.waiters(client, 1, wait=1)
+        lost, last = self.waiters(client, 2)
+        cancelled.cancel()
+        self.clock.advance(1)
+        self.failureResultOf(cancelled, CancelledError)
+        self.failureResultOf(later, SemaphoreFull)
+        self.assertNoResult(late)
+        self.clock.advance(2)
+        self.failureResultOf(late, SemaphoreFull)
+        self.result(client.unlock(self.queue(client)[1]))
+        self.clock.advance(1)
+        self.result(self.result(holder).release())
+        slot = self.result(last)
+        self.assertNoResult(lost)
+        self.result(slot.release())
+        self.result(lost)
+
+    def test_lost_behind_another(self) -> None:
+        """A waiter that does not watch the queue joins it again when a keepalive reveals its loss."""
+        client = self.simulation.machine().client
+        self.waiters(client, 3, ttl=3)
+        place = self.queue(client)[2]
+        self.result(client.unlock(place))
+        self.clock.advance(3)
+        self.assertNotIn(place, self.queue(client))
+        self.assertEqual(len(self.queue(client)), 3)
+
+    def test_many_slots_at_once(self) -> None:
+        """Hundreds of waiters whose slots become free in one revision get them in order."""
+        client, served = self.simulation.machine(timeout=60).client, []
+        calls = [client.semaphore("s", 200, ttl=600).acquire() for _ in range(400)]
+        for call in calls:
+            call.addCallback(lambda slot: served.append(slot.fence.name))
+        self.clock.advance(10)
+        queue = self.queue(client)
+        self.result(client.transaction(success=[Delete(key) for key in queue[:200]]))
+        self.clock.advance(1)
+        self.assertEqual(len(served), 400)
+        self.assertEqual(served[200:], queue[200:])
 
     def test_waiter(self) -> None:
         """A wait outlasts an outage that is longer than its lease and than the client's time limit."""

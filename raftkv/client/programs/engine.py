@@ -23,6 +23,7 @@ from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.long_waits import LongWait, NodeChecks
+from raftkv.client.programs.semaphore_waiters import SemaphoreWaiters
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
@@ -105,6 +106,11 @@ class Engine:
     def update_queues(self) -> UpdateQueues:
         """The pending calls of ``update``."""
         return self._here().update_queues
+
+    @property
+    def semaphore_waiters(self) -> SemaphoreWaiters:
+        """The callers that wait for a slot of a semaphore."""
+        return self._here().semaphore_waiters
 
     async def call(
         self, operation: Operation[T], *, timeout_seconds: float | None = None, stop: Flag | None = None
@@ -495,6 +501,7 @@ class _Parts:
         self.leader_checks = LeaderChecks(core, runtime, closing)
         self.node_checks = NodeChecks(core, runtime, self.leader_checks)
         self.update_queues = UpdateQueues()
+        self.semaphore_waiters = SemaphoreWaiters()
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
         self.tenures: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()

@@ -13,7 +13,9 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable
-from contextlib import closing, suppress
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final
 
 from raftkv.client import operations
@@ -23,10 +25,11 @@ from raftkv.client.programs.grants import see_through
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL, LeaseKeeper
 from raftkv.client.programs.lock_program import LockProgram
+from raftkv.client.programs.semaphore_waiters import Waiter
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.requests import Compare, Put, Range, Transaction
 from raftkv.client.results import ClientClosed, Record, SemaphoreFull, name_bytes
-from raftkv.client.runtime import Flag
+from raftkv.client.runtime import Flag, wait_for_any
 from raftkv.client.validation import Reading, positive
 from raftkv.errors import Compacted, Conflict, FutureRevision, LeaseNotFound, LockHeld, RaftKVError, RequestTimeout
 
@@ -63,6 +66,23 @@ async def read_semaphore(engine: Engine, name: str, timeout: float | None) -> Se
 
 def _is_limit(value: bytes) -> bool:
     return re.fullmatch(rb"[1-9]\d{0,19}", value) is not None
+
+
+@dataclass(kw_only=True)
+class _QueueCopy:
+    """The keys of a queue at one revision, without those whose deletion the watch has reported since.
+
+    :ivar leases: the lease of each key, oldest key first.
+    :ivar moved_at: the time of the last read or deletion.
+    """
+
+    leases: dict[str, int]
+    watch: WatchProgram
+    moved_at: float
+
+    def close(self) -> None:
+        """Close the watch."""
+        self.watch.close()
 
 
 class SemaphoreProgram(LockProgram):
@@ -131,8 +151,11 @@ class SemaphoreProgram(LockProgram):
         await place._acquire(persists)
         keeper = place.keeper
         try:
-            if await self._join(key, keeper.id) > self._limit:
-                await self._wait_for_turn(key, keeper.id, deadline)
+            length, revision = await self._join(key, keeper.id)
+            if length > self._limit:
+                with engine.semaphore_waiters.joined(self._name, revision) as waiter:
+                    await self._wait_for_turn(waiter, keeper, deadline)
+                    await self._wait_for_slot(waiter, key, keeper.id, deadline)
             await self._confirm(keeper, deadline)
             engine.spawn(_check_key(engine, key, keeper))
         except GeneratorExit:
@@ -145,8 +168,8 @@ class SemaphoreProgram(LockProgram):
         self._lock_name, self._give_back, self._tenure = key, place._give_back, place._tenure
         self._keeper, self.held = keeper, place.held
 
-    async def _join(self, key: str, lease: int) -> int:
-        """Create the caller's key, and return the length of the queue with it.
+    async def _join(self, key: str, lease: int) -> tuple[int, int]:
+        """Create the caller's key; return the length of the queue with it, and its revision.
 
         :raises Conflict: the other callers have another limit.
         """
@@ -156,12 +179,13 @@ class SemaphoreProgram(LockProgram):
         whole = Transaction(compare=[Compare(None, "value", "=", limit, prefix)], success=join, failure=[if_empty])
         while True:
             result = await self._engine.call(operations.transaction(whole, None), timeout_seconds=self._timeout)
+            revision = result.revision
             if isinstance(nested := result.results[0], TransactionResult):
                 result = nested
             if result.succeeded:
                 page = result.results[-1]
                 assert isinstance(page, Page)  # for mypy
-                return page.count
+                return page.count, revision
             queue, _ = await self._read_queue()
             if others := [record for record in queue if record.value != limit.encode()]:
                 theirs = others[0].value[:20].decode(errors="replace")
@@ -188,58 +212,83 @@ class SemaphoreProgram(LockProgram):
                 deleted.add(record.key)
         return deleted
 
-    async def _wait_for_turn(self, key: str, lease: int, deadline: float) -> None:
+    async def _wait_for_turn(self, waiter: Waiter[_QueueCopy], keeper: LeaseKeeper, deadline: float) -> None:
+        """Wait until the client has no older waiter. A caller that has no time to wait reads the queue out of turn."""
+        engine, runtime = self._engine, self._engine.runtime
+        if waiter.turn.is_set or runtime.now() >= deadline:
+            return
+        if not await wait_for_any(runtime, (waiter.turn, keeper.over, engine.closing), deadline - runtime.now()):
+            raise SemaphoreFull(self._name.encode(), 0)
+        # On Twisted, this runs within the previous waiter. Let that finish first, or many would exhaust the stack.
+        await runtime.wait(Flag(), 0)
+        if engine.closing.is_set:
+            raise ClientClosed
+        if keeper.is_gone:
+            raise LeaseNotFound(keeper.id)
+
+    async def _wait_for_slot(self, waiter: Waiter[_QueueCopy], key: str, lease: int, deadline: float) -> None:
         while True:
             try:
-                if await self._follow_queue(key, lease, deadline):
+                if waiter.copy is None or waiter.copy.leases.get(key) != lease:
+                    waiter.discard_copy()
+                    waiter.copy = await self._copy_queue()
+                if await self._follow_queue(waiter.copy, key, lease, deadline):
                     return
-            except (Compacted, FutureRevision):
-                continue  # read the queue again
-            except RaftKVError as error:
-                await self._outlast(error, is_last=self._engine.runtime.now() >= deadline)
+                waiter.discard_copy()
+            except SemaphoreFull:
+                raise  # the next waiter can use the copy
+            except BaseException as error:
+                waiter.discard_copy()
+                if not isinstance(error, RaftKVError):
+                    raise
+                if not isinstance(error, Compacted | FutureRevision):
+                    await self._outlast(error, is_last=self._engine.runtime.now() >= deadline)
 
-    async def _follow_queue(self, key: str, lease: int, deadline: float) -> bool:
-        """Read the queue, and watch it until fewer than ``limit`` keys are older than the caller's.
-
-        :return: ``False`` if the watch has reconnected first. A restored cluster may use the same revisions again.
-        """
-        engine, prefix = self._engine, self._prefix
+    async def _copy_queue(self) -> _QueueCopy:
+        prefix = self._prefix
         queue, revision = await self._read_queue()
-        # A recovery of the cluster moves the key to another lease.
-        own = next((record for record in queue if record.key == key and record.lease == lease), None)
-        if own is None:
-            raise LeaseNotFound(lease)
-        older = {record.key for record in queue if record.create_revision < own.create_revision}
+        queue.sort(key=lambda record: record.create_revision)
         watch = WatchProgram(
-            engine,
+            self._engine,
             lambda seconds: operations.watch(prefix=prefix, only="delete", previous=False, progress_seconds=seconds),
             from_revision=revision + 1,
             silence_seconds=SILENCE_SECONDS,
             patience_seconds=math.inf,
             is_resumed=True,
         )
-        moved_at = engine.runtime.now()
-        with closing(watch):
-            while len(older) >= self._limit:
-                if engine.closing.is_set:
-                    raise ClientClosed
-                if engine.runtime.now() >= deadline:
-                    raise SemaphoreFull(self._name.encode(), 0)
-                if watch.streams > 1:
-                    return False
-                # No event reports that a key was abandoned. Later waiters look for one less often than the first.
-                check_at = moved_at + self._ttl * (len(older) - self._limit + 1)
-                if engine.runtime.now() >= check_at:
-                    await self._read_queue()  # the watch reports what this deletes
-                    moved_at = engine.runtime.now()
-                    continue
-                with suppress(RequestTimeout):  # one of the times that are checked above
-                    await watch.step(min(deadline, check_at))
-                while watch.at_hand:
-                    moved_at = engine.runtime.now()
-                    if (deleted := watch.at_hand.popleft().key) == key:
-                        raise LeaseNotFound(lease)
-                    older.discard(deleted)
+        leases = {record.key: record.lease for record in queue}
+        return _QueueCopy(leases=leases, watch=watch, moved_at=self._engine.runtime.now())
+
+    async def _follow_queue(self, copy: _QueueCopy, key: str, lease: int, deadline: float) -> bool:
+        """Watch the queue until fewer than ``limit`` keys are older than the caller's.
+
+        :return: ``False`` if the watch has reconnected first. A restored cluster may use the same revisions again.
+        """
+        engine, watch = self._engine, copy.watch
+        if copy.leases.get(key) != lease:  # a recovery of the cluster moves the key to another lease
+            raise LeaseNotFound(lease)
+        older = set(takewhile(lambda other: other != key, copy.leases))
+        while len(older) >= self._limit:
+            if engine.closing.is_set:
+                raise ClientClosed
+            if engine.runtime.now() >= deadline:
+                raise SemaphoreFull(self._name.encode(), 0)
+            if watch.streams > 1:
+                return False
+            # No event reports that a key was abandoned. Later waiters look for one less often than the first.
+            check_at = copy.moved_at + self._ttl * (len(older) - self._limit + 1)
+            if engine.runtime.now() >= check_at:
+                await self._read_queue()  # the watch reports what this deletes
+                copy.moved_at = engine.runtime.now()
+                continue
+            with suppress(RequestTimeout):  # one of the times that are checked above
+                await watch.step(min(deadline, check_at))
+            while watch.at_hand:
+                copy.moved_at = engine.runtime.now()
+                if (deleted := watch.at_hand.popleft().key) == key:
+                    raise LeaseNotFound(lease)
+                older.discard(deleted)
+                copy.leases.pop(deleted, None)
         return True
 
     async def _confirm(self, keeper: LeaseKeeper, deadline: float) -> None:

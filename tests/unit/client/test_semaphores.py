@@ -34,19 +34,29 @@ class SemaphoreTests(FlavouredTestCase):
         self.assertEqual(self.all_of(self.client.keys(prefix="s.")), names)
         self.assertEqual([lock.name for lock in self.all_of(self.client.locks())], names)
 
+    def wait_behind(self, limit: int = 1, client: Any = None) -> Any:
+        """Likewise, for a client that has a waiter already."""
+        length = len(self.all_of(self.client.keys(prefix="s.")))
+        waiting = self.driver.start((client or self.client).semaphore("s", limit, ttl=600).acquire)
+        while len(self.all_of(self.client.keys(prefix="s."))) == length:
+            self.assertFalse(waiting.done())
+        return waiting
+
     def test_order_and_cost(self) -> None:
-        """Waiters are served in order, whichever holder leaves. A turn takes three writes, and a wait one read."""
-        first, current = self.hold(2), self.hold(2)
-        waiters = [self.wait(2) for _ in range(4)]
+        """Waiters are served in order, whichever holder leaves. Those of one client share their reads and watches."""
+        other = self.make()
+        first, current = (self.run_call(other.semaphore("s", 2, ttl=600).acquire) for _ in range(2))
+        waiters = [self.wait(2), *(self.wait_behind(2) for _ in range(5))]
+        reads = self.requests()["GET /v1/kv"]
         while waiters:
             self.assertFalse(any(each.done() for each in waiters))
             self.assertTrue(self.run_call(current.release))
             current = waiters.pop(0).result(GUARD_SECONDS)
-        self.leave(first)
-        self.leave(current)
-        requests = self.requests()
-        del requests["GET /v1/watch"]
-        self.assertEqual(requests, {"POST /v1/locks": 6, "POST /v1/txn": 6, "DELETE /v1/locks": 6, "GET /v1/kv": 4})
+        self.run_call(first.release)
+        self.run_call(current.release)
+        # The first waiter has read the queue before the others joined it, so the second reads it again.
+        expected = {"POST /v1/locks": 8, "POST /v1/txn": 8, "DELETE /v1/locks": 8, "GET /v1/watch": 2}
+        self.assertEqual(self.requests(), {**expected, "GET /v1/kv": reads + 1})
         self.assert_queue()
 
     def test_time_limit(self) -> None:
@@ -74,11 +84,12 @@ class SemaphoreTests(FlavouredTestCase):
             self.assertRaises(errors.BadRequest, self.client.semaphore, **{"name": "s", "limit": 1, **wrong})
 
     def test_closed(self) -> None:
-        """Closing the client ends its wait, and gives up its place."""
+        """Closing the client ends its waits, and gives up their places."""
         holder, other = self.hold(), self.make()
-        waiting = self.wait(client=other)
+        waiters = [self.wait(client=other), self.wait_behind(client=other)]
         self.run_call(other.close)
-        self.assertRaises(ClientClosed, waiting.result, GUARD_SECONDS)
+        for waiting in waiters:
+            self.assertRaises(ClientClosed, waiting.result, GUARD_SECONDS)
         self.assert_queue(holder)
 
     def test_expired(self) -> None:
@@ -155,11 +166,11 @@ class SemaphoreTests(FlavouredTestCase):
         self.assertIn("call semaphore() again for each task or thread", str(error))
 
     def test_restored(self) -> None:
-        """A wait continues in a cluster that has lost the queue."""
-        _holder, waiting = self.hold(), self.wait()
+        """Waits continue in a cluster that has lost the queue."""
+        _holders, waiters = [self.hold(2), self.hold(2)], [self.wait(2), self.wait_behind(2)]
         self.cluster.replace_store()
         self.cluster.break_connections()
-        self.assert_queue(waiting.result(GUARD_SECONDS))
+        self.assert_queue(*(waiting.result(GUARD_SECONDS) for waiting in waiters))
 
 
 in_all_flavours(globals(), SemaphoreTests)
