@@ -174,7 +174,10 @@ def settle(servers: Sequence[Server], limit_seconds: float = 3.0) -> None:
 
 
 def http_get(
-    url: str, data: bytes | None = None, timeout_seconds: float = 1.0, tls: ssl.SSLContext | None = None
+    url: str | urllib.request.Request,
+    data: bytes | None = None,
+    timeout_seconds: float = 1.0,
+    tls: ssl.SSLContext | None = None,
 ) -> bytes | None:
     """Return the body of a response with status 200, else ``None``; with ``data`` it is a POST."""
     try:

@@ -49,6 +49,11 @@ PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
             "",
         ): "asyncio client's CPU time per watch event of 3 KB, compared with aetcd",
     },
+    "Throughput with TLS and a login": {
+        ("closed-http-put-64", "per_second", "POST /set"): "`POST /set` on 64 connections",
+        ("closed-grpc-cas-64", "per_second", ""): "compare-and-swaps over gRPC, 64 at a time",
+        ("closed-threads-50", "per_second", ""): "reads and writes from 50 Python threads",
+    },
     "Recovery and memory": {
         ("failover", "failover_seconds", ""): "failover if the leader's process is killed",
         ("failover-stopped", "failover_seconds", ""): "failover if the leader is silent, as after a power failure",

@@ -169,6 +169,8 @@ class Runs(ExitStack):
             seconds *= 6
             wait_until("the start with all keys", lambda: cluster.is_ready(0), cluster.servers, _LARGE_START_SECONDS)
         cluster.wait_until_ready()
+        if work.is_closed:
+            cluster.require_logins(work)
         if work.kind == "kubernetes":
             return partial(kubernetes.comparison_round, cluster, self._folder, objects=work.keys, seconds=seconds)
         if work.preloaded and not work.is_large:
@@ -192,12 +194,16 @@ def _native_load(peer: Peer, cluster: Cluster, work: Workload, lengths: Lengths)
         operation=work.operation,
         outstanding=work.outstanding,
         connections=peer.connections(work),
-        prefix=large_state.PREFIX if work.is_large else "",
+        prefix=large_state.PREFIX if work.is_large else work.prefix,
         value_bytes=work.value_bytes,
         random_values=True,
         keys=work.keys,
         warmup_seconds=lengths.warmup_seconds,
         seconds=lengths.seconds,
+        tls=work.tls,
+        ca_file=cluster.authority,
+        namespace=work.namespace,
+        token=cluster.token,
     )
 
 
@@ -215,8 +221,11 @@ def _http_load(cluster: Cluster, work: Workload, interface: str, lengths: Length
         warmup_seconds=lengths.warmup_seconds,
         seconds=lengths.seconds,
         interface=interface,
+        prefix=work.prefix,
         tls=work.tls,
         ca_file=cluster.authority,
+        namespace=work.namespace,
+        token=cluster.token,
     )
 
 

@@ -58,6 +58,9 @@ class Workload:
     :ivar keys: all are used equally often.
     :ivar preloaded: whether all keys, or as many leases, are written before the measurement.
     :ivar tls: whether clients and members connect with TLS.
+    :ivar prefix: of all keys.
+    :ivar is_closed: whether each request has the token of a user with the rights to that prefix. It needs ``tls``.
+    :ivar namespace: of that user's keys in raftkv; ``None`` for the default.
     :ivar streams: of gRPC, which the watchers share; 0 if each has a connection, with the system's own protocol.
     :ivar engine: of raftkv; empty for the default.
     :ivar etcd_client: the module with which Python calls etcd.
@@ -83,6 +86,9 @@ class Workload:
     preloaded: bool = False
     nodes: int = 3
     tls: bool = False
+    prefix: str = ""
+    is_closed: bool = False
+    namespace: str | None = None
     streams: int = 0
     engine: str = ""
     etcd_client: Literal["grpc", "aetcd"] = "grpc"
@@ -241,6 +247,16 @@ def _full_load_works() -> Iterator[Workload]:
     yield _with_protocol("http", "HTTP", _native("reads", "get", 64))
 
 
+def closed(work: Workload) -> Workload:
+    """Return a workload with TLS and a login."""
+    name, title = f"closed-{work.name}", f"TLS and a login, {work.title}"
+    return replace(work, name=name, title=title, tls=True, prefix="app/", is_closed=True, measures=(*_RATE, _CPU))
+
+
+def _closed_works() -> Iterator[Workload]:
+    return (closed(work) for work in _full_load_works() if work.name in ("http-put-64", "grpc-cas-64", "threads-50"))
+
+
 def _node_works() -> Iterator[Workload]:
     failover = Workload(
         name="failover",
@@ -315,7 +331,7 @@ def _growing_works() -> Iterator[Workload]:
             yield replace(at(place), name=name, title=f"puts, {place:,} {axis}", chart=(axis, place))
 
 
-_MAIN: Final = (*_mix_works(), *_peak_works(), *_full_load_works(), *_node_works())
+_MAIN: Final = (*_mix_works(), *_peak_works(), *_full_load_works(), *_closed_works(), *_node_works())
 #: The published comparison.
 BRIEF: Final = tuple(work for work in _MAIN if work.kind not in ("pages", "burst", "snapshot"))
 WORKLOADS: Final = (*_MAIN, _WATCH, *_engine_works(), *_growing_works())

@@ -57,7 +57,7 @@ class SwapCodec(GrpcCodec):
         self._value_of = load.values()
         self._decode = METHODS[self._path.decode()].response.decode
         self._payloads: dict[int, list[bytes]] = defaultdict(list)
-        stem = b"/registry/things/%b/" % secrets.token_hex(4).encode()
+        stem = f"{load.prefix}/registry/things/{secrets.token_hex(4)}/".encode()
         count = load.outstanding // load.connections + _SWAPPED_KEYS
         self._revisions = deque((b"%b%07d" % (stem, number), 0) for number in range(count))
         self._sent: dict[int, bytes] = {}

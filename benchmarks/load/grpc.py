@@ -108,7 +108,7 @@ LIKE_GO: Final = "like Go"  #: the interface of a load with :func:`headers_like_
 
 
 @cache
-def headers_like_go(path: bytes, authority: bytes) -> list[bytes]:
+def headers_like_go(path: bytes, authority: bytes, token: str | None) -> list[bytes]:
     """Return header blocks to send in a cycle, as Go's client writes them for calls with a deadline.
 
     Each adds a new ``grpc-timeout`` to the table, which shifts all indexes. The first one empties the table.
@@ -119,6 +119,7 @@ def headers_like_go(path: bytes, authority: bytes) -> list[bytes]:
     fields = [
         *((b":method", b"POST"), (b":scheme", b"http"), (b":path", path), (b":authority", authority)),
         *((b"content-type", b"application/grpc"), (b"user-agent", b"grpc-go/1.38.0"), (b"te", b"trailers")),
+        *([(b"token", token.encode())] if token else []),
     ]
     return [
         encoder.encode([*fields, (b"grpc-timeout", b"%du" % microseconds), (b"client-api-version", b"3.5")])
@@ -148,9 +149,11 @@ class GrpcCodec:
         self._max_frame_bytes = 16384
         self._waiting: deque[tuple[int, bytes]] = deque()  # bodies that wait for room, in order
         # The indexes may be used only once the first request has filled the table, so it goes alone in front.
-        self._headers: Iterator[bytes] = chain([first_headers(self._path, self._authority)], repeat(LATER_HEADERS))
+        token = b"\0" + _text(b"token") + _text(load.token.encode()) if load.token else b""  # not in the table
+        first = first_headers(self._path, self._authority)
+        self._headers: Iterator[bytes] = chain([first + token], repeat(LATER_HEADERS + token))
         if load.interface == LIKE_GO:
-            self._headers = cycle(headers_like_go(self._path, self._authority))
+            self._headers = cycle(headers_like_go(self._path, self._authority, load.token))
 
     def greeting(self) -> bytes:
         """Start the connection."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from raftkv.bench.load import Load
@@ -20,11 +20,18 @@ class Request:
     path: str
     body: bytes = b""
     content_type: str = ""
+    authorization: str = ""
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """Its headers, except for the host and the length."""
+        headers = {"Content-Type": self.content_type, "Authorization": self.authorization}
+        return {name: value for name, value in headers.items() if value}
 
     def to_bytes(self) -> bytes:
         """Return the encoded request."""
-        kind = f"Content-Type: {self.content_type}\r\n" if self.content_type else ""
-        head = f"{self.method} {self.path} HTTP/1.1\r\nHost: bench\r\n{kind}Content-Length: {len(self.body)}\r\n\r\n"
+        lines = "".join(f"{name}: {value}\r\n" for name, value in self.headers.items())
+        head = f"{self.method} {self.path} HTTP/1.1\r\nHost: bench\r\n{lines}Content-Length: {len(self.body)}\r\n\r\n"
         return head.encode() + self.body
 
 
@@ -33,6 +40,16 @@ def request(load: Load, key: bytes) -> Request:
 
     :raises ValueError: the interface is unknown.
     """
+    made = _anonymous_request(load, key)
+    if load.token is None:
+        return made
+    if load.interface == "v3 gateway":
+        return replace(made, authorization=load.token)
+    namespace = f"/ns/{load.namespace}" if load.namespace else ""
+    return replace(made, path=namespace + made.path, authorization=f"Bearer {load.token}")
+
+
+def _anonymous_request(load: Load, key: bytes) -> Request:
     name = key.decode()
     value = load.values()(key)
     is_put = load.operation == "put"

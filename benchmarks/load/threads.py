@@ -10,6 +10,8 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.load.grpc import body
@@ -58,7 +60,8 @@ def _raftkv(load: Load) -> Iterator[tuple[Call, Call, type[Exception]]]:
     from raftkv.client.sync import KVClient
 
     value_of = load.values()
-    with KVClient([f"http://{address}" for address in load.addresses]) as client:
+    urls = [f"{'https' if load.tls else 'http'}://{address}" for address in load.addresses]
+    with KVClient(urls, ca=load.ca_file, token=load.token, namespace=load.namespace) as client:
         yield lambda key: client.set(key, value_of(key)), client.get_bytes, RaftKVError
 
 
@@ -67,7 +70,12 @@ def _etcd(load: Load) -> Iterator[tuple[Call, Call, type[Exception]]]:
     import grpc
 
     value_of = load.values()
-    with grpc.insecure_channel(load.addresses[0]) as channel:
-        put = channel.unary_unary("/etcdserverpb.KV/Put")  # bytes in, bytes out
-        get = channel.unary_unary("/etcdserverpb.KV/Range")
+    if load.ca_file:
+        channel = grpc.secure_channel(load.addresses[0], grpc.ssl_channel_credentials(Path(load.ca_file).read_bytes()))
+    else:
+        channel = grpc.insecure_channel(load.addresses[0])
+    metadata = (("token", load.token),) if load.token else None
+    with channel:
+        put = partial(channel.unary_unary("/etcdserverpb.KV/Put"), metadata=metadata)  # bytes in, bytes out
+        get = partial(channel.unary_unary("/etcdserverpb.KV/Range"), metadata=metadata)
         yield lambda key: put(body("put", key, value_of(key))), lambda key: get(body("get", key, b"")), grpc.RpcError

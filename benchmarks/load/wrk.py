@@ -64,10 +64,11 @@ def script(load: Load) -> str:
     lines = []
     for number in range(min(load.keys, _MAX_PREPARED)):
         made = request(load, load.key(number))
-        kind = f'{{["Content-Type"]={json.dumps(made.content_type)}}}' if made.content_type else "nil"
+        fields = ",".join(f"[{json.dumps(name)}]={json.dumps(value)}" for name, value in made.headers.items())
+        headers = f"{{{fields}}}" if fields else "nil"
         body = json.dumps(made.body.decode()) if made.body else "nil"
         lines.append(
-            f"requests[#requests+1] = wrk.format({json.dumps(made.method)}, {json.dumps(made.path)}, {kind}, {body})"
+            f"requests[#requests+1] = wrk.format({json.dumps(made.method)}, {json.dumps(made.path)}, {headers}, {body})"
         )
     return _SCRIPT % {
         "requests": "\n  ".join(lines),
@@ -101,7 +102,7 @@ def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:
 def _wrk(load: Load, path: str, begun: Callable[[], None]) -> dict[str, Any]:
     limit_seconds = math.ceil(load.warmup_seconds + load.seconds) + 20
     command = ["wrk", "-t1", f"-c{load.outstanding}", f"-d{limit_seconds}s", "--timeout", "10s", "-s", path]
-    command.append(f"http://{load.addresses[0]}/")
+    command.append(f"{'https' if load.tls else 'http'}://{load.addresses[0]}/")
     result: dict[str, Any] = {}
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         for line in process.stdout or ():

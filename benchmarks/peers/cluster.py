@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, Protocol
+from urllib.request import Request
 
 from benchmarks.processes import Server, http_get, wait_until
 from benchmarks.workloads import Workload
@@ -21,9 +22,11 @@ class ClusterTls:
     """The certificates of a cluster, if its workload has TLS, and HTTP requests to its servers.
 
     :ivar authority: path of the CA's certificate; ``None`` without TLS.
+    :ivar headers: of each request; those of a closed cluster have an administrator's token.
     """
 
     def __init__(self, folder: Path, *, is_used: bool) -> None:
+        self.headers: dict[str, str] = {}
         self.scheme = "https" if is_used else "http"
         self._certificates = CertificateFolder(folder.resolve() / "certs", now=datetime.now(UTC))
         self.authority = str(self._certificates.authority_path) if is_used else None
@@ -39,7 +42,8 @@ class ClusterTls:
 
     def get(self, address: str, path: str, data: bytes | None = None, seconds: float = 1.0) -> bytes | None:
         """Return the body of a successful response; with ``data`` it is a POST."""
-        return http_get(f"{self.scheme}://{address}{path}", data, seconds, tls=self._context)
+        request = Request(f"{self.scheme}://{address}{path}", headers=self.headers)
+        return http_get(request, data, seconds, tls=self._context)
 
 
 class Cluster(Protocol):
@@ -50,6 +54,10 @@ class Cluster(Protocol):
         """The path of its CA's certificate; ``None`` without TLS."""
 
     @property
+    def token(self) -> str | None:
+        """The token of the user that :meth:`require_logins` has created; ``None`` in an open cluster."""
+
+    @property
     def servers(self) -> Sequence[Server]:
         """All servers."""
 
@@ -58,6 +66,9 @@ class Cluster(Protocol):
 
         :raises RuntimeError: that takes too long, or a server has ended.
         """
+
+    def require_logins(self, work: Workload) -> None:
+        """Turn on authentication, with a user that may read and write only the keys of the workload's prefix."""
 
     def leader(self) -> int:
         """Return the number of the leader."""

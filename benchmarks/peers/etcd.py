@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import secrets
+import subprocess
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -13,6 +15,7 @@ from benchmarks.workloads import Workload
 
 #: The etcd of Debian unstable, which ``make bench`` unpacks. An older one could flatter raftkv.
 PROGRAM: Final = Path(__file__).resolve().parents[2] / ".components" / "etcd-newest" / "etcd"
+_LOGIN_SECONDS: Final = 30.0
 
 
 class Etcd:
@@ -42,8 +45,8 @@ class Etcd:
         for client in clients if work.kind in ("threads", "python_locks", "python_watch", "python_cache") else ():
             if client and find_spec(client) is None:
                 return f"no module {client}, its client in Python: pip install 'raftkv[bench,dev]'"
-        if work.kind == "snapshot" and not self.program.with_name("etcdctl").exists():
-            return "no etcdctl, which takes the snapshot"
+        if (work.kind == "snapshot" or work.is_closed) and not self.program.with_name("etcdctl").exists():
+            return "no etcdctl, which takes snapshots and creates users"
         return ""
 
     def interfaces(self, work: Workload) -> tuple[str, ...]:
@@ -79,6 +82,7 @@ class EtcdCluster:
         self._more_options = more_options or {}
         self._tls = ClusterTls(folder, is_used=tls)
         self.authority = self._tls.authority
+        self.token: str | None = None
         ports = free_ports(2 * nodes)
         self._clients = [f"127.0.0.1:{port}" for port in ports[:nodes]]
         self._peers = [f"127.0.0.1:{port}" for port in ports[nodes:]]
@@ -120,6 +124,31 @@ class EtcdCluster:
             return all(self.is_ready(which) for which in range(len(self.servers)))
 
         wait_until("a leader of etcd", all_ready, self.servers)
+
+    def require_logins(self, work: Workload) -> None:
+        """Create the accounts with ``etcdctl``. The tokens are of etcd's default kind, which needs no signature."""
+        password = secrets.token_hex()
+        etcdctl = [str(self._program.with_name("etcdctl")), f"--endpoints=https://{self._clients[0]}"]
+        for arguments in (
+            f"user add root:{password}",
+            f"user add app:{password}",
+            "role add app",
+            f"role grant-permission app readwrite {work.prefix} --prefix",
+            "user grant-role app app",
+            "auth enable",
+        ):
+            subprocess.run(
+                [*etcdctl, f"--cacert={self.authority}", *arguments.split()], check=True, capture_output=True
+            )
+        self.token = self._log_in("app", password)
+        self._tls.headers["Authorization"] = self._log_in("root", password)
+
+    def _log_in(self, name: str, password: str) -> str:
+        request = json.dumps({"name": name, "password": password}).encode()
+        answer = self._tls.get(self._clients[0], "/v3/auth/authenticate", request, _LOGIN_SECONDS)
+        if answer is None:
+            raise RuntimeError(f"etcd has refused the login of {name}")
+        return str(json.loads(answer)["token"])
 
     def leader(self) -> int:
         """Ask each whether it is the leader that it knows."""

@@ -91,6 +91,7 @@ class RaftKVCluster:
         self._engine = {"engine": engine} if engine else {}
         self._tls = ClusterTls(folder, is_used=tls)
         self.authority = self._tls.authority
+        self.token: str | None = None
         ports = free_ports(3 * nodes)
         self._names = [f"node{number + 1}" for number in range(nodes)]
         self._rpc = [f"127.0.0.1:{port}" for port in ports[1::3]]
@@ -120,10 +121,25 @@ class RaftKVCluster:
         status: dict[str, Any] = json.loads(answer) if answer else {}
         return status
 
-    def administer(self, *arguments: str) -> None:
-        """Run a command of ``raftkv`` through the control socket of the first node."""
+    def administer(self, *arguments: str) -> str:
+        """Run a command of ``raftkv`` through the control socket of the first node, and return its output."""
         command = [sys.executable, "-c", "from raftkv.cli import main; main()", *arguments, "-a", "unix:control.sock"]
-        subprocess.run(command, cwd=self._folder / self._names[0], check=True, stdout=subprocess.DEVNULL)
+        done = subprocess.run(command, cwd=self._folder / self._names[0], capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise RuntimeError(f"raftkv {' '.join(arguments)}: {done.stderr.strip()}")
+        return done.stdout.strip()
+
+    def require_logins(self, work: Workload) -> None:
+        """Create the accounts. The namespace of the workload is also that of the user's gRPC calls."""
+        namespace = work.namespace or "default"
+        if work.namespace:
+            self.administer("namespace", "add", namespace)
+        self.administer("user", "add", "root", "--role", "admin", "--no-password")
+        self._tls.headers["Authorization"] = f"Bearer {self.administer('token', 'add', 'root')}"
+        self.administer("auth", "close")
+        self.administer("role", "add", "app", "--namespace", namespace, "--grant", f"read,write:{work.prefix}")
+        self.administer("user", "add", "app", "--role", "app", "--etcd-namespace", namespace, "--no-password")
+        self.token = self.administer("token", "add", "app")
 
     def wait_until_ready(self) -> None:
         """Wait until all nodes know the same leader."""

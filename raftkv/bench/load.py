@@ -88,7 +88,12 @@ class Load:
 
     def tls_context(self) -> ssl.SSLContext | None:
         """Return the context for the connections; ``None`` without TLS."""
-        return ClientTls(ca=self.ca_file, cert=self.cert_file, key=self.key_file).context() if self.tls else None
+        if not self.tls:
+            return None
+        context = ClientTls(ca=self.ca_file, cert=self.cert_file, key=self.key_file).context()
+        if self.protocol == "grpc":
+            context.set_alpn_protocols(["h2"])
+        return context
 
     def key(self, number: int) -> bytes:
         """Return the key of a request; all keys have the same length."""

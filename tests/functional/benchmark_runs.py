@@ -16,6 +16,7 @@ SHORT_RUNS = {
 LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
     "costs": ["--no-etcd keepalive idle"],
+    "cpu_ratios": ["logins etcd --rounds 1 --seconds 0.3"],
     "crowds": [
         "pauses --nodes 1 --clients 50 --tls --protocol rpc",
         "endings --nodes 1 --clients 50",

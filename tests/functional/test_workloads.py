@@ -11,10 +11,12 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.growth import run_load, time_restart
-from benchmarks.load import closed, fanout, python_locks, wrk
+from benchmarks.load import closed, fanout, python_locks, threads, wrk
+from benchmarks.load.grpc import LIKE_GO
 from benchmarks.load.mix import Mix
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
+from benchmarks.workloads import chosen
 from raftkv.bench.load import Load
 
 
@@ -43,6 +45,26 @@ class GeneratorTests(SynchronousTestCase):
                 figures = generator.run(load, lambda: None)
                 self.assertEqual(figures["errors"], 0, load)
                 self.assertGreater(figures["requests"], 0, load)
+
+    def test_login(self) -> None:
+        """Each generator of the closed rows passes TLS and the login, and a request without the token is refused."""
+        (work,) = chosen(("closed-grpc-cas-64",))
+        with tempfile.TemporaryDirectory() as folder, running(RaftKVCluster(Path(folder), 1, tls=True)) as cluster:
+            cluster.require_logins(replace(work, namespace="shop"))
+            grpc = Load(generator="", protocol="grpc", addresses=(cluster.http_address(0),), keys=10, tls=True)
+            grpc = replace(grpc, ca_file=cluster.authority, token=cluster.token, prefix=work.prefix, namespace="shop")
+            grpc = replace(grpc, warmup_seconds=0.0, seconds=0.5)
+            runs = [
+                (closed, replace(grpc, requests=10)),
+                (closed, replace(grpc, requests=10, operation="cas", interface=LIKE_GO)),
+                (closed, replace(grpc, requests=10, protocol="http", interface="POST /set")),
+                (threads, replace(grpc, protocol="raftkv")),
+            ]
+            if wrk.is_installed():
+                runs.append((wrk, replace(grpc, interface="POST /set")))
+            for generator, load in runs:
+                self.assertEqual(generator.run(load, lambda: None)["errors"], 0, load)
+            self.assertEqual(closed.run(replace(grpc, requests=1, token=None), lambda: None)["errors"], 1)
 
     def test_mix(self) -> None:
         """With TLS, the mix has its shares and an event for each swap. A conflict and a refusal are no successes."""

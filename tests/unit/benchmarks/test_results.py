@@ -319,14 +319,14 @@ class WorksTests(SynchronousTestCase):
         self.assertEqual(len({work.name for work in WORKLOADS}), len(WORKLOADS))
 
     def test_short_table(self) -> None:
-        """The manual's tables have at most 22 rows, all of which ``make bench`` measures."""
+        """The manual's tables have at most 25 rows, all of which ``make bench`` measures."""
         measured = {(work.name, each.figure) for work in BRIEF for each in work.measures}
         self.assertEqual(
             {row[:2] for row in PAGE_ROWS} - measured,
             set(),
             "correct these in PAGE_ROWS of tests/unit/benchmarks/test_results.py",
         )
-        self.assertLessEqual(len(PAGE_ROWS), 22)
+        self.assertLessEqual(len(PAGE_ROWS), 25)
 
     def test_chosen(self) -> None:
         """A name selects one workload or, as a prefix, several; an unknown one is an error."""
