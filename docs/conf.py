@@ -38,8 +38,6 @@ autodoc_typehints_description_target = "documented"
 autodoc_preserve_defaults = True
 toc_object_entries_show_parents = "hide"
 
-_CORE_NAMES = frozenset(Path(__file__).with_name("core-names.txt").read_text().split())
-
 
 def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
     """Make the navigation from the links of each index, so that the pages need no syntax beyond plain Markdown.
@@ -58,13 +56,6 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
 def link_release_notes(app: Sphinx, name: str, source: list[str]) -> None:
     """Pages link to ``NEWS.rst``, which can be read without a build. In the manual, a page includes it."""
     source[0] = source[0].replace("](../NEWS.rst)", "](news.rst)")
-
-
-def omit_internals(app: Sphinx, kind: str, name: str, member: object, is_skipped: bool, options: object) -> bool:
-    """Omit the names that the core modules have gained since 0.5.0, since they are not offered to users."""
-    owners = (app.env.temp_data.get(f"autodoc:{each}") for each in ("module", "class"))
-    path = ".".join(filter(None, (*owners, name)))
-    return is_skipped or (app.env.docname == "core-api" and path not in _CORE_NAMES)
 
 
 def add_return_type(app: Sphinx, kind: str, name: str, member: Any, options: object, lines: list[str]) -> None:
@@ -87,6 +78,5 @@ def add_return_type(app: Sphinx, kind: str, name: str, member: Any, options: obj
 
 def setup(app: Sphinx) -> None:
     app.connect("autodoc-process-docstring", add_return_type)
-    app.connect("autodoc-skip-member", omit_internals)
     app.connect("source-read", link_release_notes)
     app.connect("source-read", add_navigation)

@@ -539,8 +539,6 @@ def may_concern_one(error: RaftKVError) -> bool:
     """
     if error.outcome != "not_applied":
         return False
-    if type(error) is Overloaded:
-        return str(error).startswith("cannot create another ")  # from a node of a version without LimitReached
     return isinstance(error, (BadRequest, TooLarge, LevelNotSupported, LimitReached, DiskFull))
 
 

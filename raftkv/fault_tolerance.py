@@ -2,7 +2,7 @@
 
 One reading cannot show that: under load every follower is behind, and a voter that never catches up looks like any
 other. So the first reading sets a goal, the end of the leader's log, and a voter counts once it has reached it. The
-caller reads ``/v1/cluster`` and ``/v1/cluster/status``, which older nodes have too.
+caller reads ``/v1/cluster`` and ``/v1/cluster/status``.
 """
 
 from __future__ import annotations

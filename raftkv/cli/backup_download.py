@@ -103,7 +103,7 @@ def report(addresses: Sequence[str], settings: ConnectionSettings, *, is_saved: 
     answer = node.request(
         "POST", f"/v1/snapshots/report?saved={json.dumps(is_saved)}", {}, timeout_seconds=_REPORT_SECONDS
     )
-    return answer is not None and answer[0] in (200, 404)  # an older node has counted the download itself
+    return answer is not None and answer[0] == 200
 
 
 class _PatientSocket(io.RawIOBase):
@@ -216,7 +216,7 @@ class _Transfer:
             figures = json.loads(answer[1]) if answer else {}
             return int(figures["index"]), int(figures["written_bytes"]), int(figures["previous_bytes"] or 0)
         except (NoNodeAnswers, OSError, ValueError, KeyError, TypeError):
-            return None  # an older release, or a busy node; the download's own connection reports what is wrong
+            return None  # the node may be busy; the download's own connection reports what is wrong
 
     def fetched(self) -> DownloadedBackup:
         """Return the properties of the backup from the response headers.

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.client import CertificateRefused, Cluster
-from raftkv.errors import Forbidden, NotFound, RaftKVError, Unauthenticated
+from raftkv.errors import Forbidden, RaftKVError, Unauthenticated
 
 NodeStatus = Mapping[str, Any]  #: the document of ``/v1/status``
 
@@ -22,11 +22,7 @@ def member_statuses(calls: ClusterCalls) -> tuple[Cluster, dict[str, NodeStatus 
     """
     with calls.client(follow_leader=False) as client:
         cluster = client.cluster()
-        try:
-            collected = client.request("GET", "/v1/cluster/status")
-        except NotFound:  # a node of the first release
-            own = client.status()
-            collected = {own.node_id: own.raw}
+        collected = client.request("GET", "/v1/cluster/status")
 
     def ask(name: str) -> NodeStatus | None:
         status: NodeStatus | None = collected.get(name)

@@ -15,7 +15,7 @@ from raftkv.cli.argument_parsing import Duration, check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.errors import BadRequest, Conflict, NotFound
+from raftkv.errors import Conflict, NotFound
 
 Document = dict[str, Any]
 
@@ -97,7 +97,7 @@ def _show(calls: ClusterCalls, kind: str, documents: Sequence[Mapping[str, Any]]
 
 
 def _usage(document: Mapping[str, Any], name: str) -> object:
-    """Return a number of a namespace, with its quota if it has one; ``None`` from a node of an earlier version."""
+    """Return a number of a namespace, with its quota if it has one."""
     quota = document.get(f"max_{name}")
     return f"{document[name]} of {quota}" if quota else document.get(name)
 
@@ -126,10 +126,6 @@ def _change(calls: ClusterCalls, kind: str, name: str, fields_for: Callable[[Doc
         deadline = deadline or time.monotonic() + calls.timeout_seconds  # after the prompt for a password
         try:
             return _put(calls, kind, name, {**fields, "replaces": {field: old[field] for field in _COMPARED[kind]}})
-        except BadRequest as error:
-            if "unknown field 'replaces'" not in str(error):
-                raise
-            return _put(calls, kind, name, fields)  # a node of 0.8.1 or earlier
         except Conflict as error:
             from raftkv.kvstore.account_commands import CHANGED_MEANWHILE
 

@@ -258,8 +258,8 @@ class LeaseHandle(Handle[LeaseProgram]):
     """The part of a lease that does not wait. A call that takes a lease also accepts this object."""
 
     @property
-    def keeper(self) -> LeaseKeeper:
-        """Sends the keepalives."""
+    def _keeper(self) -> LeaseKeeper:
+        """Sends the keepalives; a lock on this lease reads it."""
         return self._program.kept
 
     @property
@@ -289,9 +289,6 @@ class LeaseHandle(Handle[LeaseProgram]):
 
 class LockHandle(Handle[LockProgram]):
     """The part of a lock or a leadership that does not wait."""
-
-    def __init__(self, engine: Any, tenure: LockProgram) -> None:
-        super().__init__(engine, tenure)
 
     @property
     def token(self) -> int:
@@ -328,10 +325,6 @@ class LeadershipHandle(LockHandle):
 
     _operation_prefix = "campaign."
 
-    def __init__(self, engine: Any, tenure: LockProgram, name: str | bytes | None = None) -> None:
-        """:param name: the election; accepted because it was required once, and known from ``tenure``."""
-        super().__init__(engine, tenure)
-
 
 class CandidateHandle(Handle[CandidateProgram]):
     """The part of a candidate that does not wait."""
@@ -352,9 +345,6 @@ class ElectionHandle(Handle[ElectionProgram]):
     """The part of an election that does not wait."""
 
     _leadership_class: ClassVar[type[LeadershipHandle]]
-
-    def __init__(self, engine: Any, name: str | bytes | ElectionProgram) -> None:
-        super().__init__(engine, name if isinstance(name, ElectionProgram) else ElectionProgram(engine, name))
 
     def _campaigning(self, value: str | bytes | None, **options: Any) -> Callable[[], CampaignProgram]:
         campaign = partial(self._program.campaign, socket.gethostname() if value is None else value, **options)

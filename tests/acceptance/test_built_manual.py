@@ -62,7 +62,7 @@ class BuiltManualTests(FunctionalTestCase):
             ("sync.KVClient.range", False, "Items[Record]", ["sync.Items", "results.Record"]),
             ("sync.KVClient.lock", False, "Lock", ["sync.Lock"]),
             ("aio.KVClient.lock", False, "Lock", []),
-            ("KVClient.lock", False, "Lock", ["deferred.holding.Lock"]),
+            ("KVClient.lock", False, "Lock", ["Lock"]),
             ("sync.Lock.acquire", False, "Self", []),
         ):
             targets = [f"raftkv.client.{link}" for link in links]

@@ -14,11 +14,6 @@ _AT_PUT = """(replacement) => {
     const real = (window.realFetch ??= fetch.bind(window));
     window.fetch = (path, sent) => (sent.method === "PUT" ? replacement(real, path, sent) : real(path, sent));
 }"""
-_OLDER_NODE = """async (fetch, path, options) => {
-    if (!("replaces" in JSON.parse(options.body))) return fetch(path, options);
-    const error = {code: "bad_request", message: "body: unknown field 'replaces'; known here: name"};
-    return Response.json({error}, {status: 400});
-}"""
 
 
 class SampleTests(FormTestCase):
@@ -62,14 +57,14 @@ class AccountTests(FormTestCase):
             self.wait_for("!document.querySelector('dialog')")
             self.node.control("DELETE", f"/v1/auth/{form.kind}s/{self.name}")
 
-    def test_older_node(self) -> None:
-        """Only the changed fields of a user are sent, and without the condition if the node does not know it."""
+    def test_changed_fields(self) -> None:
+        """Only the changed fields of a user are sent, with the condition."""
         form = FORMS["user"]
         before = self.begin(form)
-        self.browser.run(f"({_AT_PUT})({_OLDER_NODE})")
         self.operate("Disabled", by_mouse=True)
         self.assertEqual(self.finish(form, before, {"disabled": True}, by_mouse=True), "")
-        self.assertEqual([body for method, _, body in self.browser.requests if method == "PUT"], ['{"disabled":true}'])
+        sent = [list(json.loads(body)) for method, _, body in self.browser.requests if method == "PUT"]
+        self.assertEqual(sent, [["disabled", "replaces"]])
 
     def test_draft(self) -> None:
         """An edited dialog stays after any number of Escapes and after new rights; an unchanged one closes."""

@@ -1,4 +1,4 @@
-"""Commands that ask all members: through a forwarded port, and during an upgrade."""
+"""Commands that ask all members, through a forwarded port."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from tests.functional.canaries import PASSWORD
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, free_port
-from tests.support.released.programs import released_program
 
 
 class ForwardedPortTests(CommandTestCase):
@@ -67,21 +66,3 @@ class OrdinaryAccountTests(CommandTestCase, ClosedNodeTestCase):
             self.call("lock shop/report -- true")
             self.assertNotIn("refused shop", node.log())
             self.assertEqual(b'route="/v1/cluster"' in node.control("GET", "/metrics").body, bool(rights))
-
-
-class UpgradeTests(CommandTestCase):
-    """Nodes of the first release cannot report their status through another member."""
-
-    def test_half_finished(self) -> None:
-        """``status`` shows both nodes, and ``doctor`` the upgrade, whichever node is asked."""
-        peers = {name: f"127.0.0.1:{free_port()}" for name in ("old", "new")}
-        old, new = (self.make_node(name, peers=peers) for name in peers)
-        old.start(first_path=released_program("0.1.0-early"))
-        new.start()
-        self.wait_ready(old, new, limit_seconds=120)
-        for node in (old, new):
-            self.assertNotIn("no answer", self.call(f"status -a {node.url}"))
-            checks = json.loads(self.raftkv("doctor", "-a", node.url, "--json").stdout)["checks"]
-            found = {check["check"]: check for check in checks}
-            self.assertEqual(found["members"]["result"], "ok")
-            self.assertIn("finish the upgrade", found["versions"]["advice"])

@@ -22,7 +22,7 @@ from raftkv.client.programs.bulk_program import OnProgress
 from raftkv.client.results import Consistency
 from raftkv.client.retry import check_timeout
 from raftkv.client.session import ClientSession
-from raftkv.errors import BadRequest, NotFound, RaftKVError, TooLarge
+from raftkv.errors import BadRequest, RaftKVError, TooLarge
 from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.command_table import returns_records
 from raftkv.kvstore.commands import Command
@@ -165,9 +165,6 @@ class Dispatcher:
         pipeline = self.pipeline
 
         def done(answer: Any) -> None:
-            if type(answer) is NotFound:
-                result.errback(_unknown_method(what, answer))
-                return
             if isinstance(answer, RaftKVError):
                 result.errback(answer)
                 return
@@ -196,14 +193,6 @@ def _error_of_timeout(timeout: float) -> BadRequest | None:
 
 def _unpickled(make_pipeline: Callable[..., Pipeline]) -> Dispatcher:
     return Dispatcher(make_pipeline, ClientSession(entropy=os.urandom))
-
-
-def _unknown_method(what: str, answer: NotFound) -> NotFound:
-    error = NotFound(
-        f"{what}: this node is too old to answer it on its RPC port; upgrade it, or use KVClient ({answer})"
-    )
-    error.__cause__ = answer
-    return error
 
 
 # -- calls for many items ----------------------------------------------------------------------------------------------

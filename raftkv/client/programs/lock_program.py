@@ -340,7 +340,7 @@ class LockProgram:
             keeper.begin()
             self._keeper = keeper
         else:
-            found = getattr(self._lease, "keeper", None)
+            found = getattr(self._lease, "_keeper", None)
             self._owners_keeper = found if isinstance(found, LeaseKeeper) else None
         tenure.holders += 1
         self.held, self._tenure = held, tenure

@@ -1,7 +1,6 @@
 """The function that ``every`` gives to ``run``: it calls a job once in each period, among all candidates.
 
-- The key ``NAME`` has the start of the last finished period, in Unix time. The manual of 0.7.1 had a recipe with the
-  same key, value and election, whose copies can run beside this code.
+- The key ``NAME`` has the start of the last finished period, in Unix time.
 - A job starts only after a fenced write has succeeded, and its end counts only if another one succeeds.
 - A job that has returned or raised is finished. One that was cancelled, or whose leadership has ended, is not.
 """

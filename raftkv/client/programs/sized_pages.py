@@ -1,8 +1,8 @@
 """Reads a range whose page size the user has left open: chooses the size of each page from the previous one.
 
-The node ends a page at a budget of bytes; nodes before 0.10.0 rely on this estimate alone. If a page is too large for a
-response, a proxy or an attempt's time, its call asks for one record instead; see
-:attr:`raftkv.client.operations.Operation.short_target`. ``docs/decisions/clients.md`` has the reasons for these rules.
+The node ends a page at a budget of bytes, unless it has folders. If a page is too large for a response, a proxy or an
+attempt's time, its call asks for one record instead; see :attr:`raftkv.client.operations.Operation.short_target`.
+``docs/decisions/clients.md`` has the reasons for these rules.
 """
 
 from __future__ import annotations

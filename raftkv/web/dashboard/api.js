@@ -142,12 +142,10 @@ export async function putAccount(kind, before, document) {
   // A role is replaced as a whole; a user and a namespace keep the fields that are left out.
   const fields = kind === "role" ? roleFields(document) : changesOf(before, document);
   const replaces = before.name && { user: { roles: before.roles }, role: roleFields(before) }[kind];
-  const put = (body) => request("PUT", accountPath(kind, document.name), {}, body);
-  await check(); // `replaces` covers only rights, and only from feature level 4
+  await check(); // `replaces` covers only rights
   try {
-    await put({ ...fields, replaces });
+    await request("PUT", accountPath(kind, document.name), {}, { ...fields, replaces });
   } catch (error) {
-    if (replaces && error.status === 400 && error.message.includes("unknown field 'replaces'")) return put(fields); // an older node
     if (["conflict", "not_found"].includes(error.code)) await check(); // these codes have other causes, too
     throw error;
   }

@@ -74,7 +74,7 @@ function healthOf(member, status, voter) {
   return ["good", member.standby ? "Standby" : "Healthy"];
 }
 
-/** Older nodes do not report their memory, and others may have no limit. */
+/** A node may report no memory, or have no limit. */
 function memoryOf({ memory_used_bytes: used, memory_limit_bytes: limit }) {
   if (!used) return "–";
   return limit ? html`<span title="${bytes(used)} of ${bytes(limit)}">${Math.round((100 * used) / limit)} %</span>` : bytes(used);

@@ -72,7 +72,7 @@ class InterruptedTests(SynchronousTestCase):
         """A lock whose block has gone without its end is not kept alive any longer; nor is a lease."""
         for held in (self.client.lock("l"), self.client.lease(30)):
             held.__enter__()
-            keeper = held._program.keeper if isinstance(held, Lock) else held.keeper
+            keeper = held._program.keeper if isinstance(held, Lock) else held._keeper
             with self.assertRaises(Interrupt):
                 at_moment(0, interrupt, lambda held=held: held.__exit__(None, None, None))
             self.assertFalse(keeper.ended.is_set)

@@ -401,7 +401,7 @@ class FaultTests(NativeTestCase):
         self.assertNotIn("taken effect", str(error))
 
     def test_old_node(self) -> None:
-        """If a node is too old for these reads, the error says what to do; other calls work."""
+        """If a node does not know a read, its error reaches the caller; other calls work."""
         self.network.old = {A}
         self.run_call(self.client.set("k", "v"))
         for call in (
@@ -413,7 +413,7 @@ class FaultTests(NativeTestCase):
             self.client.range().__anext__(),
         ):
             error = self.error_of(call, errors.NotFound)
-            self.assertIn("too old", str(error))
+            self.assertIn("unknown call", str(error))
             self.assertEqual(error.outcome, "not_applied")
         self.assertEqual(self.run_call(self.client.transaction(success=[Get("k")])).results[0].text, "v")
         self.assertEqual(len(self.network.wires), 1)

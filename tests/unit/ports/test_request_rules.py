@@ -227,13 +227,12 @@ class BatchTests(PathsTestCase):
             self.assertEqual(len(attempts), 2, path.module)
 
     def test_refusals_that_split(self):
-        """Only a write that was certainly not applied is repeated; a limit of an older leader is known by its text."""
+        """Only a write that was certainly not applied is repeated."""
         unknown = errors.DiskFull()
         unknown.outcome = "unknown"
         for error in (unknown, errors.NoLeader(), errors.RequestTimeout("", "not_applied"), errors.Unauthenticated()):
             self.assertFalse(errors.may_concern_one(error))
-        older = errors.Overloaded("cannot create another lease; the limit is 1 (limits.maxLeases)")
-        self.assertTrue(errors.may_concern_one(older) and errors.may_concern_one(errors.LevelNotSupported(1, ())))
+        self.assertFalse(errors.may_concern_one(errors.Overloaded("cannot create another lease")))
 
     def test_keepalives(self):
         """The RPC port does not combine keepalives with other writes, for which they would wait in a long command."""
