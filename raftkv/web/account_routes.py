@@ -10,16 +10,18 @@ from functools import partial
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeout
+from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.account_management import Document
 from raftkv.access.authorizer import Authorizer, RouteRight
 from raftkv.config import Limits
-from raftkv.errors import BadRequest
+from raftkv.errors import BadRequest, OutcomeUnknown, RaftKVError
 from raftkv.interfaces import INode
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.web.api_schemas import MAX_TOKEN_SECONDS, account_requests
 from raftkv.web.conditional_requests import refuse_conditions
-from raftkv.web.http.error_responses import fail_with
+from raftkv.web.http.error_responses import error_response, fail_with
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import flag_field, json_object, milliseconds_field, text_field
 from raftkv.web.klein_app import app
@@ -39,6 +41,9 @@ from raftkv.web.routes import PAGE, Operation
 #: Returns the response, given the query parameters and the JSON body.
 _Coroutine = Callable[["AccountRoutes", Exchange, Parameters, Document], Coroutine[Any, Any, Document | HttpResponse]]
 
+LOGOUT_PATH: Final = "/v1/auth/logout"
+
+_COOKIE_LOGOUT_SECONDS: Final = 2.0  # a browser stays logged in until it has the response
 _USER: Final = frozenset({"user"})
 _AUDIT: Final = PAGE | _USER | {"prefix", "from_revision", "namespace"}
 
@@ -75,8 +80,9 @@ def _operation(
 class AccountRoutes:
     """Serves ``/v1/auth``, ``/v1/namespaces`` and ``/v1/audit``."""
 
-    def __init__(self, node: INode, authorizer: Authorizer, limits: Limits) -> None:
+    def __init__(self, node: INode, authorizer: Authorizer, limits: Limits, clock: IReactorTime) -> None:
         self._node = node
+        self._clock = clock
         self._limits = limits
         self._authorizer = authorizer
         self._management = authorizer.management
@@ -88,15 +94,23 @@ class AccountRoutes:
         wants_cookie = flag_field(body, "cookie")
         user, password = text_field(body, "user"), text_field(body, "password")
         session = await self._authorizer.login(exchange.peer, user, password, has_left=exchange.has_left)
-        return self._with_cookie(exchange, session, session["token"]) if wants_cookie else session
+        return self._with_cookie(exchange, json_response(session), session["token"]) if wants_cookie else session
 
-    @app.route("/v1/auth/logout", methods=["POST"])
+    @app.route(LOGOUT_PATH, methods=["POST"])
     @_operation("Revoke the token of the request", right="login", response="Empty")
     async def logout(self, exchange: Exchange, parameters: Parameters, body: Document) -> HttpResponse:
-        return self._with_cookie(exchange, await self._management.end_session(exchange.access), "")
+        ended = Deferred.fromCoroutine(self._management.end_session(exchange.access))
+        if exchange.access.rights.tally.how == "cookie":
+            ended.addTimeout(_COOKIE_LOGOUT_SECONDS, self._clock)
+        try:
+            response = json_response(await ended)
+        except DeferredTimeout:
+            response = error_response(OutcomeUnknown("the revocation of the token is not committed yet"), is_write=True)
+        except RaftKVError as error:
+            response = error_response(error, is_write=True)
+        return self._with_cookie(exchange, response, "")
 
-    def _with_cookie(self, exchange: Exchange, document: Document, token: str) -> HttpResponse:
-        response = json_response(document)
+    def _with_cookie(self, exchange: Exchange, response: HttpResponse, token: str) -> HttpResponse:
         is_tls = exchange.peer.is_tls or exchange.headers.get(b"origin", b"").startswith(b"https:")  # or of a proxy
         cookie = cookie_header(token, self._node.leadership().history_id, is_tls=is_tls)
         return response._replace(headers=(*response.headers, cookie))

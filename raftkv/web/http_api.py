@@ -28,7 +28,7 @@ from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.web.account_routes import AccountRoutes
+from raftkv.web.account_routes import LOGOUT_PATH, AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
 from raftkv.web.etcd_gateway import EtcdGateway
@@ -139,7 +139,7 @@ class Api:
             DashboardRoutes(node, node_routes.ready),
             MemberRoutes(node),
             SnapshotRoutes(backups),
-            AccountRoutes(node, authorizer, limits),
+            AccountRoutes(node, authorizer, limits, clock),
             description,
         )
         description.described = routes
@@ -254,9 +254,9 @@ def _admitted(
     node: INode, method: RouteMethod, exchange: Exchange, credentials: Credentials, outcome: Access | RaftKVError
 ) -> None:
     if isinstance(outcome, RaftKVError):
-        is_dead_cookie = credentials.is_cookie and isinstance(outcome, Unauthenticated)
+        ends_cookie = credentials.is_cookie and (isinstance(outcome, Unauthenticated) or exchange.route == LOGOUT_PATH)
         history_id, is_tls = node.leadership().history_id, exchange.peer.is_tls
-        fail(exchange, outcome, (cookie_header("", history_id, is_tls=is_tls),) if is_dead_cookie else ())
+        fail(exchange, outcome, (cookie_header("", history_id, is_tls=is_tls),) if ends_cookie else ())
         return
     exchange.access = outcome
     try:

@@ -89,10 +89,37 @@ class CredentialTests(ServedClusterTestCase):
             self.assertEqual(response.status, status)
             self.assertIn(b"Max-Age=0", response.headers[b"Set-Cookie"])
 
+    def cookie_headers(self) -> tuple[str, str]:
+        """Log in, and return the headers of a page."""
+        cookie = self.ask(LOGIN, body={**ROOT, "cookie": True}).headers[b"Set-Cookie"].decode()
+        return f"Cookie: {cookie.partition(';')[0]}", "Sec-Fetch-Site: same-origin"
+
+    def test_logout_without_leader(self) -> None:
+        """A logout that cannot be committed deletes the cookie within three seconds, also after a restart."""
+        headers, name = self.cookie_headers(), self.node.config.node_id
+        self.advance(1)
+        self.isolate()
+        for restarts in (False, False, True):
+            if restarts:
+                self.cluster.crash(name, power_loss=False)
+                self.cluster.start(name)
+                self.node = self.nodes[name]
+            began = self.cluster.clock.seconds()
+            response = self.ask("POST /v1/auth/logout", *headers)
+            self.assertEqual(response.status, 503)
+            self.assertIn(b"Max-Age=0", response.headers.get(b"Set-Cookie", b""))
+            self.assertLess(self.cluster.clock.seconds() - began, 3)
+            self.advance(10)
+
+    def test_logout_of_another_page(self) -> None:
+        """Another site cannot delete the cookie."""
+        response = self.ask("POST /v1/auth/logout", self.cookie_headers()[0], "Sec-Fetch-Site: cross-site")
+        self.assertEqual(response.status, 403)
+        self.assertNotIn(b"Set-Cookie", response.headers)
+
     def test_cookie_of_another_cluster(self) -> None:
         """A cookie is valid on each node, and a cluster with another history neither reads nor deletes it."""
-        cookie = self.ask(LOGIN, body={**ROOT, "cookie": True}).headers[b"Set-Cookie"].decode()
-        headers = f"Cookie: {cookie.partition(';')[0]}", "Sec-Fetch-Site: same-origin"
+        headers = self.cookie_headers()
         for node in self.nodes.values():
             self.expect(200, SELF, *headers, node=node)
         other = replace(self.node.replica.leadership(), history_id="other")
