@@ -75,6 +75,10 @@ class WatchResponses(Protocol):
 class EtcdEndpoint(Protocol):
     """A cluster with etcd's API. Both methods raise :class:`EndpointError`."""
 
+    @property
+    def history_id(self) -> str:
+        """The id that came with the last response; empty if there was none, as from etcd."""
+
     def call(self, name: str, **request: Any) -> Any:
         """Return the response of a method, such as ``Range``."""
 
@@ -188,6 +192,7 @@ class _GatewayChannel:
         self._check = check
         self._tls = tls
         self._connection = _Connection(self._url, self._tls)
+        self.history_id = ""
 
     def history(self) -> str:
         """Return the history of a raftkv node that is ready; empty for any other server, or none."""
@@ -213,6 +218,7 @@ class _GatewayChannel:
                 raise EndpointError(INVALID_ARGUMENT, f"{self._url}: the request is too large for a proxy") from None
             raise
         self._check.response(self._url, self.dialing, _cluster_of(decoded, response))
+        self.history_id = response.headers.get("X-Raft-History", "")
         return decoded
 
     def stream(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> WatchResponses:
@@ -307,6 +313,8 @@ class _GatewayChannel:
 class _GrpcChannel:
     """Calls to one node with the optional package grpcio."""
 
+    history_id = ""
+
     def __init__(self, url: str, tls: ClientTls, check: _ClusterCheck) -> None:
         import grpc
 
@@ -397,6 +405,11 @@ class RemoteEndpoint:
         self._check = _ClusterCheck()
         self._channel_class: type[_GatewayChannel | _GrpcChannel] = _GatewayChannel
         self._channel: _GatewayChannel | _GrpcChannel = _GatewayChannel(urls[0], self._tls, self._check)
+
+    @property
+    def history_id(self) -> str:
+        """The id that came with the last response; empty if there was none, as from etcd."""
+        return self._channel.history_id
 
     def connect(self, key: bytes) -> None:
         """Find a node that answers, and its protocol, by reading a key."""

@@ -2,6 +2,7 @@
 
 Each transaction compares and writes the checkpoint. So a delayed or repeated transaction has no effect, and a second
 process is noticed. After a failure the mirror does the same as after a restart: it continues from the checkpoint.
+First it checks that the source is the same, and that no program has changed the destination.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from dataclasses import replace
 from typing import Any, Final, NoReturn, Protocol
 
 import orjson
@@ -32,6 +34,9 @@ _PROOF_SHARE: Final = 0.1  # of the time, for proofs that nothing has changed: e
 
 class MirrorReport(Protocol):
     """Receives the progress of a mirror."""
+
+    def comparing(self, keys: int) -> None:
+        """The check of an earlier copy has reached this number of keys."""
 
     def copying(self, keys: int) -> None:
         """A copy of the whole range has reached this number of keys."""
@@ -69,6 +74,8 @@ class Mirror:
         self._sleep = sleep
         self._leases = LeaseCopies(mirrored, now)
         self._is_owner = False
+        self._is_verified = False  # whether this process has compared the destination with a checkpoint
+        self._history_id = ""  # of the source
         self._revision = 0  # of the source, in the checkpoint
         self._written_at = 0  # mod revision of the checkpoint
         self._pending: dict[bytes, Any] = {}  # changes for the next transaction
@@ -113,22 +120,44 @@ class Mirror:
         if self._is_owner and checkpoint.owner != self._owner + self._leases.salt:
             key = quoted_key(self._range.checkpoint_key)
             raise MirrorError(f"another mirror has taken over this range, or {key} was deleted in the destination")
-        if not self._written_at and (existing := next(self._range.copies(), None)):
-            raise MirrorError(f"the destination must be empty at the first start, but has {quoted_key(existing.key)}")
-        if checkpoint.revision > (current := self._range.source_revision()):
-            raise MirrorError(
-                f"the source is at revision {current}, but revision {checkpoint.revision} was copied from it. To "
-                f"replace the newer copy, set {quoted_key(self._range.checkpoint_key)} to {{}} in the destination"
+        self._refuse_foreign_keys(header.revision)
+        current, history_id = self._range.source_revision(), self._range.source.history_id
+        if history_id and checkpoint.history_id not in ("", history_id):
+            raise self._range.conflict("the source has another history than the copy: it was founded or restored again")
+        if checkpoint.revision > current:
+            raise self._range.conflict(
+                f"the source is at revision {current}, but revision {checkpoint.revision} was copied from it"
             )
         self._leases.salt = checkpoint.lease_salt if checkpoint.owner else f"/{self._owner}"
-        # Only a pass over all keys finds the leases of an earlier process, and the keys that have expired since.
-        self._revision = 0 if checkpoint.has_leases and not self._is_owner else checkpoint.revision
-        self._pending, self._pending_bytes, self._pending_revision = {}, 0, self._revision
-        self._exact_from = 0 if checkpoint.is_exact else current
-        self._commit((), self._revision, is_exact=checkpoint.is_exact)
+        self._store(replace(checkpoint, owner=self._owner + self._leases.salt))
         self._is_owner = True
         if header.cluster_id == self._range.source_cluster_id:
             self._refuse_loop()
+        if checkpoint.revision and not (self._is_verified and history_id and history_id == checkpoint.history_id):
+            is_equal = self._range.verify(checkpoint, self._compared)
+            # Only a copy finds the leases of an earlier process, and the keys that have expired since.
+            if not is_equal or (checkpoint.has_leases and not self._is_verified):
+                checkpoint = MirrorCheckpoint()
+        self._history_id = history_id or checkpoint.history_id
+        self._pending, self._pending_bytes, self._pending_revision = {}, 0, checkpoint.revision
+        self._exact_from = 0 if checkpoint.is_exact else current
+        self._commit((), checkpoint.revision, is_exact=checkpoint.is_exact)
+        self._is_verified = True
+
+    def _refuse_foreign_keys(self, revision: int) -> None:
+        """Fail if the destination has a key that is newer than the checkpoint, which each of our writes changes."""
+        newer = self._range.copies(revision, min_mod_revision=self._written_at and self._written_at + 1, keys_only=True)
+        if (found := next(newer, None)) is None:
+            return
+        if not self._written_at:
+            raise MirrorError(f"the destination must be empty at the first start, but has {quoted_key(found.key)}")
+        raise self._range.conflict(
+            f"{quoted_key(found.key)} was written in the destination after the last copied change"
+        )
+
+    def _compared(self, keys: int) -> None:
+        self._report.comparing(keys)
+        self._leases.renew()
 
     def _refuse_loop(self) -> None:
         """Fail if copies would be copied again. Equal ids are no proof: etcd derives them from its configuration."""
@@ -295,7 +324,11 @@ class Mirror:
             is_exact=is_exact and not was_lost and revision >= self._exact_from,
             has_leases=bool(self._leases) or was_lost,
             owner=self._owner + self._leases.salt,
+            history_id=self._history_id,
         )
+        self._store(checkpoint, operations)
+
+    def _store(self, checkpoint: MirrorCheckpoint, operations: Sequence[Any] = ()) -> None:
         key = self._range.checkpoint_key
         response = self._range.destination.call(
             "Txn",
@@ -304,4 +337,4 @@ class Mirror:
         )
         if not response.succeeded:
             raise EndpointError(UNAVAILABLE, "the checkpoint has changed")
-        self._revision, self._written_at = revision, response.header.revision
+        self._revision, self._written_at = checkpoint.revision, response.header.revision

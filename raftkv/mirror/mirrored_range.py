@@ -37,14 +37,15 @@ class MirrorCheckpoint:
     :ivar revision: all changes of the source up to this revision are copied; 0 while the whole range is being copied.
     :ivar is_exact: whether the copy has no later changes. It has while a large revision takes several transactions.
     :ivar has_leases: whether copied keys may expire while no mirror runs.
-    :ivar owner: identifies the process that wrote it, followed by the :attr:`lease_salt`. That has no field of its
-        own, because a mirror of 0.4.0 rejects unknown fields.
+    :ivar owner: identifies the process that wrote it, followed by the :attr:`lease_salt`.
+    :ivar history_id: of the source; empty if it has shown none.
     """
 
     revision: int = 0
     is_exact: bool = False
     has_leases: bool = False
     owner: str = ""
+    history_id: str = ""
 
     @property
     def lease_salt(self) -> str:
@@ -80,11 +81,11 @@ def quoted_key(key: bytes) -> str:
         return repr(key)[1:]
 
 
-def _scan(endpoint: EtcdEndpoint, prefix: bytes, revision: int) -> Iterator[Any]:
+def _scan(endpoint: EtcdEndpoint, prefix: bytes, revision: int, **filters: int) -> Iterator[Any]:
     """Yield the records with a prefix. The API limits pages only in keys, so their number follows their size."""
     bounds, limit = prefix_bounds(prefix), 16
     while True:
-        page = endpoint.call("Range", **bounds, limit=limit, revision=revision)
+        page = endpoint.call("Range", **bounds, limit=limit, revision=revision, **filters)
         yield from page.kvs
         if not page.more:
             return
@@ -159,9 +160,12 @@ class MirroredRange:
             key = quoted_key(self.checkpoint_key)
             raise MirrorError(f"{key} in the destination is malformed; set it to {{}} to copy again") from None
 
-    def copies(self, revision: int = 0) -> Iterator[Any]:
-        """Yield the records of the destination in order. With revision 0, each page is current."""
-        records = _scan(self.destination, self.destination_prefix, revision)
+    def copies(self, revision: int = 0, **filters: int) -> Iterator[Any]:
+        """Yield the records of the destination in order. With revision 0, each page is current.
+
+        :param filters: further fields of a ``RangeRequest``.
+        """
+        records = _scan(self.destination, self.destination_prefix, revision, **filters)
         return (record for record in records if not record.key.startswith(CHECKPOINT_PREFIX))
 
     def pairs(self, source_revision: int, destination_revision: int = 0) -> Iterator[tuple[bytes, Any, Any]]:
@@ -175,6 +179,45 @@ class MirroredRange:
         for key, group in groupby(heapq.merge(originals, copies), key=itemgetter(0)):
             sides = {side: record for _, side, record in group}
             yield key, sides.get(0), sides.get(1)
+
+    def verify(self, checkpoint: MirrorCheckpoint, progress: Callable[[int], None]) -> bool:
+        """Check that the destination has what a checkpoint says; return whether all keys were found equal.
+
+        If the revision of the checkpoint cannot be compared, only the keys that have not changed since then are.
+
+        :param progress: is called with the number of compared keys.
+        :raises MirrorError: a key differs, so the source is another cluster, or a program has changed the destination.
+        """
+        try:
+            if checkpoint.is_exact:
+                return self._verify_at(checkpoint.revision, checkpoint.revision, progress)
+        except EndpointError as error:
+            if "compacted" not in str(error):
+                raise
+        self._verify_at(0, checkpoint.revision, progress)
+        return False
+
+    def _verify_at(self, revision: int, copied: int, progress: Callable[[int], None]) -> bool:
+        is_equal = True
+        for keys, (key, original, copy) in enumerate(self.pairs(revision), 1):
+            progress(keys)
+            if original and original.lease and not copy:  # it may have expired
+                is_equal = False
+                continue
+            was_copied = revision or (original and original.mod_revision <= copied)
+            if was_copied and (difference := self._difference(original, copy)):
+                raise self.conflict(
+                    f"{quoted_key(key)} is not as it was copied ({difference}), so a program has changed the "
+                    "destination, or the source was bootstrapped again"
+                )
+        return is_equal
+
+    def conflict(self, problem: str) -> MirrorError:
+        """Return the error for a destination that may have the only copy of some data."""
+        return MirrorError(
+            f"{problem}. To replace the destination's keys by those of the source, set "
+            f"{quoted_key(self.checkpoint_key)} to {{}} in the destination"
+        )
 
     def compare(self, sleep: Callable[[float], None], progress: Callable[[int], None]) -> RangeComparison:
         """Compare the destination with a revision of the source that has all writes made before this call.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import shutil
 import subprocess
 import threading
 from typing import Any
@@ -84,6 +85,10 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
         self.assertEqual([nodes[1].get(key) for key in ("new/gone", "new/last")], [None, "again"])
         self.check(*options)
         self.assertEqual(mirror.stop(), 0)
+        nodes[1].set("new/order", "of a program")
+        mirror.start()
+        self.wait_until(lambda: not mirror.is_running, "the refusal")
+        self.assertIn("'new/order' was written in the destination", mirror.log())
 
     def test_to_etcd(self) -> None:
         """Keys move from a node with TLS to an etcd with a login and without a JSON gateway, and back."""
@@ -197,6 +202,22 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
             self.assertEqual(self.start_mirror("--from", etcd.url, "--to", node.url, "--to-auth", name).stop(), 0)
         leases = {node.control("GET", f"/ns/{name}/v1/kv/k").json["lease"] for name in ("trial", "db")}
         self.assertEqual(len(leases), 2)
+
+    def test_source_bootstrapped_again(self) -> None:
+        """A mirror refuses a cluster with the same id, but another history."""
+        sources, destination = self.make_cluster(2), self.make_node("destination")
+        destination.start()
+        self.wait_ready(destination)
+        sources[0].set("old", "")
+        mirror = self.start_mirror("--from", sources[0].url, "--to", destination.url)
+        for node in sources:
+            node.kill()
+            shutil.rmtree(node.data_dir)
+        for node in sources:
+            node.start()
+        self.wait_until(lambda: not mirror.is_running, "the refusal")
+        self.assertIn("the source has another history", mirror.log())
+        self.assertEqual(destination.get("old"), "")
 
     def test_unreachable(self) -> None:
         """An address without a server is an error at once."""

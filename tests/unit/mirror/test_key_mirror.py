@@ -44,6 +44,7 @@ class SimulatedEndpoint:
         self.sleep = sleep
         self.random = Random(seed)
         self.apis = {}
+        self.history_id = ""  # as for etcd
 
     def leader(self):
         self.cluster.clock.run_while(lambda: self.cluster.leader() is None, limit_seconds=30)
@@ -118,6 +119,11 @@ class Intercepted:
     def __init__(self, endpoint, intercept):
         self.call = lambda name, **request: intercept(lambda: endpoint.call(name, **request), name, request)
         self.watch = lambda **request: SimulatedStream(endpoint, "Watch", {"create_request": request})
+        self.endpoint = endpoint
+
+    @property
+    def history_id(self):
+        return self.endpoint.history_id
 
 
 class MirrorTests(SynchronousTestCase):
@@ -138,6 +144,8 @@ class MirrorTests(SynchronousTestCase):
 
     def copying(self, keys):
         self.assertGreaterEqual(keys, 0)
+
+    comparing = copying
 
     def copied(self, keys, written, revision):
         self.copies.append((keys, written))
@@ -242,6 +250,81 @@ class MirrorTests(SynchronousTestCase):
         self.assertIn("'b/mine'", str(self.assertRaises(MirrorError, self.mirror)))
         self.assertEqual(list(self.destination.content(b"")), [b"b/mine"])
 
+    def assert_refused(self, text, *steps):
+        """Check that each start fails and changes no key, until the checkpoint is reset."""
+        before = self.destination.content(b"b/")
+        for taken in (steps, ()):
+            self.assertIn(text, str(self.assertRaises(MirrorError, self.mirror, *taken)))
+        self.assertEqual(self.destination.content(b"b/"), before)
+        self.destination.put(self.checkpoint_key(), b"{}")
+        self.mirror()
+        self.assert_equal()
+
+    def checkpoint_key(self):
+        return MirroredRange(self.source, self.destination, **self.prefixes).checkpoint_key
+
+    def compact_later_revision(self):
+        for _ in range(2):
+            self.source.put(b"outside")
+        self.source.compact()
+
+    def test_written_after_the_stop(self):
+        """A key that a program has added or changed in the destination is neither deleted nor reverted."""
+        self.fill(3)
+        self.mirror()
+        for key in (b"b/new", b"b/001"):
+            self.destination.put(key, b"of a program")
+            self.compact_later_revision()
+            self.assert_refused(f"'{key.decode()}' was written")
+
+    def test_deleted_after_the_stop(self):
+        """A key that a program has deleted in the destination does not return."""
+        self.source.history_id = "first"
+        self.fill(3)
+        self.mirror()
+        for prepare in (lambda: None, self.compact_later_revision):
+            self.destination.call("DeleteRange", key=b"b/001")
+            prepare()
+            self.assert_refused("'b/001'")
+
+    def bootstrap_source_again(self, *keys, history_id=""):
+        other = SimulatedEndpoint(3, self.sleep)
+        self.source.cluster, self.source.history_id = other.cluster, history_id
+        self.sleep(5)
+        for key in keys:
+            self.source.put(key)
+
+    def test_other_source(self):
+        """Without a history id, the keys show that the source was bootstrapped again, also to a running mirror."""
+        self.fill(3)
+        self.mirror()
+        self.bootstrap_source_again(b"a/x", b"a/y")
+        self.assert_refused("'b/000'")
+        self.assert_refused("'b/x'", lambda: self.bootstrap_source_again(b"1", b"2", b"3"))
+
+    def test_other_history(self):
+        """The history id shows that, even if the source has compacted the revision of the checkpoint."""
+        self.source.history_id = "first"
+        self.fill(3)
+        self.mirror()
+        self.bootstrap_source_again(history_id="second")
+        self.compact_later_revision()
+        self.assert_refused("another history")
+
+    def test_checkpoint_without_history(self):
+        """A checkpoint of 0.10.0 continues without a new copy, and gets the history id."""
+        self.fill(3)
+        self.mirror()
+        revision = self.source.call("Range", key=b"any").header.revision
+        earlier = {"revision": revision, "is_exact": True, "has_leases": False, "owner": "a/a"}
+        self.destination.put(self.checkpoint_key(), json.dumps(earlier).encode())
+        self.source.history_id = "first"
+        self.source.put(b"a/later")
+        self.mirror(self.assert_equal)
+        self.assertEqual(self.copies, [(3, 3)])
+        stored = json.loads(self.destination.call("Range", key=self.checkpoint_key()).kvs[0].value)
+        self.assertEqual(stored["history_id"], "first")
+
     def test_checkpoints(self):
         """The checkpoints of other mirrors are not copied."""
         self.prefixes = {"prefix": b"", "destination_prefix": b""}
@@ -322,9 +405,10 @@ class MirrorTests(SynchronousTestCase):
         return key, int.from_bytes(hashlib.sha256(b"%b/%d" % (key, lease)).digest()) % 2**53 | 2**31
 
     def test_existing_lease_ids(self):
-        """A checkpoint of 0.4.0 keeps its lease ids, and a new one has only the fields that 0.4.0 accepts."""
+        """A checkpoint of 0.4.0 keeps its lease ids."""
         key, copy = self.unsalted_checkpoint()
         self.destination.put(b"b/1", lease=self.destination.call("LeaseGrant", ID=copy, TTL=600).ID)
+        self.destination.put(key, self.destination.call("Range", key=key).kvs[0].value)
         for _ in range(2):
             self.mirror()
         self.assertEqual(self.copies, [(1, 0), (1, 0)])
@@ -332,8 +416,6 @@ class MirrorTests(SynchronousTestCase):
         for _ in range(2):
             self.mirror()
         self.assertEqual(self.copies[2:], [(1, 1), (1, 0)])
-        fields = json.loads(self.destination.call("Range", key=key).kvs[0].value)
-        self.assertEqual([*fields], ["revision", "is_exact", "has_leases", "owner"])
 
     def test_lease_of_another_tenant(self):
         """An id that stays in use by an invisible lease ends the mirror with advice that helps."""
@@ -573,4 +655,4 @@ class MirrorTests(SynchronousTestCase):
             self.sleep(4)
             self.mirror()
             self.assert_equal()
-        self.assertTrue(any("compacted" in reason for reason in self.retries))
+        self.assertGreater(len(self.copies), 12)
