@@ -118,9 +118,13 @@ class ConsulSource:
         if entry == self._registered and self._is_known(entry):
             return
         host, _, port = entry.addresses["http"].rpartition(":")
-        check = {
+        request = {
             "HTTP": f"{'https' if entry.has_tls else 'http'}://{entry.addresses['http']}/health/live",
             "TLSSkipVerify": entry.has_tls,  # the agent may lack the cluster's CA, and the response has no data
+        }
+        check = {
+            # By default, an agent presents no certificate in its checks. A connection also succeeds to a frozen node.
+            **({"TCP": entry.addresses["http"]} if entry.requires_client_cert else request),
             "Interval": "5s",
             "Timeout": "3s",
             "Status": "passing",

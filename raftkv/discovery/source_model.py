@@ -116,6 +116,7 @@ class NodeEntry:
     node_id: str
     addresses: dict[PortName, str]
     has_tls: bool
+    requires_client_cert: bool
 
 
 class AddressSource(Protocol):

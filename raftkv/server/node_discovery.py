@@ -105,5 +105,8 @@ class NodeDiscovery:
         config = self._live.current
         raft, rpc, http = config.raft_advertised_addr, config.rpc_advertised_addr, config.http_advertised_addr
         return NodeEntry(
-            node_id=config.node_id, addresses={"raft": raft, "rpc": rpc, "http": http}, has_tls=config.has_tls
+            node_id=config.node_id,
+            addresses={"raft": raft, "rpc": rpc, "http": http},
+            has_tls=config.has_tls,
+            requires_client_cert=config.tls_requires_client_cert,
         )

@@ -29,6 +29,19 @@ class SourceTests(DiscoveryTestCase):
         """A node is found in a real Consul while it runs."""
         self.check_registration(f"consul:{self.start_consul().url}/kv")
 
+    def test_consul_with_client_certificates(self) -> None:
+        """Consul's check, which has no certificate, passes for a node that requires one."""
+        consul = self.start_consul()
+        [node] = self.make_nodes(f"consul:{consul.url}/kv", 1, tls=True, expect=1)
+        node.path.write_text(f"{node.path.read_text()}tls.requireClientCert: true\n")
+        node.start()
+
+        def finished_checks() -> list[str]:
+            checks = consul.request("GET", "/v1/agent/checks").json.values()
+            return [check["Status"] for check in checks if check["Output"]]
+
+        self.assertEqual(self.wait_until(finished_checks, "the first check"), ["passing"])
+
     def check_registration(self, source: str) -> None:
         """Found a cluster of one, and stop it."""
         [node] = self.make_nodes(source, 1, expect=1)
