@@ -82,7 +82,7 @@ def save(file: str, consistency: str, **options: Any) -> None:
 
 @snapshot.command(short_help="Save a backup to FOLDER, and delete old ones there.")
 @click.argument("folder", type=GivenPath(file_okay=False))
-@click.option("--keep", type=click.IntRange(MIN_KEPT), default=28, show_default=True, help="Maximum number of backups.")
+@click.option("--keep", type=click.IntRange(MIN_KEPT), default=28, show_default=True, help="Number of backups.")
 @click.option(
     "--leave-free",
     "free_percent",
@@ -97,8 +97,8 @@ def save(file: str, consistency: str, **options: Any) -> None:
 def rotate(folder: str, keep: int, free_percent: int, **options: Any) -> None:
     """Save a backup to FOLDER, with the time as its name, and delete old ones there. For a timer or a cron job.
 
-    If space is short, the new backup replaces the oldest ones, but never the last two valid ones. A failure is also
-    reported to a node, for its metrics.
+    If space is short, the new backup replaces the oldest ones, but never the last two valid ones. The last two of each
+    earlier cluster stay too, in addition to --keep. A failure is also reported to a node, for its metrics.
     """
     calls, backups = take_calls(options), BackupFolder(folder, free_percent=free_percent)
     try:
@@ -108,7 +108,7 @@ def rotate(folder: str, keep: int, free_percent: int, **options: Any) -> None:
             with backup_file(file, backups.make_room) as backup:
                 fetched = _fetch(calls, backup, "linearizable")
             for others in other_backups(file, earlier):
-                advice = "New backups replace them, so move them to another folder."
+                advice = f"The last {MIN_KEPT} of each stay until you move or delete them."
                 click.echo(f"Warning: {folder} has backups of {others}. {advice}", err=True)  # also with --json
             backups.keep(keep)
     except (Exception, SystemExit):

@@ -22,7 +22,7 @@ from raftkv.private_files import PARTIAL_SUFFIX
 from raftkv.snapshot.history_marks import linked_marks
 from raftkv.snapshot.snapshot_format import FIXED_BYTES, HEAD, SnapshotHead, decode_head
 
-MIN_KEPT: Final = 2  #: the number of valid backups that is never deleted
+MIN_KEPT: Final = 2  #: the number of valid backups of each history that is never deleted
 _NAME_FORMAT: Final = "%Y%m%dT%H%M%SZ.snapshot"
 _NAME: Final = re.compile(r"\d{8}T\d{6}Z\.snapshot", re.ASCII)
 _SLACK: Final = 1.01  # a file needs more than its size: whole blocks, and their index
@@ -87,7 +87,7 @@ class BackupFolder:
         needed_bytes = missing_bytes if replaces else missing_bytes + share_bytes
         if needed_bytes > spare_bytes:
             reason = f"the backup has {size_bytes} bytes, and {needed_bytes - spare_bytes} bytes more space are needed"
-            reason += f"; the last {MIN_KEPT} backups are kept"
+            reason += f"; the last {MIN_KEPT} backups are kept of each history"
             if share_bytes and not replaces:
                 reason += f", and {self._free_percent:g} % of the file system stay free (--leave-free)"
             raise NoRoom("write", str(self._path), reason)
@@ -101,8 +101,12 @@ class BackupFolder:
         self._may_grow = spare_bytes < free
 
     def keep(self, count: int) -> None:
-        """After a new backup was saved, delete the oldest ones that it replaces, and those beyond a number."""
-        surplus = max(len(self._backups()) - count, 1 if self._excess_bytes else 0)
+        """After a new backup was saved, delete the oldest ones that it replaces, and those beyond a number.
+
+        The last ones of earlier histories do not count.
+        """
+        earlier = sum(len(self._last_valid(history)) for history in self._histories()[1:])
+        surplus = max(len(self._backups()) - earlier - count, 1 if self._excess_bytes else 0)
         if not surplus:
             return
         for position, (path, size_bytes) in enumerate(self._spare().items()):
@@ -114,9 +118,22 @@ class BackupFolder:
 
     def _spare(self) -> dict[Path, int]:
         """Return the backups that may be deleted with their sizes, the oldest first."""
-        backups = list(self._backups())
-        kept = list(islice(filter(self._is_valid, reversed(backups)), MIN_KEPT))
-        return {path: path.stat().st_size for path in backups if path not in kept}
+        kept = {path for history in self._histories() for path in self._last_valid(history)}
+        return {path: path.stat().st_size for path in self._backups() if path not in kept}
+
+    def _last_valid(self, history: list[Path]) -> list[Path]:
+        return list(islice(filter(self._is_valid, history), MIN_KEPT))
+
+    def _histories(self) -> list[list[Path]]:
+        """Group the backups by their history. The newest group comes first, and in each the newest backup."""
+        heads = {path: _head_of(path) for path in reversed(self._backups())}
+        histories: list[list[Path]] = []
+        for path, head in heads.items():
+            if found := next((each for each in histories if _precedes(head, heads[each[-1]])), None):
+                found.append(path)
+            else:
+                histories.append([path])
+        return histories
 
     def _backups(self) -> dict[Path, datetime]:
         """Return the backups with the times in their names, the oldest first."""
@@ -148,6 +165,19 @@ def other_backups(path: str, earlier: Mapping[str, SnapshotHead]) -> Iterator[st
     ]
     if names:
         yield f"another cluster with the same id, the last in {names[-1]}: this one was founded or restored again"
+
+
+def _precedes(older: SnapshotHead | None, newer: SnapshotHead | None) -> bool:
+    """Return whether two successive backups can be from one history. Those without a readable head count as one."""
+    if older is None or newer is None:
+        return older is newer
+    # Unlike SnapshotHead.marks, also without an id: backups from before 0.8.0 must not pass for any history's.
+    first, second = (
+        {head.history_id, *(member.incarnation for member in head.meta.configuration.members.values())} - {""}
+        for head in (older, newer)
+    )
+    is_linked = bool(first & second) or not (first or second)
+    return is_linked and older.cluster_id == newer.cluster_id and older.meta.index <= newer.meta.index
 
 
 def _head_of(path: str | Path) -> SnapshotHead | None:

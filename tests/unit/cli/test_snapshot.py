@@ -414,14 +414,36 @@ class RotateTests(DownloadTestCase):
         self.assertEqual((Path(facts["file"]).read_bytes(), _Handler.reports), (self.image, ["saved=true"]))
 
     def test_other_cluster(self) -> None:
-        """A backup of another cluster is replaced like any other, but with a warning."""
+        """A backup of another cluster stays, and causes a warning. A damaged one does neither."""
         self.make_backup("cd" * 16)
         shutil.copy(self.file, self.old[0])
         done = self.rotate("--json")
         self.assertIn(f"another cluster ({'cd' * 16}) than this one ({OLD})", done.stderr)
-        self.assertEqual(json.loads(done.stdout)["deleted"], [self.old[0].name])
-        self.old[1].write_bytes(b"damaged")
+        self.assertEqual(json.loads(done.stdout)["deleted"], [self.old[1].name])
+        self.old[0].write_bytes(b"damaged".ljust(len(self.image)))
         self.assertNotIn("Warning", self.rotate().stderr)
+        self.assert_left(2, 3)
+
+    def assert_kept_after(self, places: tuple[int, ...], **old: Any) -> None:
+        """Check which four backups of a cluster remain after many runs, beside three new ones."""
+        self.capacity = 100
+        self.make_backup(**old)
+        for path in self.old:
+            shutil.copy(self.file, path)
+        for _ in range(5):
+            self.assertEqual(self.rotate("--keep=3").exit_code, 0)
+        self.assert_left(*places)
+        self.assertEqual(len([*self.volume.glob("*.snapshot")]), len(places) + 3)
+
+    def test_lost_cluster(self) -> None:
+        """The last two backups of an earlier history stay, whatever shows it; a replaced id begins no history."""
+        self.info = self.make_backup(incarnation="a", history_id=lambda: "own")
+        self.image = self.file.read_bytes()
+        self.assert_kept_after((2, 3), cluster_id="cd" * 16)
+        self.assert_kept_after((2, 3), last=4)
+        self.assert_kept_after((2, 3), last=2, incarnation="b", history_id=lambda: "lost")
+        self.assert_kept_after((2, 3), last=2, incarnation="b")
+        self.assert_kept_after((), last=2, incarnation="a", history_id=lambda: "replaced")
 
     def test_higher_index(self) -> None:
         """A backup with the same cluster id and more entries than the new one causes the warning, also without ids."""
