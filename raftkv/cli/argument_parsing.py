@@ -8,11 +8,12 @@ import os
 import re
 import sys
 from itertools import islice
-from typing import Any, ClassVar
+from typing import Any
 
 import click
 
 from raftkv.file_kinds import NOT_CONTENT, is_content, read_input
+from raftkv.quantities import TIME_UNITS, quantity
 
 _LONG_OPTION = re.compile(r"--[A-Za-z]")
 
@@ -74,7 +75,6 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic 
     """
 
     name = "duration"
-    _UNITS: ClassVar = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
     def __init__(self, lowest: float = 0, highest: float = math.inf) -> None:
         self._lowest = lowest
@@ -84,11 +84,9 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic 
         """Return the number of seconds."""
         if isinstance(value, float):
             return value  # the default
-        number = r"(?:\d+(?:\.\d*)?|\.\d+)(?:e[-+]?\d{1,2})?"
-        if not re.fullmatch(rf"{number}|(?:{number}(?:ms|[smhd]))+", value, re.ASCII):
+        seconds = math.nan if (exact := quantity(value, TIME_UNITS)) is None else float(exact)
+        if not math.isfinite(seconds):
             self.fail(f"{value!r} is not a duration, such as 30 (seconds), 10m or 2h.", param, ctx)
-        parts = re.findall(rf"({number})(ms|[smhd])?", value)
-        seconds: float = sum(float(count) * self._UNITS[unit or "s"] for count, unit in parts)
         if not self._lowest <= seconds <= self._highest:
             limits = (
                 f"at least {self._lowest:g}" if self._highest == math.inf else f"{self._lowest:g} to {self._highest:g}"

@@ -11,7 +11,6 @@ import math
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from decimal import Decimal
 from types import MappingProxyType
 from typing import Final, Protocol
 
@@ -20,6 +19,7 @@ import yaml
 from raftkv.config.node_config import NODE_ID_PATTERN, Address
 from raftkv.discovery.source_model import SOURCE_FORMS, SourceName
 from raftkv.file_kinds import is_content
+from raftkv.quantities import TIME_UNITS, quantity
 
 HIDDEN: Final = "text that may be a secret"  #: describes a value without quoting it
 
@@ -27,12 +27,9 @@ _TAG: Final = "tag:yaml.org,2002:"
 _NODE_ID = re.compile(NODE_ID_PATTERN)
 _CERTIFICATE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:[!-z|~]+|[A-Za-z0-9_*][A-Za-z0-9._-]*")
 _SCALARS: Final = frozenset({"str", "int", "float", "bool", "timestamp"})
-# A number with a unit; "1h30m" has two of them.
-_QUANTITY = re.compile(r"([0-9][0-9_]*\.?[0-9_]*(?:[eE][-+]?[0-9]{1,3})?|\.[0-9][0-9_]*) *([A-Za-z\u00b5%]*) *")
 _SIZES: Final = {"": 1, "b": 1} | {
     prefix + suffix: 1024**power for power, prefix in enumerate("kmgt", 1) for suffix in ("i", "ib")
 }
-_TIMES: Final = {"": "1", "us": "1e-6", "\u00b5s": "1e-6", "ms": "1e-3", "s": "1", "m": "60", "h": "3600", "d": "86400"}
 _SYNONYMS: Final = {"warning": "warn"}
 _TRUE: Final = frozenset({"true", "yes", "on", "y", "1"})
 _FALSE: Final = frozenset({"false", "no", "off", "n", "0"})
@@ -81,24 +78,8 @@ def _written(node: yaml.Node) -> str:
     return str(node.value).strip() if is_scalar else ""
 
 
-def _quantity(text: str, units: Mapping[str, int | str]) -> Decimal | None:
-    """Return the exact value of a number with units; ``None`` if the text has another format.
-
-    :param units: the factor for each unit; the factor for ``""`` applies to numbers without a unit.
-    """
-    text = text.removeprefix("+")
-    total, position = Decimal(0), 0
-    while match := _QUANTITY.match(text, position):
-        number, unit = match.groups()
-        if unit not in units or (not unit and match[0] != text):
-            return None
-        total += Decimal(number.replace("_", "")) * Decimal(units[unit])
-        position = match.end()
-    return total if text and position == len(text) else None
-
-
 def _real(node: yaml.Node, units: Mapping[str, int | str]) -> float:
-    value = _quantity(_written(node), units)
+    value = quantity(_written(node), units)
     return math.nan if value is None else float(value)
 
 
@@ -124,8 +105,10 @@ class Text:
     expected: str
 
     def read(self, node: yaml.Node) -> str:
-        if not _written(node) or not node.value.isprintable():
+        if not _written(node):
             raise InvalidValue(node, self.expected)
+        if not node.value.isprintable():
+            raise InvalidValue(node, f"{self.expected}, without invisible characters or no-break spaces")
         return str(node.value)
 
 
@@ -231,7 +214,7 @@ class Integer:
     def _read(self, node: yaml.Node, units: Mapping[str, int | str]) -> int:
         text = _written(node).lower()
         # YAML 1.1 reads 010 as 8. Templates write large integers as 6.7108864e+07.
-        value = None if re.match("0[0-9]", text) else _quantity(text, units)
+        value = None if re.match("0[0-9]", text) else quantity(text, units)
         if value is None or not self.low <= value <= self.high or value != int(value):
             raise InvalidValue(node, self.expected)
         return int(value)
@@ -261,7 +244,7 @@ class Seconds:
         return f"a number of seconds from {self.low:g} to {self.high:.10g}, or a time such as 100ms or 1m30s"
 
     def read(self, node: yaml.Node) -> float:
-        value = _real(node, _TIMES)
+        value = _real(node, TIME_UNITS)
         if not self.low <= value <= self.high:  # also false for NaN
             raise InvalidValue(node, self.expected)
         return value

@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import re
 from binascii import a2b_qp
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
+from functools import lru_cache
 from typing import Final
+
+from werkzeug.datastructures import MIMEAccept
+from werkzeug.http import parse_accept_header
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, Forbidden, UnsupportedMediaType
@@ -257,41 +261,17 @@ def prefers_html(headers: Mapping[bytes, bytes]) -> bool:
 def accepts_gzip(headers: Mapping[bytes, bytes]) -> bool:
     """Return whether the client can read a response that is compressed with gzip."""
     accepted = headers.get(b"accept-encoding", b"").lower()
-    return b"gzip" in accepted and _preference(_weights(accepted), b"gzip")[0] > 0
+    return b"gzip" in accepted and parse_accept_header(accepted.decode("latin-1"))["gzip"] > 0
 
 
+@lru_cache(maxsize=32)  # a client sends the same header with each request
 def _prefers(accept: bytes, name: bytes) -> bool:
-    """Return whether a type is accepted, and preferred to JSON."""
-    weights = _weights(accept)
-    wanted, document = _preference(weights, name), _preference(weights, b"application/json")
-    return wanted[0] > 0 and wanted > document
-
-
-def _weights(accepted: bytes) -> list[tuple[bytes, float]]:
-    """Return the names in a header such as ``Accept``, with their weights."""
-    parts = [part.partition(b";") for part in accepted.split(b",")]
-    return [(name.strip(), _weight(parameters)) for name, _, parameters in parts]
-
-
-def _preference(weights: Sequence[tuple[bytes, float]], name: bytes) -> tuple[float, bool, int]:
-    """Return a sort key of the preference for a type: weight, whether it is named, and how early."""
-    for wanted in (name, b"application/*", b"*/*"):
-        for place, (media_range, weight) in enumerate(weights):
-            if media_range == wanted:
-                return weight, wanted == name, -place
-    return 0.0, False, 0
-
-
-def _weight(parameters: bytes) -> float:
-    for parameter in parameters.split(b";"):
-        name, _, value = parameter.partition(b"=")
-        if name.strip() == b"q":
-            try:
-                weight = float(value)
-            except ValueError:
-                return 0.0
-            return weight if 0 <= weight <= 1 else 0.0
-    return 1.0
+    """Return whether a type is accepted, and preferred to JSON. Parameters such as ``charset`` do not count."""
+    weights = parse_accept_header(accept.decode("latin-1"))
+    accepted = MIMEAccept([(each.partition(";")[0], weight) for each, weight in weights])
+    offered = [name.decode(), "application/json"]  # the first one wins a tie
+    is_named_first = name in accept.partition(b"application/json")[0]
+    return accepted.best_match(offered if is_named_first else offered[::-1]) == offered[0]
 
 
 def session_of(headers: Mapping[bytes, bytes]) -> tuple[bytes, int] | None:

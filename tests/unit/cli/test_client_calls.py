@@ -83,6 +83,7 @@ class DurationTests(SynchronousTestCase):
             "1h30m": 5400,
             "1e1": 10,
             "7d": 604800,
+            "1m 30s": 90,
         }.items():
             self.assertEqual(Duration().convert(text, None, None), seconds)
 
@@ -91,6 +92,7 @@ class DurationTests(SynchronousTestCase):
         for text, message in {
             "": "'' is not a duration, such as 30 (seconds), 10m or 2h.",
             "-1": "'-1' is not a duration, such as 30 (seconds), 10m or 2h.",
+            "1e999": "'1e999' is not a duration, such as 30 (seconds), 10m or 2h.",
             "1w": "'1w' is not a duration, such as 30 (seconds), 10m or 2h.",
             "10ms": "'10ms' is out of range: expected 0.1 to 600 seconds.",
         }.items():
