@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
 from functools import partial
 from typing import Any
 
 from raftkv import errors
 from raftkv.client import ClientClosed, SemaphoreFull
+from raftkv.client.programs.semaphore_program import SemaphoreProgram
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -36,10 +38,17 @@ class SemaphoreTests(FlavouredTestCase):
 
     def wait_behind(self, limit: int = 1, client: Any = None) -> Any:
         """Likewise, for a client that has a waiter already."""
-        length = len(self.all_of(self.client.keys(prefix="s.")))
+        joined, join = threading.Event(), SemaphoreProgram._join
+
+        async def noted_join(*arguments: Any) -> Any:
+            result = await join(*arguments)
+            joined.set()  # such a waiter sends no further request that would show this
+            return result
+
+        patch = self.patch(SemaphoreProgram, "_join", noted_join)
         waiting = self.driver.start((client or self.client).semaphore("s", limit, ttl=600).acquire)
-        while len(self.all_of(self.client.keys(prefix="s."))) == length:
-            self.assertFalse(waiting.done())
+        self.assertTrue(joined.wait(GUARD_SECONDS))
+        patch.restore()
         return waiting
 
     def test_order_and_cost(self) -> None:
@@ -47,7 +56,6 @@ class SemaphoreTests(FlavouredTestCase):
         other = self.make()
         first, current = (self.run_call(other.semaphore("s", 2, ttl=600).acquire) for _ in range(2))
         waiters = [self.wait(2), *(self.wait_behind(2) for _ in range(5))]
-        reads = self.requests()["GET /v1/kv"]
         while waiters:
             self.assertFalse(any(each.done() for each in waiters))
             self.assertTrue(self.run_call(current.release))
@@ -56,7 +64,7 @@ class SemaphoreTests(FlavouredTestCase):
         self.run_call(current.release)
         # The first waiter has read the queue before the others joined it, so the second reads it again.
         expected = {"POST /v1/locks": 8, "POST /v1/txn": 8, "DELETE /v1/locks": 8, "GET /v1/watch": 2}
-        self.assertEqual(self.requests(), {**expected, "GET /v1/kv": reads + 1})
+        self.assertEqual(self.requests(), {**expected, "GET /v1/kv": 2})
         self.assert_queue()
 
     def test_time_limit(self) -> None:
