@@ -126,13 +126,15 @@ def print_table(titles: Sequence[str], rows: Iterable[Sequence[object]], *, righ
     """
     table = [titles, *(list(map(cell_text, row)) for row in rows)]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    for number, row in enumerate(table):
+    lines = []
+    for row in table:
         cells = (
             cell.rjust(width) if title in right else cell.ljust(width)
             for title, cell, width in zip(titles, row, widths, strict=True)
         )
-        line = "  ".join(cells).rstrip()
-        click.echo(click.style(line, bold=True) if number == 0 else line)
+        lines.append("  ".join(cells).rstrip())
+    lines[0] = click.style(lines[0], bold=True)
+    click.echo("\n".join(lines))  # once, since each call flushes
 
 
 def counted(count: int, noun: str) -> str:
