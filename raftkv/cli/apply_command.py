@@ -11,9 +11,12 @@ from __future__ import annotations
 
 import difflib
 import hashlib
+import operator
 import re
 import shlex
+from collections import Counter
 from collections.abc import Iterator, Mapping
+from itertools import pairwise, takewhile
 from typing import IO, Any, Final, NamedTuple
 
 import click
@@ -34,7 +37,11 @@ from raftkv.file_kinds import read_input
 _ATTEMPTS: Final = 10
 _LISTED_KEYS: Final = 100  # of those that are not from the file
 _SHORT_BYTES: Final = 60  # of a value that is always shown whole
-_MAX_PARTS: Final = 10_000  # that difflib compares; its time grows faster than their number
+_CONTEXT_PARTS: Final = 2  # lines or items that are shown around a difference
+# The time of difflib grows with the number of parts times that of edits. Beyond these limits, values are shown whole.
+_MAX_PARTS: Final = 10_000  # of both values, from the first to the last difference
+_MAX_EDITED_PARTS: Final = 2_000  # likewise, with more than a few edits
+_FEW_EDITS: Final = 100
 
 
 class _Change(NamedTuple):
@@ -62,18 +69,38 @@ class _Change(NamedTuple):
         sign = "!" if self.is_conflict else "+" if self.old is None else "-" if self.new is None else "~"
         head = f"{sign} {one_line(self.key)}{' (has a lease)' if self.old and self.old.lease else ''}:"
         old = None if self.old is None else self.old.value
-        before, after = _parts(old or b""), _parts(self.new or b"")
-        if old and self.new and old != self.new and 2 < len(before) + len(after) <= _MAX_PARTS:
+        if old and self.new and (diff := _diff(_parts(old), _parts(self.new))):
             yield head
-            for line in list(difflib.unified_diff(before, after, n=2))[3:]:
-                yield "      ..." if line.startswith("@") else f"    {line[0]} {line[1:]}"
+            yield from ("      ..." if line.startswith("@") else f"    {line[0]} {line[1:]}" for line in diff)
         else:
             yield f"{head} {_shown(old)} -> {_shown(self.new)}"
 
 
-def _parts(value: bytes) -> list[str]:
+def _parts(value: bytes) -> list[bytes]:
     boundary = rb"(?<=\n)(?!\Z)" if b"\n" in value else rb"(?<=, )"
-    return list(map(one_line, re.split(boundary, value, maxsplit=_MAX_PARTS) if len(value) > _SHORT_BYTES else [value]))
+    return re.split(boundary, value) if len(value) > _SHORT_BYTES else [value]
+
+
+def _diff(before: list[bytes], after: list[bytes]) -> list[str]:
+    """Return the lines of a unified diff; none for values of one part each, or if that would take long."""
+    if before == after or len(before) + len(after) <= 2:
+        return []
+    start = max(0, _shared(before, after) - _CONTEXT_PARTS)
+    before, after = before[start:], after[start:]
+    end = max(0, _shared(before[_CONTEXT_PARTS:][::-1], after[_CONTEXT_PARTS:][::-1]) - _CONTEXT_PARTS)
+    before, after = before[: len(before) - end], after[: len(after) - end]
+    size = len(before) + len(after)
+    if size > _MAX_PARTS:
+        return []
+    # An edit of any kind, also a move, makes parts neighbours that were none.
+    if size > _MAX_EDITED_PARTS and (Counter(pairwise(after)) - Counter(pairwise(before))).total() > _FEW_EDITS:
+        return []
+    return list(difflib.unified_diff([*map(one_line, before)], [*map(one_line, after)], n=_CONTEXT_PARTS))[3:]
+
+
+def _shared(first: list[bytes], second: list[bytes]) -> int:
+    """Return the length of the common beginning."""
+    return sum(takewhile(bool, map(operator.eq, first, second)))
 
 
 def _shown(value: bytes | None) -> str:
@@ -242,7 +269,8 @@ def apply(
     kept = f", {counted(len(plan.kept), 'key')} kept" if plan.kept else ""
     outcome = "dry run" if dry_run else f"revision {plan.revision}"
     document = {**plan.fields(), "revision": plan.revision, "dry_run": dry_run}
-    calls.show(document, f"{plan.diff()}{counted(len(plan.changes), 'change')}{adopted}{kept}, {outcome}")
+    diff = "" if calls.as_json else plan.diff()
+    calls.show(document, f"{diff}{counted(len(plan.changes), 'change')}{adopted}{kept}, {outcome}")
 
 
 def _words(calls: ClusterCalls, *words: str) -> str:

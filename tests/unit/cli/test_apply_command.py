@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import json
 from contextlib import nullcontext
 from dataclasses import dataclass, field
@@ -407,6 +408,36 @@ class OutputTests(ApplyTestCase):
         expected = ["~ p/list:", '- ["host0",', '+ ["new",', '"host1",', '"host2",', "...", '"host28",', '"host29",']
         self.assertEqual([line.strip() for line in lines[:10]], [*expected, '- "host30",', '+ "new",'])
         self.assertEqual(lines[-4:-1], ["    - host48\\n", "    - host49", "    + host48"])
+
+    def compared_sizes(self):
+        """Return a list that gets the number of parts in each call of ``difflib``."""
+        sizes, diff = [], difflib.unified_diff
+        self.patch(difflib, "unified_diff", lambda a, b, **more: sizes.append(len(a) + len(b)) or diff(a, b, **more))
+        return sizes
+
+    def test_many_edits(self):
+        """A long list with an edit in each row is shown whole, since its diff would take quadratic time."""
+        sizes = self.compared_sizes()
+        for rate in (0, 1):
+            output = self.apply(json.dumps({"list": [{"id": row, "rate": row + rate} for row in range(600)]}))
+        self.assertEqual(sizes, [])
+        self.assertIn('"rate": 599}] -> [{"id": 0, "rate": 1}', output)
+
+    def test_few_edits(self):
+        """The diff stays short for one edit in a list of any length, and for distant edits in a long one."""
+        for length, edited in (12_000, [6000]), (3000, [0, 2999]):
+            rows = list(range(length))
+            self.apply(json.dumps({"list": rows}))
+            for index in edited:
+                rows[index] = -1
+            self.assertEqual(len(self.apply(json.dumps({"list": rows})).splitlines()), 8 if len(edited) == 1 else 11)
+
+    def test_no_diff_for_json(self):
+        """``--json`` prints no diff, and so computes none."""
+        sizes = self.compared_sizes()
+        for first in (0, 1):
+            self.apply(json.dumps({"list": list(range(first, 50))}), "--json")
+        self.assertEqual(sizes, [])
 
 
 class LimitTests(ApplyTestCase):
