@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
+from os.path import commonprefix
+from typing import TYPE_CHECKING
 
 import click
 
 from raftkv.cli.client_calls import ClusterCalls, json_option, take_calls
 from raftkv.cli.printing import json_line, one_line, value_of
 from raftkv.key_text import decode_key, encode_key
+
+if TYPE_CHECKING:
+    from raftkv.cli.first_node import Node
 
 _MAX_KEYS = 100
 _SECONDS = 1.0
@@ -71,10 +76,11 @@ def complete_key(context: click.Context, parameter: click.Parameter, typed: str)
     names: list[str] = []
 
     def ask() -> None:
-        with suppress(
-            click.ClickException, NoNodeAnswers, OSError
-        ):  # an error would garble the line that is being typed
-            names.extend(_names(take_calls({**context.params, "timeout": _SECONDS}), typed))
+        with (
+            suppress(click.ClickException, NoNodeAnswers, OSError),  # an error would garble the typed line
+            closing(_Listing(take_calls({**context.params, "timeout": _SECONDS}))) as listing,
+        ):
+            names.extend(map(decode_key, _names(listing, encode_key(typed))))
 
     # One limit for discovery, lookups, handshakes and requests. The thread does not delay the end of the process.
     thread = Thread(target=ask, daemon=True)
@@ -84,30 +90,55 @@ def complete_key(context: click.Context, parameter: click.Parameter, typed: str)
     return list(map(one_line, names)) if any(map(str.isprintable, names)) else []
 
 
-def _names(calls: ClusterCalls, prefix: str) -> list[str]:
+def _names(listing: _Listing, prefix: bytes) -> list[bytes]:
     """Return names whose common beginning, which a shell inserts, is that of all keys with a prefix."""
-    names, has_more = _page(calls, prefix, f"limit={_MAX_KEYS}")
-    if has_more:
-        return list(dict.fromkeys(names + _page(calls, prefix, "limit=1&reverse=true")[0]))
-    if len(names) == 1 and names[0].endswith("/") and names[0] != prefix:
-        return _names(calls, names[0])  # the shell would add a space after a single folder
+    names = listing.folder(prefix)
+    if len(names) == 1 and names[0].endswith(b"/") and names[0] != prefix:
+        # The shell would add a space after a single folder, so list the deepest one that has all its keys.
+        common = commonprefix(listing.first_and_last(names[0]))  # noqa: RUF071 - keys are no paths
+        return listing.folder(common[: common.rfind(b"/") + 1]) if common else []
     return names
 
 
-def _page(calls: ClusterCalls, prefix: str, query: str) -> tuple[list[str], bool]:
-    """Return the keys and folders of one page, and whether there are more."""
-    import json
-    from base64 import b64decode
-    from urllib.parse import quote
+class _Listing:
+    """Reads names on one connection, since the handshakes with a distant node take longer than a request."""
 
-    from raftkv.cli.first_node import connect
+    def __init__(self, calls: ClusterCalls) -> None:
+        self._calls = calls
+        self._node: Node | None = None
 
-    target = f"/v1/kv?prefix={quote(encode_key(prefix), safe='')}&delimiter=/&keys_only=true&consistency=stale&{query}"
-    node = connect(calls.urls, calls.settings, patience_seconds=0)  # without waiting for all nodes to compare them
-    response = node.request("GET", calls.settings.path_prefix + target, {}, timeout_seconds=_SECONDS)
-    if response is None or response[0] != 200:
-        raise OSError("no list of keys")
-    page = json.loads(response[1])
-    folders = map(b64decode, page["folders_base64"]) if "folders_base64" in page else map(str.encode, page["folders"])
-    names = sorted([*folders, *(value_of(record, "key") for record in page["kvs"])])
-    return list(map(decode_key, names)), page["continue"] is not None
+    def folder(self, prefix: bytes) -> list[bytes]:
+        """Return the first keys and folders with a prefix, and the last one."""
+        names, has_more = self._page(prefix, f"delimiter=/&limit={_MAX_KEYS}")
+        if has_more:
+            names += self._page(prefix, "delimiter=/&limit=1&reverse=true")[0]
+        return list(dict.fromkeys(names))
+
+    def first_and_last(self, prefix: bytes) -> list[bytes]:
+        """Return the first and the last key with a prefix, at any depth."""
+        first, has_more = self._page(prefix, "limit=1")
+        return first + self._page(prefix, "limit=1&reverse=true")[0] if has_more else first
+
+    def close(self) -> None:
+        """Close the connection."""
+        if self._node is not None:
+            self._node.close()
+
+    def _page(self, prefix: bytes, query: str) -> tuple[list[bytes], bool]:
+        """Return the keys and folders of one page, and whether there are more."""
+        import json
+        from base64 import b64decode
+        from urllib.parse import quote
+
+        from raftkv.cli.first_node import connect
+
+        settings = self._calls.settings
+        if self._node is None or self._node.is_closed:  # a proxy may close it after each response
+            self._node = connect(self._calls.urls, settings, patience_seconds=0)  # without comparing all nodes
+        target = f"{settings.path_prefix}/v1/kv?prefix={quote(prefix)}&keys_only=true&consistency=stale&{query}"
+        response = self._node.exchange("GET", target, {}, timeout_seconds=_SECONDS)
+        if response is None or response[0] != 200:
+            raise OSError("no list of keys")
+        page = json.loads(response[1])
+        folders = [*map(b64decode, page.get("folders_base64", ()))] or map(str.encode, page.get("folders", ()))
+        return sorted([*folders, *(value_of(record, "key") for record in page["kvs"])]), page["continue"] is not None

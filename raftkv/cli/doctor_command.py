@@ -23,6 +23,7 @@ from raftkv.cli.cluster_checks import (
     check_tolerance,
     problem,
     waiting_node,
+    warning,
 )
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.failures import Failure, failure_of
@@ -114,21 +115,32 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         reported = {finding.check for finding in given}
         yield from (finding for finding in check_cluster(cluster, statuses) if finding.check not in reported)
         if cluster.get("leader") and any(each and each.get("feature_level") for each in statuses.values()):
-            namespaces = _namespaces(calls)
-            yield from check_full_quotas(namespaces)
-            yield from check_quotas(namespaces, statuses)
+            yield from _quotas(calls, statuses)
     elif not given:
         reason = _get(calls, "/health/ready", with_errors=True).get("error", {}).get("message", "no reason is known")
         yield waiting_node("the node", reason)
 
 
-def _namespaces(calls: ClusterCalls) -> dict[str, Counter[str]]:
-    """Return the usage and the quotas of each namespace. Unlike its document, the metrics need no administrator."""
+def _quotas(calls: ClusterCalls, statuses: dict[str, Any]) -> Iterator[Finding]:
+    """Check the quotas. Unlike the documents of the namespaces, the metrics need no administrator."""
+    node = calls.connect()
+    response = node.request("GET", "/metrics", {}, timeout_seconds=calls.timeout_seconds)
+    if response is None or response[0] != 200:
+        reason = "no complete response of a node" if response is None else f"status {response[0]}"
+        message = f"not checked, since {node.url}/metrics could not be read: {reason}"
+        yield warning("quotas", message, "repeat this; if a proxy refuses that path, give a node's own address with -a")
+        return
+    namespaces = _namespaces(response[1].decode())
+    yield from check_full_quotas(namespaces)
+    yield from check_quotas(namespaces, statuses)
+
+
+def _namespaces(metrics: str) -> dict[str, Counter[str]]:
+    """Return the usage and the quotas of each namespace."""
     from prometheus_client.parser import text_string_to_metric_families
 
-    response = calls.connect().request("GET", "/metrics", {}, timeout_seconds=calls.timeout_seconds)
     found: defaultdict[str, Counter[str]] = defaultdict(Counter)
-    for family in text_string_to_metric_families(response[1].decode() if response and response[0] == 200 else ""):
+    for family in text_string_to_metric_families(metrics):
         if (prefix := _NAMESPACE_METRICS.get(family.name)) is not None:
             for sample in family.samples:
                 found[sample.labels["namespace"]][prefix + sample.labels["resource"]] = int(sample.value)

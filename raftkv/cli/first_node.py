@@ -11,7 +11,7 @@ import socket
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 _CONNECT_SECONDS = 3.0  # to wait for connections that are neither accepted nor refused
 _TLS = "TLS: "  # begins the reason of a failed handshake
 _MAX_PATH_BYTES = 107
-_READ_BYTES = 256 * 1024
 
 
 class NoNodeAnswers(Exception):
@@ -77,6 +76,11 @@ class Node:
         connection.sock, connection.auto_open = self._connected, 0  # it would connect again without TLS
         return connection
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether the connection is closed."""
+        return self._connected.fileno() < 0
+
     def close(self) -> None:
         """Close the connection."""
         self._connected.close()
@@ -84,31 +88,39 @@ class Node:
     def request(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"", *, timeout_seconds: float
     ) -> tuple[int, bytes] | None:
-        """Send one request, and close the connection.
+        """Send one request like :meth:`exchange`, and close the connection."""
+        with closing(self):
+            return self.exchange(method, target, headers, body, timeout_seconds=timeout_seconds)
 
-        :return: the status and the body; ``None`` without a complete response.
+    def exchange(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"", *, timeout_seconds: float
+    ) -> tuple[int, bytes] | None:
+        """Send one request. The connection is closed if it cannot take another one.
+
+        :return: the status and the body; ``None`` without a complete response of a node.
         """
-        lines = [
-            f"{method} {target} HTTP/1.1",
-            f"Host: {urlsplit(self.url).netloc or 'localhost'}",
-            "Connection: close",
-        ]
-        lines += [f"{name}: {value}" for name, value in {**self._settings.headers, **headers}.items()]
+        import h11
+
+        from raftkv.dialing.blocking_http import exchange
+
+        fields = {"Host": urlsplit(self.url).netloc or "localhost", **self._settings.headers, **headers}
         if body or method != "GET":
-            lines.append(f"Content-Length: {len(body)}")
-        deadline = time.monotonic() + timeout_seconds
-        parts = []
+            fields["Content-Length"] = str(len(body))
         try:
+            encoded = [(name.encode(), value.encode()) for name, value in fields.items()]
+            request = h11.Request(method=method, target=target.encode(), headers=encoded)
             self._connected.settimeout(timeout_seconds)
-            self._connected.sendall("\r\n".join([*lines, "", ""]).encode() + body)
-            while part := self._connected.recv(_READ_BYTES):
-                parts.append(part)
-                self._connected.settimeout(max(0.001, deadline - time.monotonic()))
-        except OSError:
+            head, data = exchange(self._connected, request, body, time.monotonic() + timeout_seconds)
+        except (OSError, h11.ProtocolError):
+            self.close()
             return None
-        finally:
-            self._connected.close()
-        return _parse(b"".join(parts))
+        received = dict(head.headers)
+        # A body that ends only with its connection may be incomplete.
+        is_complete = b"content-length" in received or b"transfer-encoding" in received
+        if not is_complete or head.http_version != b"1.1" or b"close" in received.get(b"connection", b"").lower():
+            self.close()
+        is_of_node = b"x-raft-node" in received  # and not of another server, or a proxy
+        return (head.status_code, data) if is_complete and is_of_node else None
 
 
 def connect(
@@ -202,16 +214,3 @@ def _connect_unix(url: str, reasons: dict[str, str]) -> socket.socket | None:
 def _host_and_port(url: str) -> tuple[str, int]:
     parts = urlsplit(url)
     return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
-
-
-def _parse(response: bytes) -> tuple[int, bytes] | None:
-    """Return the status and the body of a response, or ``None`` if its length is unknown or wrong."""
-    head, _, body = response.partition(b"\r\n\r\n")
-    first, *lines = head.split(b"\r\n")
-    headers = {name.strip().lower(): value.strip() for name, _, value in (line.partition(b":") for line in lines)}
-    status = first.split(b" ")[1:2]
-    if not status or not status[0].isdigit() or headers.get(b"content-length") != b"%d" % len(body):
-        return None
-    if b"x-raft-node" not in headers:
-        return None  # another server, or a proxy
-    return int(status[0]), body

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import h11
 
+from raftkv.dialing.blocking_http import ResponseTooLarge, exchange
 from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import connect_socket
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
@@ -121,22 +122,8 @@ def _exchange(name: SourceName, access: SourceAccess, request: h11.Request, body
 
 
 def _request(connection: socket.socket, request: h11.Request, body: bytes, deadline: float) -> tuple[int, bytes]:
-    # http.client limits the time of each read, so a response that arrives byte by byte would never end.
-    parser = h11.Connection(h11.CLIENT)
-    connection.sendall(parser.send(request) + parser.send(h11.Data(data=body)) + parser.send(h11.EndOfMessage()))
-    status, data, size_bytes = 0, bytearray(), 0
-    while not isinstance(event := parser.next_event(), h11.EndOfMessage):
-        if isinstance(event, h11.Response):
-            status = event.status_code
-        elif isinstance(event, h11.Data):
-            data += event.data
-        elif not isinstance(event, h11.InformationalResponse):
-            if (left_seconds := deadline - time.monotonic()) <= 0:
-                raise TimeoutError
-            connection.settimeout(left_seconds)
-            received = connection.recv(65536)
-            size_bytes += len(received)
-            if size_bytes > MAX_RESPONSE_BYTES:
-                raise SourceFailed(f"the response is larger than {MAX_RESPONSE_BYTES} bytes")
-            parser.receive_data(received)
-    return status, bytes(data)
+    try:
+        head, data = exchange(connection, request, body, deadline, max_bytes=MAX_RESPONSE_BYTES)
+    except ResponseTooLarge:
+        raise SourceFailed(f"the response is larger than {MAX_RESPONSE_BYTES} bytes") from None
+    return head.status_code, data

@@ -20,6 +20,7 @@ from twisted.trial.unittest import SkipTest
 
 from raftkv.client.sync import KVClient
 from tests.functional.processes import RAFTKV, FunctionalTestCase, environment
+from tests.support.httpproxy import chunking_proxy
 
 #: How each shell is started without the user's settings, and what a user adds to these.
 SHELLS = {
@@ -149,6 +150,23 @@ class CompletionTests(FunctionalTestCase):
         for folder in ("cache", "cold", "users"):
             self.client.put_many({f"app/{folder}/{number}": "" for number in range(101)})
         self.assertEqual(self.offered("raftkv get app/"), ["app/cache/", "app/cold/", "app/users/"])
+
+    def test_deep_folder(self) -> None:
+        """Single folders of any depth take one connection, and at most five requests."""
+        proxy = self.enterContext(chunking_proxy(self.variables["RAFTKV_ADDRESSES"]))
+        folder = "shop" + "/" * 2000
+        keys = [f"{folder}é{number:03}" for number in range(102)]
+        self.client.put_many(dict.fromkeys(keys, ""))
+        self.assertEqual(self.offered("raftkv get sh"), [*keys[:100], keys[-1]])
+        self.assertEqual(self.offered("raftkv get sh", RAFTKV_ADDRESSES=proxy.url), [*keys[:100], keys[-1]])
+        self.assertEqual(proxy.ports, proxy.ports[:1] * 5)
+
+    def test_proxy_closes(self) -> None:
+        """Keys are completed through a proxy that sends chunks, and takes one request on each connection."""
+        proxy = self.enterContext(chunking_proxy(self.variables["RAFTKV_ADDRESSES"]))
+        proxy.keeps_alive = False
+        self.client.put_many({"shop/a/é": "", "shop/a/è/x": ""})
+        self.assertEqual(self.offered("raftkv get sh", RAFTKV_ADDRESSES=proxy.url), ["shop/a/è/", "shop/a/é"])
 
     def test_no_imports(self) -> None:
         """Commands are completed without their modules, and options too."""

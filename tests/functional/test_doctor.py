@@ -10,6 +10,7 @@ from typing import Any
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import run_here
 from tests.functional.processes import STEADY, free_port
+from tests.support.httpproxy import chunking_proxy
 
 
 class DoctorTests(ClosedNodeTestCase):
@@ -58,6 +59,18 @@ class DoctorTests(ClosedNodeTestCase):
         self.assertEqual(node.control("PUT", "/ns/shop/v1/kv/b", b"v").status, 507)
         report = run_here(self.folder, "doctor", *options).stdout
         self.assertRegex(report, r"warning +full quotas: shop uses 1 of 1 \(--max-keys\)\n")
+
+    def test_proxy(self) -> None:
+        """A full quota is found through a proxy that sends chunks. If it refuses the metrics, that is a warning."""
+        [node] = self.make_cluster(1)
+        self.assertEqual(node.control("PUT", "/v1/namespaces/shop", {"max_keys": 1}).status, 200)
+        node.control("PUT", "/ns/shop/v1/kv/a", b"v")
+        proxy = self.enterContext(chunking_proxy(node.url))
+        self.assertIn("full quotas", self.doctor("-a", proxy.url)[1])
+        proxy.forbidden.add("/metrics")
+        found = self.doctor("-a", proxy.url)[1]["quotas"]
+        self.assertEqual(found["result"], "warning")
+        self.assertIn("/metrics could not be read", found["message"])
 
     def test_frozen_node(self) -> None:
         """A node that was suspended says so, in its log and as a warning."""
