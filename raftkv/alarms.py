@@ -268,8 +268,8 @@ ALARMS: Final = (
         name="session_memory_nearly_full",
         meaning="memory is getting short, and the answers that sessions keep for repeats take much of it; further "
         "writes in sessions will be refused with 429 overloaded",
-        advice="add memory (raise limits.maxMemoryBytes if set). If answers are large, run raftkv feature-level 7 "
-        "unless that is the level. If programs create many clients, let them reuse one, or lower limits.sessionTTL",
+        advice="add memory (raise limits.maxMemoryBytes if set). If programs create many clients, let "
+        "them reuse one, or lower limits.sessionTTL",
         page="sizing.md#memory-and-disk",
     ),
 )

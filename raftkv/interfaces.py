@@ -52,7 +52,7 @@ class Identity:
     :ivar incarnation: hex; a random id of the data directory.
     :ivar raft_addr: where other nodes reach its Raft port; likewise ``rpc_addr`` and ``http_addr``.
     :ivar feature_level: the highest feature level that its program supports.
-    :ivar history_id: in a hello: the id of its history; empty while unknown, ``None`` from a program without such ids.
+    :ivar history_id: in a hello: the id of its history; empty while unknown, ``None`` from a client.
     :ivar founders: in a hello: the incarnations that it knows to belong to its history: its own, and those of the
         members at its first start and at present.
     :ivar history: of a member's own identity: supplies these two, which change while it runs.
@@ -130,16 +130,12 @@ class Joined:
         on; ``None`` until then.
     :ivar configuration_index: index of its entry; earlier entries may refer to another node with the same id. 0 for a
         founding member.
-    :ivar is_new: whether the leader that added this node took the cluster for a new one.
-    :ivar bounds_answers: whether that leader could raise the feature level for large answers without an operator.
     """
 
     incarnation: str
     cluster_id: str = ""
     configuration: Configuration | None = None
     configuration_index: int = 0
-    is_new: bool = False
-    bounds_answers: bool = False
 
     @property
     def is_founder(self) -> bool:
@@ -432,9 +428,6 @@ class IPeerTransport(Interface):
         Messages for a member may also be sent to the incarnation in this configuration.
         """
 
-    def require_level(level: Callable[[], int]) -> None:
-        """Set a function that returns the feature level in use. Nodes that do not support it are refused."""
-
     def problems() -> Mapping[str, str]:
         """Return an explanation for each member without any connection: its addresses, and the reason."""
 
@@ -500,10 +493,7 @@ class IKeyValue(Interface):
         """Return whether ``auth.initial`` is set, but not in force yet; the state looks open meanwhile."""
 
     def is_replaying_accounts() -> bool:
-        """Return whether the node has started with data of feature level 2 that it has not applied yet."""
-
-    def may_compare_accounts() -> bool:
-        """Return whether the cluster has the feature level for a condition on a user or role, or may raise it."""
+        """Return whether the node has started with accounts that it has not applied yet."""
 
     def report_token_uses(last_uses: Callable[[], Mapping[str, float]]) -> None:
         """Let the leader ask ``last_uses`` when each token was last used here: Unix time in milliseconds, by id."""
@@ -631,13 +621,6 @@ class INode(Interface):
         "term"}`` when there is a new leader.
         """
 
-    def lower_feature_level(level: int) -> Deferred[dict[str, Any]]:
-        """Lower the feature level of the cluster, before a downgrade, or raise it to 7; fires with
-        ``{"feature_level"}``.
-
-        :exc:`~raftkv.errors.Conflict` names the data that needs the present level.
-        """
-
     def is_ready() -> tuple[bool, str]:
         """Return the result of the health checks, and what is missing: :meth:`can_serve`, after the wait of
         :mod:`raftkv.membership.first_readiness`.
@@ -720,17 +703,11 @@ class IForwarder(Interface):
         If the connection is lost after sending, the error is :exc:`raftkv.errors.OutcomeUnknown`; if it cannot be
         established, :exc:`raftkv.errors.NoLeader`.
 
-        :param term: as for :meth:`IKeyValue.write`; must be 0 unless ``checks_terms`` has just returned true.
+        :param term: as for :meth:`IKeyValue.write`.
         """
 
-    def checks_terms(rpc_addr: str) -> bool:
-        """Return whether a write would be sent at once, to a node that knows the ``term`` of a write."""
-
-    def on_position(listener: Callable[[Position | None], None]) -> None:
-        """Call ``listener`` before the results of each write, with a position of the leader that includes the write.
-
-        It is ``None`` if the leader's program is too old to send one.
-        """
+    def on_position(listener: Callable[[Position], None]) -> None:
+        """Call ``listener`` before the results of each write, with a position of the leader that includes the write."""
 
     def call(rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:
         """Send an infrequent request, such as ``"cluster"``, to another node. Fires with a value from msgpack, or fails

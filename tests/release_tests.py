@@ -69,19 +69,13 @@ SWEEPS = (
     "tests.unit.starts.test_whole_sets.WholeSetTests.test_given_up_at_any_moment",
 )
 
-#: ``make long`` opens the data of the oldest and the newest release, and upgrades from them.
+#: ``make long`` opens the data of the oldest and the newest release, and upgrades from the newest.
 RELEASES = (
-    "tests.functional.test_encryption.EngineTests.test_downgrade",
-    "tests.functional.test_etcd_login_upgrades",
-    "tests.functional.test_old_copy.OldCopyTests.test_released_follower",
-    "tests.functional.test_parallel_accounts.FileWithFieldTests",
     "tests.functional.test_released.NewestFeatureTests.test_encrypted_lmdb",
     "tests.functional.test_released.ReleasedFeatureTests.test_lmdb",
     "tests.functional.test_released.ReleasedTests.test_backup",
     *(f"tests.functional.test_released.Release_{identifier(version)}_Tests" for version in STORED[1:-1]),
     *(f"tests.functional.test_released.Feature_{identifier(version)}_Tests" for version in STORED[2:-1]),
-    "tests.functional.test_replaced_package.ReplacedPackageTests.test_downgrade",
-    "tests.functional.test_share_upgrades.MixedTests.test_key_of_administrator",
 )
 
 #: Further cases with browsers, other stores, other libraries and the benchmarks.

@@ -21,7 +21,6 @@ from raftkv.access.token_renewals import end_of_etcd_login
 from raftkv.errors import (
     BadRequest,
     Conflict,
-    LevelNotSupported,
     NoLeader,
     NotFound,
     OutcomeUnknown,
@@ -32,10 +31,8 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, account_documents
 from raftkv.kvstore.account_commands import CHANGED_MEANWHILE
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, Token, User, token_id
-from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, Caller
+from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
-from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ETCD_NAMESPACE_LEVEL, TENANCY_LEVEL
-from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from raftkv.reading.turn_budget import TurnBudget
@@ -43,6 +40,11 @@ from raftkv.reading.turn_budget import TurnBudget
 AccountKind = Literal["user", "role", "namespace"]
 Document = dict[str, Any]
 
+_COMMANDS: Final = {
+    "user": account_documents.user_command,
+    "role": account_documents.role_command,
+    "namespace": account_documents.namespace_command,
+}
 _REVOKED_AT_ONCE: Final = 100
 _LISTED_IN_STEP: Final = 500
 
@@ -88,24 +90,16 @@ class AccountManagement:
             if type(password) is not str or "password_hash" in fields:
                 raise BadRequest("password: expected a string, and no password_hash beside it")
             fields["password_hash"] = await self._passwords.hash(password, self._local.config.min_password_characters)
-        level = self._local.key_value.state().feature_level
-        if kind == "namespace":
-            command = account_documents.namespace_command(
-                name, fields, may_have_shares=level >= TENANCY_LEVEL, may_limit_writes=level >= BOUNDS_LEVEL
-            )
-        elif kind == "role":
-            command = account_documents.role_command(name, fields)
-        else:
-            command = account_documents.user_command(name, fields, may_be_tenant=level >= ETCD_NAMESPACE_LEVEL)
-            if conflict := self._local.accounts.tenant_conflict(name, fields.get(ETCD_NAMESPACE) or DEFAULT_NAMESPACE):
-                raise Conflict(conflict)  # the command would raise the feature level before it fails
+        command = _COMMANDS[kind](name, fields)
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
             await self._check_closing(access, plaintext=False)
-        replaced = await self._replaced(access, kind, name, document["replaces"]) if "replaces" in document else None
+        if "replaces" in document:
+            replaced = await self._replaced(access, kind, name, document["replaces"])
+            command = account_commands.if_unchanged(command, replaced)
         if kind == "user" and "disabled" in fields and not fields["disabled"]:
             await self._end_etcd_logins(access, name)
-        await self._change_if_unchanged(access, command, replaced, f"set the {kind} {name}")
+        await self.change(access, command, f"set the {kind} {name}")
         if (error := await self._confirmed()) is not None:
             raise OutcomeUnknown(f"the {kind} was set, but cannot be read back: {error}")
         return self._document(kind, name)
@@ -121,16 +115,6 @@ class AccountManagement:
         if not account_documents.has_values(row, replaces):
             raise Conflict(CHANGED_MEANWHILE)
         return row
-
-    async def _change_if_unchanged(
-        self, access: Access, command: Command, replaced: AccessRole | User | None, what: str
-    ) -> None:
-        """Apply a command, with a condition if the cluster has the feature level for that or may raise it."""
-        if replaced is not None and self._local.key_value.may_compare_accounts():
-            with suppress(LevelNotSupported):  # nothing was written; the leader may not know a stopped member's level
-                await self.change(access, account_commands.if_unchanged(command, replaced), what)
-                return
-        await self.change(access, command, what)
 
     def _confirmed(self) -> Deferred[RaftKVError | None]:
         confirmed: Deferred[RaftKVError | None] = Deferred()

@@ -19,7 +19,6 @@ from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_table import only_renews, returns_records
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.lock_reports import is_recent_grant
 from raftkv.kvstore.rights import MONITOR, READ, WRITE
 from raftkv.kvstore.store import Store
@@ -116,7 +115,7 @@ class Access:
     @property
     def checks_rights(self) -> bool:
         """Whether it matters which rights a write needs: there are accounts, or the audit file records them."""
-        return self._key_value.state().feature_level >= ACCOUNTS_LEVEL or self._journal.records_writes
+        return not self._key_value.state().accounts.shows_all_keys or self._journal.records_writes
 
     def report_slow(self, operation: str, subject: object, result: int | str, size_bytes: int, seconds: float) -> None:
         """Have a slow request of this client logged; see :class:`~raftkv.interfaces.RequestReport`.
@@ -329,12 +328,12 @@ class Access:
 
     def state(self) -> Store:
         store = self._key_value.state()
-        if store.feature_level < ACCOUNTS_LEVEL and self._is_default and not self._journal.records_reads:
-            return store  # it has neither accounts nor namespaces
+        if self._gets_directly(store):
+            return store
         return cast(Store, PermittedState(store, self.rights))  # its other members raise an error
 
     def _gets_directly(self, store: Store) -> bool:
-        """Return whether a get needs no check and no audit, as in an encrypted cluster without accounts."""
+        """Return whether a read needs no check and no audit, since the cluster has no accounts."""
         return self._is_default and store.accounts.shows_all_keys and not self._journal.records_reads
 
     def get(self, key: bytes) -> Record | None:

@@ -74,7 +74,6 @@ COMMANDS = {
         "snapshot": ("snapshot_command", "Save, check and restore backups of a cluster."),
         "mirror": ("mirror_command", "Copy keys between etcd and raftkv, and follow their changes."),
         "compact": ("history_commands", "Discard the history before a revision."),
-        "feature-level": ("member_commands", "Show or change the version of the data format."),
         "bench": ("bench_command", "Measure the throughput and latency of a cluster."),
         "wal": ("data_dir_commands", "Inspect the log of a stopped node."),
         "recover": ("data_dir_commands", "Make a cluster of one after the majority is lost."),

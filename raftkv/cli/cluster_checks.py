@@ -119,7 +119,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     else:
         yield ok("leader", f"{cluster['leader']} leads in term {cluster['term']}")
     yield from _surplus(cluster, answers)
-    yield _versions(cluster, answers)
+    yield _versions(answers)
     yield from _ports(answers, silent)
     yield from _alarms(answers)
     yield from _snapshots(answers)
@@ -300,16 +300,8 @@ def _with_revision(name: str, answers: Statuses) -> str:
     return f"{name} ({answers[name].get('last_index')} log entries, revision {answers[name].get('revision')} applied)"
 
 
-def _versions(cluster: Mapping[str, Any], answers: Statuses) -> Finding:
+def _versions(answers: Statuses) -> Finding:
     versions = {name: status.get("version", "an unknown version") for name, status in answers.items()}
-    if len(set(versions.values())) == 1:  # programs with different formats have had the same version
-        levels = {member["id"]: member.get("feature_level") for member in cluster.get("members", ())}
-        first = [name for name, status in answers.items() if "feature_level" not in status]
-        known = {name: levels[name] for name in answers if levels.get(name) is not None}
-        if 0 < len(first) < len(answers):
-            versions |= {name: f"{versions[name]} without feature levels" for name in first}
-        elif len(set(known.values())) > 1:
-            versions |= {name: f"{versions[name]} with feature level {level}" for name, level in known.items()}
     if len(set(versions.values())) > 1:
         found = ", ".join(f"{name} runs {version}" for name, version in versions.items())
         return warning("versions", found, "finish the upgrade, one node at a time")
@@ -455,12 +447,6 @@ def _memory(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None
         return warning(
             check, message, "lower or remove the setting, or add memory; the node may be killed or throttled"
         )
-    if "memory_forgettable_bytes" in machine:
-        advice = (
-            "run 'raftkv feature-level 7', so that sessions keep fewer large answers; otherwise such writes are "
-            "refused once memory is short. Releases before 0.5.0 cannot be members at that level"
-        )
-        return warning(check, message + _memory_holders(name, machine), advice)
     if "memory_nearly_full" not in machine["alarms"]:
         return ok(check, message)
     if not full:

@@ -1,4 +1,4 @@
-"""``raftkv status``, ``member`` and ``feature-level``: show and change the members of a cluster."""
+"""``raftkv status`` and ``member``: show and change the members of a cluster."""
 
 from __future__ import annotations
 
@@ -15,15 +15,12 @@ import click
 from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.cluster_checks import TOLERANCE_CHECK
-from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.given_nodes import compare_given_nodes
 from raftkv.cli.member_statuses import NodeStatus, member_statuses
 from raftkv.cli.printing import counted, print_table
 from raftkv.client import Cluster, Member
-from raftkv.errors import BadRequest, Forbidden, RaftKVError
+from raftkv.errors import Forbidden
 from raftkv.fault_tolerance import PAUSE_SECONDS, TOLERANT_VOTERS, Statuses, ToleranceCheck, Voter
-
-_SNAPSHOT_SECONDS = 600.0
 
 _yes = click.option("--yes", is_flag=True, help="Do not ask at a terminal if fewer than three voters are left.")
 
@@ -214,65 +211,3 @@ def _health(each: Member) -> str:
     if each.healthy:
         return "ok"
     return f"silent for {each.last_contact:.1f} s" if each.last_contact is not None else "silent"
-
-
-@click.command("feature-level")
-@click.argument("level", type=click.IntRange(0), required=False)
-@cluster_command
-def feature_level(calls: ClusterCalls, level: int | None) -> None:
-    """Show the version of the data format that the cluster uses, and the highest that each member supports.
-
-    With LEVEL, prepare a downgrade: lower the level, and replace the log of every member by a snapshot, so that no
-    older program gets newer entries. Only level 7 is raised in this way: it bounds the answers that sessions keep.
-    """
-    with calls.client() as client:
-        cluster = client.cluster()
-        supported = {each["id"]: each.get("feature_level", 0) for each in cluster.raw["members"]}
-        if level is None:
-            in_use = client.status().raw.get("feature_level", 0)
-            calls.show({"feature_level": in_use, "members": supported}, f"the cluster uses feature level {in_use}")
-            if not calls.as_json:
-                print_table(("node", "supports"), supported.items(), right=["supports"])
-            return
-        client.request("POST", "/v1/cluster/feature-level", {"level": level})
-    if level and {level} == {*supported.values()} - {None}:  # no member can have written entries of a higher one
-        calls.show({"feature_level": level, "snapshots": []}, f"the cluster uses feature level {level}")
-        return
-    names = [each.id for each in cluster.members]
-    problems = [f"{name}: {problem}" for name in names if (problem := _snapshot_at(calls, cluster, name, level))]
-    if problems:
-        message = f"the level was lowered, but do not downgrade before this command succeeds: {'; '.join(problems)}"
-        raise Failure(message, "failed", outcome="unknown")
-    calls.show(
-        {"feature_level": level, "snapshots": names}, f"the cluster uses feature level {level}, and can be downgraded"
-    )
-
-
-def _snapshot_at(calls: ClusterCalls, cluster: Cluster, name: str, level: int) -> str:
-    """Make a member take a snapshot at a feature level; return why that failed, or nothing."""
-    from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL, NAMES_LEVEL
-    from raftkv.persistence.key_file import needs_keys
-
-    url = calls.member_urls(cluster).get(name)
-    if url is None:
-        return f"it has no known HTTP address; if it is gone for good, run raftkv member remove {name}"
-    calls.note(f"{name} takes a snapshot …")
-    try:
-        url = calls.verified_url(name, url)
-        with calls.client_of(
-            [url], follow_leader=False, timeout=_SNAPSHOT_SECONDS, attempt_timeout=_SNAPSHOT_SECONDS
-        ) as client:
-            try:
-                client.request("POST", "/v1/snapshots", query={"compact": "true"})
-            except BadRequest:
-                client.request("POST", "/v1/snapshots")
-                calls.note(f"{name} runs an older release and keeps its log; older programs may be unable to join it")
-            status = client.status().raw
-            if needs_keys(status):
-                if level < ENCRYPTION_LEVEL:
-                    return "it still uses encryption"
-                if level <= NAMES_LEVEL and (engine := status["engine"].get("name")) != "memory":
-                    return f"it still uses encryption with {engine}, which 0.3.0 and earlier cannot read"
-            return "a client has raised the level again" if status.get("feature_level", 0) > level else ""
-    except RaftKVError as error:
-        return failure_of(error).message

@@ -46,7 +46,7 @@ from raftkv.persistence.file_access import TEMPORARY_SUFFIX
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.snapshot.snapshot_directory import snapshot_name
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, SnapshotWriter, open_reader
-from raftkv.snapshot.snapshot_format import SnapshotHead
+from raftkv.snapshot.snapshot_format import SnapshotHead, decode_head
 
 # Kinds of chunks: part of the format.
 TABLE: Final = 80
@@ -209,7 +209,7 @@ def ingest_snapshot(name: str, snapshot: SnapshotInfo, engine: StorageEngine) ->
         store, blocks, leased = load_into_table(name, engine, reader)
     view = CommitView(store)
     value_of = view.overlay.base.value
-    return _write_commit_file(engine, name, snapshot.head, view, value_of, blocks, leased.items())[0]
+    return _write_commit_file(engine, name, decode_head(reader.head), view, value_of, blocks, leased.items())[0]
 
 
 def load_into_table(
@@ -260,7 +260,7 @@ def export_snapshot(name: str, commit: EngineCommit, engine: StorageEngine) -> S
         with _as_damage(engine, file):
             export = CommitExport(reader, skipped=(BLOCKS, TABLE))
         table = engine.open(commit.table, for_long=True)
-        writer = _writer(engine, temporary_file(SNAPSHOT_FOLDER, name), commit.info.head)
+        writer = _writer(engine, temporary_file(SNAPSHOT_FOLDER, name), decode_head(reader.head))
         with _as_damage(engine, f"{ENGINE_FOLDER}/{commit.table}"):
             for chunk in export.chunks(table):
                 writer.write(chunk)

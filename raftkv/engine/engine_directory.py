@@ -33,6 +33,7 @@ from raftkv.persistence.own_files import STATE_FILES, TABLES, own_names
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
+from raftkv.snapshot.snapshot_format import decode_head
 
 _PROBES: Final = ("probe-1", "probe-2")
 _PROBE_SECONDS: Final = 60.0
@@ -110,10 +111,12 @@ class SavedStates:
         return None if info is None else info.meta
 
     def may_have_accounts(self, newest: SnapshotMeta) -> bool:
-        """Return whether the result of :meth:`newest_meta` has a feature level with accounts, or an unknown one."""
+        """Return whether the result of :meth:`newest_meta` may have users."""
         reader, restorer = self.newest_folder.open_at(newest), Restorer()
         try:
-            restorer.feed(next(reader.chunks(), b""))
+            if decode_head(reader.head).is_without_users:
+                return False
+            restorer.feed(next(reader.chunks(), b""))  # a file of 0.10.0 or earlier shows it only by its level
         except SnapshotError:
             return True  # the restore reports it
         finally:

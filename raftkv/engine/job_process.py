@@ -163,8 +163,6 @@ def _encode(value: Any) -> msgpack.ExtType:
     if callable(value):
         return msgpack.ExtType(_JOB_CODE, bytes([_JOBS.index(value)]))
     content = {field.name: getattr(value, field.name) for field in fields(value)}
-    if content.get("history_id") == "":
-        del content["history_id"]  # a node before 0.8.0 gives its jobs none, and refuses the field in their results
     return msgpack.ExtType(_VALUES.index(type(value)), msgpack.packb(content, default=_encode))
 
 

@@ -18,7 +18,6 @@ import mmap
 import os
 import re
 import shutil
-import sys
 import tempfile
 import threading
 from bisect import bisect_left
@@ -169,12 +168,10 @@ class LmdbEngine(TableFolders):
     """A :class:`~raftkv.engine.engine_interface.StorageEngine`. Open no table before a fork: locks do not survive.
 
     :param map_bytes: the limit of a database; a child must not write more than its parent can read.
-    :param may_hide: whether a table may have hidden ranges.
     """
 
-    def __init__(self, root: str, map_bytes: int = 0, *, may_hide: bool = True) -> None:
+    def __init__(self, root: str, map_bytes: int = 0) -> None:
         super().__init__(root)
-        self._may_hide = may_hide
         self.map_bytes = map_bytes or usable_map_bytes()
 
     def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
@@ -242,7 +239,7 @@ class LmdbEngine(TableFolders):
         """Write changes after so many steps; return the steps and the hidden ranges of the new table."""
         path, others, free_bytes = self._path(name), list(self._notes_of_tables(name)), self.disk.free_bytes()
         step_bytes = min(STEP_BYTES, max(free_bytes // 8, _MIN_STEP_BYTES))
-        undo_limit_bytes = min(UNDO_BYTES, free_bytes // 8) if self._may_hide else sys.maxsize
+        undo_limit_bytes = min(UNDO_BYTES, free_bytes // 8)
         hiding = Hiding([other.hidden for other in others], undo_limit_bytes)
         has_more = True
         try:
@@ -366,5 +363,4 @@ def _used_bytes(database: Any, path: str) -> int:
 
 
 if __name__ == "__main__":
-    # A running node of revision ad3ab6f passes no size, and cannot read hidden ranges.
-    serve_job(lambda root, map_bytes=0: LmdbEngine(root, map_bytes, may_hide=map_bytes > 0))
+    serve_job(LmdbEngine)

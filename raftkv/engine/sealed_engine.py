@@ -113,7 +113,7 @@ class SealedEngine:
         return self._engine.size_bytes()
 
     def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
-        if self.keyring.keys.by_id:  # without keys, the child of an older release may know the job
+        if self.keyring.keys.by_id:
             job = partial(run_with_keys, self.keyring, job.func, *job.args)
         return self._engine.run(job, is_cancelled)
 

@@ -1,7 +1,7 @@
 """Recognizes that a client of etcd's API compacts the history, as Kubernetes does every five minutes.
 
-Two sessions remember its calls, with the revision as the sequence number. Sessions are replicated and in snapshots at
-every feature level, take no revision, and expire by themselves.
+Two sessions remember its calls, with the revision as the sequence number. Sessions are replicated and in snapshots,
+take no revision, and expire by themselves.
 
 An apiserver makes its second call only 15 minutes after its start, so Kubernetes is also recognized by one of its keys.
 """

@@ -274,7 +274,7 @@ class EtcdApi:
         """Let an empty store begin at revision 1, as etcd's does.
 
         Go's locks wait for the keys created up to their own revision - 1, and 0 means no bound: a lock of revision 1
-        would wait for itself. Acquiring a lock of raftkv takes a revision without changing a key, at any feature level.
+        would wait for itself. Acquiring a lock of raftkv takes a revision without changing a key.
         The fixed session lets simultaneous first calls take only one.
         """
         if (await call.barrier()).revision:

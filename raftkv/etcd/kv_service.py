@@ -12,10 +12,9 @@ from raftkv.etcd import client_compaction, kv_translation
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, RESOURCE_EXHAUSTED, UNIMPLEMENTED, server_error
 from raftkv.etcd.etcd_streams import EtcdStream
-from raftkv.etcd.level_zero import write_at_level_zero
 from raftkv.etcd.response_memory import DOCUMENT_BYTES, Reservation
 from raftkv.etcd.sorted_ranges import RevisionReader, is_in_key_order
-from raftkv.interfaces import Command, Result
+from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Operation
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
@@ -91,7 +90,7 @@ async def delete_range(call: EtcdCall, request: Request) -> Response:
         _, revision, deleted = await call.write(operations[0])
         return {"header": call.header(revision), "deleted": int(deleted)}
     command = commands.transaction((), operations, flags=commands.ETCD_RULES)
-    _, revision, _, results = await _write_transaction(call, command)
+    _, revision, _, results = await call.write(command)
     return kv_translation.delete_response(request, iter(results), call.header(revision))
 
 
@@ -105,15 +104,9 @@ async def transact(call: EtcdCall, request: Request) -> Response:
         return response(await RevisionReader(call, reservation).transaction(translated.command))
 
     if translated.writes:
-        return response(await _write_transaction(call, translated.command))
+        return response(await call.write(translated.command))
     await call.read("stale" if translated.is_serializable else "linearizable")
     return await call.member.memory.read(call, request, read)
-
-
-async def _write_transaction(call: EtcdCall, command: Command) -> Result:
-    if call.store.state().feature_level == 0 and (result := await write_at_level_zero(call, command)):
-        return result
-    return await call.write(command)
 
 
 async def compact(call: EtcdCall, request: Request) -> Response:

@@ -1,6 +1,6 @@
 """Translates the requests of etcd's KV service to operations of the state machine, and their results to responses.
 
-A single key is read by ``GET`` and deleted by ``DELETE``, which every feature level has. Its previous record is read by
+A single key is read by ``GET`` and deleted by ``DELETE``. Its previous record is read by
 a ``GET`` before the write, so one request can take two operations.
 """
 

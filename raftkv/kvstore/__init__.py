@@ -3,9 +3,10 @@
 ===================== ==============================================================================================
 ``store``             :class:`Store`, which applies entries and reads the state
 ``commands``          commands and results as tuples, and the payload of a log entry
-``command_table``     one row for each command: keys, rights, feature level, space
+``command_table``     one row for each command: keys, rights, space
 ``command_checks``    checks commands before they are proposed
-``feature_levels``    the versions of the replicated format, and the one that each command needs
+``feature_levels``    the version of the replicated format
+``old_levels``        only for old data: entries that lower it
 ``records``           the current records of the keys, and the effects of puts and deletes
 ``history``           the changes of each revision, deleted keys, and the times of revisions
 ``ordered_keys``      the keys in order

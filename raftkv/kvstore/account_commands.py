@@ -1,4 +1,4 @@
-"""Creates and checks the commands that change accounts and namespaces. They need feature level 2.
+"""Creates and checks the commands that change accounts and namespaces.
 
 Each function raises :exc:`~raftkv.errors.BadRequest` for an invalid argument. The result of a command is ``(OK,
 whether the object existed before)`` or ``(ACCOUNT_CONFLICT, reason)``. The commands cannot be in a session.
@@ -17,10 +17,10 @@ from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Token, User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
-from raftkv.kvstore.feature_levels import PLAIN_NAME
 from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, WRITE_LIMIT_FIELDS
 from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole, Grant
 
+PLAIN_NAME: Final = re.compile(r"[a-z0-9._-]{1,64}")  #: of a namespace
 MAX_LIST_LENGTH: Final = 1000  #: grants of a role; roles and certificates of a user
 MAX_GRANT_BYTES: Final = 256 * 1024  #: of the bounds of all grants of a role
 MAX_TEXT_LENGTH: Final = 256  #: of a note, a password hash, and a name in a certificate
@@ -62,7 +62,7 @@ def remove_user(name: str) -> Command:
 
 
 def if_unchanged(command: Command, row: AccessRole | User | None) -> Command:
-    """Return a command for a role or user with a condition, which needs feature level 4.
+    """Return a command for a role or user with a condition.
 
     :param row: the role must still have these rights, or the user these roles. ``None``: it must not exist.
     """
@@ -100,10 +100,9 @@ def add_token(
 def renew_token(token: Token, user: User, expires_ms: int) -> Command:
     """Return a command that moves the end of a login. It must be a write of its own, with that token as its caller.
 
-    The command adds the token again, and the leader proposes it after a revocation. So the entry needs no new feature
-    level, and cannot undo a logout: the caller would be refused. A leader of revision ad3ab6f proposes the command
-    alone, and the result is a conflict. If the sender added the revocation, that leader could allow only the
-    revocation, because of the user's rate.
+    The command adds the token again, and the leader proposes it after a revocation. So it cannot undo a logout: the
+    caller would be refused. If the sender added the revocation, the leader could allow only that, because of the
+    user's rate.
     """
     return add_token(token.secret_hash, token.user, token.roles, expires_ms, token.note, user.password_version)
 
@@ -134,7 +133,7 @@ def remove_namespace(name: str, force: bool = False) -> Command:
 def free_namespace(limit: int, *, with_sessions: bool = False) -> Command:
     """Return a command that frees up to ``limit`` keys, leases or locks of a removed namespace.
 
-    :param with_sessions: [7] whether to free its sessions, too.
+    :param with_sessions: whether to free its sessions, too.
     """
     return _checked(commands.FREE_NAMESPACE, limit, *([True] if with_sessions else []))
 

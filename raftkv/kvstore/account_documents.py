@@ -17,7 +17,7 @@ from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import named_range
 from raftkv.kvstore.commands import Command, range_fields
-from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, USAGE_FIELDS, WRITE_LIMIT_FIELDS, Namespace
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, USAGE_FIELDS, Namespace
 from raftkv.kvstore.rights import AccessRole, Grant
 from raftkv.kvstore.store import Store
 
@@ -63,15 +63,9 @@ def role_command(name: str, document: Any) -> Command:
     return set_role(name, grants, _list(fields.get("cluster"), "cluster"))
 
 
-def user_command(name: str, document: Any, *, may_be_tenant: bool = False) -> Command:
-    """Return the command that creates or changes a user. A field that is ``None`` gets its default.
-
-    :param may_be_tenant: whether the cluster has feature level 6. If not, the command does not remove an
-        ``etcd_namespace``, since writing back a document must not raise the level.
-    """
+def user_command(name: str, document: Any) -> Command:
+    """Return the command that creates or changes a user. A field that is ``None`` gets its default."""
     fields = _named_fields(name, document, USER_FIELDS, "has_password")
-    if not may_be_tenant and fields.get(ETCD_NAMESPACE) in (None, DEFAULT_NAMESPACE):
-        fields.pop(ETCD_NAMESPACE, None)
     return set_user(name, **{key: _USER_DEFAULTS[key] if each is None else each for key, each in fields.items()})
 
 
@@ -89,20 +83,10 @@ def has_values(row: AccessRole | User, replaces: Any) -> bool:
         raise BadRequest(f"replaces: {error}") from None
 
 
-def namespace_command(
-    name: str, document: Any, *, may_have_shares: bool = False, may_limit_writes: bool = False
-) -> Command:
-    """Return the command that creates or changes a namespace. A limit that is ``None`` or 0 is removed.
-
-    :param may_have_shares: whether the cluster has feature level 4. If not, the command does not remove the quotas of
-        that level, since writing back a document must not raise it.
-    :param may_limit_writes: likewise for level 7.
-    """
+def namespace_command(name: str, document: Any) -> Command:
+    """Return the command that creates or changes a namespace. A limit that is ``None`` or 0 is removed."""
     fields = _named_fields(name, document, NAMESPACE_FIELDS, *USAGE_FIELDS)
-    limits = {key: 0 if each is None else each for key, each in fields.items()}
-    set_namespace(name, **limits)  # checks also those that are left out
-    later = (() if may_have_shares else SHARE_FIELDS) + (() if may_limit_writes else WRITE_LIMIT_FIELDS)
-    return set_namespace(name, **{key: each for key, each in limits.items() if each or key not in later})
+    return set_namespace(name, **{key: 0 if each is None else each for key, each in fields.items()})
 
 
 def _named_fields(name: str, document: Any, known: Collection[str], *ignored: str) -> dict[str, Any]:

@@ -111,7 +111,7 @@ class Accounts:
     :ivar share_table: by the number of a namespace, if it has any of these quotas; likewise
         ``write_limit_table``.
     :ivar tenant_table: by the number of a user, its ``etcd_namespace`` unless that is ``default``. The row of a
-        :class:`User` cannot hold it, since it is part of the format of level 2.
+        :class:`User` cannot hold it, since it is part of the stored format.
     :ivar removed_namespaces: by number, while their data is being freed.
     :ivar counters: numbers by name.
     :ivar displaced: the audit trail before :attr:`changes`.
@@ -168,7 +168,7 @@ class Accounts:
         return range(self.last_change + 1 - len(self.changes.rows), self.last_change + 1)
 
     def in_use(self) -> tuple[str, ...]:
-        """Return the kinds of data that need feature level 2."""
+        """Return the kinds of data that a cluster without accounts lacks."""
         used = {
             "users": self.has_users,
             "the changed user anonymous": OPEN_ANONYMOUS.name in self.user_table.rows,
@@ -177,6 +177,11 @@ class Accounts:
             "removed namespaces that are still being freed": self.removed_namespaces.rows,
         }
         return tuple(name for name, is_used in used.items() if is_used)
+
+    @property
+    def is_without_users(self) -> bool:
+        """Whether the cluster is open, and has no users."""
+        return self.is_open and not self.has_users
 
     @property
     def shows_all_keys(self) -> bool:

@@ -54,7 +54,7 @@ Authorship = tuple[int, int, Signature]  #: a first revision, its Unix time in m
 
 
 class RevisionAuthors:
-    """The author of each revision in the history, from feature level 2 on.
+    """The author of each revision in the history, except for those of old entries.
 
     Like the history, they are part of snapshots, but not of the digest.
 

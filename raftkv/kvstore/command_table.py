@@ -1,6 +1,6 @@
 """One row for each command, with all that is decided about it before it is executed.
 
-Rights, namespaces, quotas, feature levels and full disks read these rows, so they need no list of commands. A code
+Rights, namespaces, quotas and full disks read these rows, so they need no list of commands. A code
 without a row fails at import. Sessions, fences and transactions have the properties of the commands in them, which the
 readers of this table follow themselves. The simulator's reference store must not use the table, since it checks it.
 """
@@ -35,8 +35,7 @@ class Use(Enum):
 class Row:
     """The properties of one command. None has a default, so that none can be forgotten.
 
-    :param fields: the names of the elements after the code. ``ttl_ms[1]``: with this field, it needs feature level 1.
-    :param level: the feature level that it needs without such fields.
+    :param fields: the names of the elements after the code.
     :param keys: each field with a key or the name of a lock, and the rights that it needs. ``start`` stands for the
         range from this field to the next one. These fields get the prefix of the caller's namespace.
     :param cluster_right: the right to the cluster that it needs.
@@ -54,7 +53,6 @@ class Row:
         fields: str,
         *,
         use: Use,
-        level: int,
         keys: Mapping[str, Sequence[str]],
         cluster_right: str | None,
         lease: str | None,
@@ -63,8 +61,7 @@ class Row:
         needs_space: bool,
         new_value: NewValue | None,
     ) -> None:
-        marked = [field.removesuffix("]").partition("[") for field in fields.split()]
-        self.places: Final = {name: place for place, (name, _, _) in enumerate(marked, 1)}
+        self.places: Final = {name: place for place, name in enumerate(fields.split(), 1)}
         if unknown := {*keys, lease, makes_lease, returns_records} - {*self.places, None, True, False}:
             raise ValueError(f"({fields}) has no field {unknown.pop()}")
         if "ns" in self.places and (unlisted := {"key", "name", "start"} & self.places.keys() - keys.keys()):
@@ -72,8 +69,6 @@ class Row:
         if needs_space and new_value is None and any(WRITE in rights for rights in keys.values()):
             raise ValueError(f"({fields}) writes a key and needs space, so quotas need its new_value")
         self.use: Final = use
-        self.level: Final = level
-        self.field_levels: Final = tuple((self.places[name], int(mark)) for name, _, mark in marked if mark)
         self.keys: Final = tuple((self.places[name], name == "start", tuple(rights)) for name, rights in keys.items())
         self.cluster_right: Final = cluster_right
         self.lease: Final = lease
@@ -116,7 +111,6 @@ def _around(fields: str, *, keys: Mapping[str, Sequence[str]]) -> Row:
     return Row(
         fields,
         use=Use.CLIENTS,
-        level=0,
         keys=keys,
         cluster_right=None,
         lease=None,
@@ -127,7 +121,7 @@ def _around(fields: str, *, keys: Mapping[str, Sequence[str]]) -> Row:
     )
 
 
-def _for_cluster(fields: str, *, use: Use, level: int, right: str) -> Row:
+def _for_cluster(fields: str, *, use: Use, right: str) -> Row:
     """Return the row of a command without keys and leases.
 
     It is small, and a full disk accepts it: operators must be able to compact, log in and revoke rights (B74).
@@ -135,7 +129,6 @@ def _for_cluster(fields: str, *, use: Use, level: int, right: str) -> Row:
     return Row(
         fields,
         use=use,
-        level=level,
         keys={},
         cluster_right=right,
         lease=None,
@@ -155,7 +148,6 @@ _ROWS: Final = {
     commands.PUT: Row(
         "ns key value expect lease ttl_ms",
         use=Use.CLIENTS,
-        level=0,
         keys={"key": (WRITE,)},
         cluster_right=None,
         lease="lease",
@@ -167,7 +159,6 @@ _ROWS: Final = {
     commands.DELETE: Row(
         "ns key expect",
         use=Use.CLIENTS,
-        level=0,
         keys={"key": (WRITE,)},
         cluster_right=None,
         lease=None,
@@ -177,9 +168,8 @@ _ROWS: Final = {
         new_value=None,
     ),
     commands.INCREMENT: Row(
-        "ns key by ttl_ms[1]",
+        "ns key by ttl_ms",
         use=Use.CLIENTS,
-        level=0,
         keys={"key": (WRITE, READ)},
         cluster_right=None,
         lease=None,
@@ -189,9 +179,8 @@ _ROWS: Final = {
         new_value=_incremented,
     ),
     commands.DELETE_RANGE: Row(
-        "ns start end flags[1]",
+        "ns start end flags",
         use=Use.CLIENTS,
-        level=0,
         keys={"start": (WRITE,)},
         cluster_right=None,
         lease=None,
@@ -203,7 +192,6 @@ _ROWS: Final = {
     commands.GET: Row(
         "ns key revision",
         use=Use.TRANSACTIONS,
-        level=0,
         keys={"key": (READ,)},
         cluster_right=None,
         lease=None,
@@ -213,9 +201,8 @@ _ROWS: Final = {
         new_value=None,
     ),
     commands.RANGE: Row(
-        "ns start end limit flags revision sort_by[1] min_mod max_mod min_create max_create",
+        "ns start end limit flags revision sort_by min_mod max_mod min_create max_create",
         use=Use.TRANSACTIONS,
-        level=0,
         keys={"start": (READ,)},
         cluster_right=None,
         lease=None,
@@ -225,9 +212,8 @@ _ROWS: Final = {
         new_value=None,
     ),
     commands.GRANT: Row(
-        "ns ttl_ms chosen_lease[1]",
+        "ns ttl_ms chosen_lease",
         use=Use.CLIENTS,
-        level=0,
         keys={},
         cluster_right=None,
         lease=None,
@@ -239,7 +225,6 @@ _ROWS: Final = {
     commands.KEEPALIVE: Row(
         "ns lease",
         use=Use.CLIENTS,
-        level=0,
         keys={},
         cluster_right=None,
         lease="lease",
@@ -251,7 +236,6 @@ _ROWS: Final = {
     commands.REVOKE: Row(
         "ns lease",
         use=Use.CLIENTS,
-        level=0,
         keys={},
         cluster_right=None,
         lease="lease",
@@ -261,9 +245,8 @@ _ROWS: Final = {
         new_value=None,
     ),
     commands.LOCK: Row(
-        "ns name lease ttl_ms wait_ms key value label[4] is_default",
+        "ns name lease ttl_ms wait_ms key value label is_default",
         use=Use.CLIENTS,
-        level=0,
         keys={"name": (LOCK,), "key": (WRITE,)},
         cluster_right=None,
         lease="lease",
@@ -275,7 +258,6 @@ _ROWS: Final = {
     commands.UNLOCK: Row(
         "ns name token ticket",
         use=Use.CLIENTS,
-        level=0,
         keys={"name": (LOCK,)},
         cluster_right=None,
         lease=None,
@@ -286,23 +268,21 @@ _ROWS: Final = {
     ),
     commands.SESSION: _around("client_id sequence fingerprint command", keys={}),
     commands.FENCED: _around("ns name token command", keys={"name": (LOCK,)}),
-    commands.TXN: _around("ns compares success failure flags[1]", keys={}),
-    commands.COMPACT: _for_cluster("ns revision", use=Use.CLIENTS, level=0, right=OPERATE),
-    commands.EXPIRE: _for_cluster("limit", use=Use.NODES, level=0, right=OPERATE),
-    commands.EXPIRE_SESSIONS: _for_cluster("before_ms", use=Use.NODES, level=0, right=OPERATE),
-    commands.FORGET_ANSWERS: _for_cluster("client_id keep_bytes", use=Use.NODES, level=7, right=OPERATE),
-    commands.SET_FEATURE_LEVEL: _for_cluster("level", use=Use.NODES, level=1, right=OPERATE),
-    commands.SET_ALARM: _for_cluster("member type active", use=Use.NODES, level=1, right=OPERATE),
-    commands.SET_ROLE: _for_cluster("name rights expected[4]", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.SET_USER: _for_cluster("name fields expected[4]", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.ADD_TOKEN: _for_cluster(
-        "hash user roles expires_ms note password_version", use=Use.ACCOUNTS, level=2, right=ADMIN
-    ),
-    commands.SET_NAMESPACE: _for_cluster("name fields force", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.SET_OPEN: _for_cluster("is_open", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.REVOKE_TOKEN: _for_cluster("id", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.EXPIRE_TOKENS: _for_cluster("limit", use=Use.ACCOUNTS, level=2, right=ADMIN),
-    commands.FREE_NAMESPACE: _for_cluster("limit with_sessions[7]", use=Use.ACCOUNTS, level=2, right=ADMIN),
+    commands.TXN: _around("ns compares success failure flags", keys={}),
+    commands.COMPACT: _for_cluster("ns revision", use=Use.CLIENTS, right=OPERATE),
+    commands.EXPIRE: _for_cluster("limit", use=Use.NODES, right=OPERATE),
+    commands.EXPIRE_SESSIONS: _for_cluster("before_ms", use=Use.NODES, right=OPERATE),
+    commands.FORGET_ANSWERS: _for_cluster("client_id keep_bytes", use=Use.NODES, right=OPERATE),
+    commands.SET_FEATURE_LEVEL: _for_cluster("level", use=Use.NODES, right=OPERATE),
+    commands.SET_ALARM: _for_cluster("member type active", use=Use.NODES, right=OPERATE),
+    commands.SET_ROLE: _for_cluster("name rights expected", use=Use.ACCOUNTS, right=ADMIN),
+    commands.SET_USER: _for_cluster("name fields expected", use=Use.ACCOUNTS, right=ADMIN),
+    commands.ADD_TOKEN: _for_cluster("hash user roles expires_ms note password_version", use=Use.ACCOUNTS, right=ADMIN),
+    commands.SET_NAMESPACE: _for_cluster("name fields force", use=Use.ACCOUNTS, right=ADMIN),
+    commands.SET_OPEN: _for_cluster("is_open", use=Use.ACCOUNTS, right=ADMIN),
+    commands.REVOKE_TOKEN: _for_cluster("id", use=Use.ACCOUNTS, right=ADMIN),
+    commands.EXPIRE_TOKENS: _for_cluster("limit", use=Use.ACCOUNTS, right=ADMIN),
+    commands.FREE_NAMESPACE: _for_cluster("limit with_sessions", use=Use.ACCOUNTS, right=ADMIN),
 }
 ROWS: Final = Table(commands.CODES, _ROWS)
 

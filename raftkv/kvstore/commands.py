@@ -3,7 +3,6 @@
 A command is ``(code, namespace, ...)``. Tuples are fast: one call of msgpack packs or unpacks a whole batch, without an
 object for each command. ``namespace`` is always 0: keys carry it as a prefix. Optional elements at the end are left
 out if they have their default. The encoding is part of the format of the log, with ``FORMAT_VERSION`` in each payload.
-What is marked with [1] or [2] needs that feature level, see :mod:`raftkv.kvstore.feature_levels`.
 
 A result is ``(status, ...)``, and is sent to the client unchanged. If the lease or revision in a command does not
 exist, nothing changes and the status says so.
@@ -15,13 +14,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 import msgpack
 
 from raftkv import errors
 from raftkv.key_text import key_fields
-from raftkv.kvstore.callers import AuthorRuns
+from raftkv.kvstore.callers import ANONYMOUS_USER, AuthorRuns
 from raftkv.kvstore.ordered_keys import prefix_end
 
 Command = tuple[Any, ...]
@@ -31,7 +31,7 @@ Operation = tuple[Any, ...]  #: in a transaction: a PUT, DELETE, DELETE_RANGE, T
 Compare = tuple[int, int, bytes, bytes | None, bytes | int | None]
 
 FORMAT_VERSION: Final = 2  # a payload is (2, cluster time, wall time, commands)
-AUTHORS_VERSION: Final = 3  # [2] (3, cluster time, wall time, commands, ((author, number of its commands), ...))
+AUTHORS_VERSION: Final = 3  # (3, cluster time, wall time, commands, ((author, number of its commands), ...))
 AUTHORS_HEAD: Final = b"\x95\x03"  # the first two bytes of such a payload
 
 CODES: Final[set[int]] = set()  #: of all commands; each needs a row in :mod:`raftkv.kvstore.command_table`
@@ -46,33 +46,33 @@ def _code(number: int) -> int:
 
 # Codes of commands, with their elements and results. They are part of the format; ``ns`` is the namespace.
 # (PUT, ns, key, value[, expect[, lease[, ttl_ms]]]) -> (OK, revision), with a ttl (OK, revision, lease)
-PUT: Final = _code(1)  # [1] A value of None keeps that of the key, which must exist; ``expect`` is then EXISTS.
+PUT: Final = _code(1)  # A value of None keeps that of the key, which must exist; ``expect`` is then EXISTS.
 DELETE: Final = _code(2)  # (DELETE, ns, key[, expect])               -> (OK, revision, deleted)
 SESSION: Final = _code(3)  # (SESSION, client_id, sequence, fingerprint, command) -> the result of the command
 EXPIRE_SESSIONS: Final = _code(4)  # (EXPIRE_SESSIONS, before_ms)     -> (OK, number of sessions)
 GET: Final = _code(5)  # (GET, ns, key[, revision]), only in a transaction
 # (RANGE, ns, start, end, limit, flags[, revision[, sort_by, min_mod, max_mod, min_create, max_create]])
-RANGE: Final = _code(6)  # Only in a transaction. [1] The elements after ``revision``, which need the flag COMPLETE.
+RANGE: Final = _code(6)  # Only in a transaction. The elements after ``revision``, which need the flag COMPLETE.
 DELETE_RANGE: Final = _code(7)  # (DELETE_RANGE, ns, start, end)      -> (OK, revision, number of keys)
-# [1] (DELETE_RANGE, ns, start, end, PREVIOUS) -> (OK, revision, number of keys, ((key, record), ...))
+# (DELETE_RANGE, ns, start, end, PREVIOUS) -> (OK, revision, number of keys, ((key, record), ...))
 TXN: Final = _code(8)  # (TXN, ns, compares, success, failure)        -> (OK, revision, succeeded, results)
-# [1] (TXN, ns, compares, success, failure, ETCD_RULES)
+# (TXN, ns, compares, success, failure, ETCD_RULES)
 INCREMENT: Final = _code(9)  # (INCREMENT, ns, key, by)               -> (OK, revision, value)
-# [1] (INCREMENT, ns, key, by, ttl_ms) -> (OK, revision, value, lease)
+# (INCREMENT, ns, key, by, ttl_ms) -> (OK, revision, value, lease)
 COMPACT: Final = _code(10)  # (COMPACT, ns, revision)                 -> (OK, compact_revision)
-GRANT: Final = _code(11)  # (GRANT, ns, ttl_ms[, lease])              -> (OK, lease); [1] with a chosen lease
+GRANT: Final = _code(11)  # (GRANT, ns, ttl_ms[, lease])              -> (OK, lease); with a chosen lease
 KEEPALIVE: Final = _code(12)  # (KEEPALIVE, ns, lease)                -> (OK, ttl_ms)
 REVOKE: Final = _code(13)  # (REVOKE, ns, lease)                      -> (OK, revision, number of keys)
 EXPIRE: Final = _code(14)  # (EXPIRE, limit)                          -> (OK, number, whether more are due)
 # (LOCK, ns, name, lease, ttl_ms, wait_ms[, key, value]) -> (OK, token or 0 if waiting, lease, ticket)
-LOCK: Final = _code(15)  # [4] (..., key or None, value, label, is_default), see :func:`with_label`
+LOCK: Final = _code(15)  # (..., key or None, value, label, is_default), see :func:`with_label`
 UNLOCK: Final = _code(16)  # (UNLOCK, ns, name, token, ticket)        -> (OK, revision, released)
 FENCED: Final = _code(17)  # (FENCED, ns, name, token, command)       -> the result of the command
-SET_FEATURE_LEVEL: Final = _code(22)  # [1] (SET_FEATURE_LEVEL, level) -> (OK, level)
-SET_ALARM: Final = _code(23)  # [1] (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
-FORGET_ANSWERS: Final = _code(28)  # [7] (FORGET_ANSWERS, client_id, keep_bytes) -> (OK, number of answers)
+SET_FEATURE_LEVEL: Final = _code(22)  # (SET_FEATURE_LEVEL, level) -> (OK, level)
+SET_ALARM: Final = _code(23)  # (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
+FORGET_ANSWERS: Final = _code(28)  # (FORGET_ANSWERS, client_id, keep_bytes) -> (OK, number of answers)
 
-# [2] See :mod:`raftkv.kvstore.account_commands`. ``None`` removes the object; fields are pairs of name and value.
+# See :mod:`raftkv.kvstore.account_commands`. ``None`` removes the object; fields are pairs of name and value.
 SET_ROLE: Final = _code(18)  # (SET_ROLE, name, (grants, cluster rights) or None)
 SET_USER: Final = _code(19)  # (SET_USER, name, fields or None)
 ADD_TOKEN: Final = _code(20)  # (ADD_TOKEN, hash, user, roles or None, expires_ms, note, password version or None)
@@ -81,7 +81,7 @@ SET_OPEN: Final = _code(24)  # (SET_OPEN, whether the cluster is open)
 REVOKE_TOKEN: Final = _code(25)  # (REVOKE_TOKEN, id)
 EXPIRE_TOKENS: Final = _code(26)  # (EXPIRE_TOKENS, limit)            -> (OK, number of tokens)
 FREE_NAMESPACE: Final = _code(27)  # (FREE_NAMESPACE, limit)          -> (OK, whether more is left)
-# [7] (FREE_NAMESPACE, limit, True) also frees its sessions
+# (FREE_NAMESPACE, limit, True) also frees its sessions
 
 # ``expect``: a mod revision that the key must have, or one of these.
 ANY: Final = -1  # no condition
@@ -96,13 +96,13 @@ KEEP_LEASE: Final = -1  # the current lease of the key
 REVERSE: Final = 1  # start with the last key
 KEYS_ONLY: Final = 2  # return values as b""
 COUNT_ONLY: Final = 4  # return only the number of keys
-COMPLETE: Final = 8  # [1] return all records up to the limit (0 for none), or fail with ANSWER_TOO_LARGE
+COMPLETE: Final = 8  # return all records up to the limit (0 for none), or fail with ANSWER_TOO_LARGE
 
 # ``flags`` of a DELETE_RANGE.
-PREVIOUS: Final = 1  # [1] return the deleted records
+PREVIOUS: Final = 1  # return the deleted records
 
 # ``flags`` of a TXN.
-ETCD_RULES: Final = 1  # [1] see :func:`transaction`
+ETCD_RULES: Final = 1  # see :func:`transaction`
 
 # Operators and targets of a compare. The target is the position of the field in a record.
 EQUAL: Final = 0
@@ -144,11 +144,11 @@ LOCK_NOT_HELD: Final = 10  # (LOCK_NOT_HELD, token): the token is not valid; tha
 ANSWER_NOT_KEPT: Final = 11  # (ANSWER_NOT_KEPT, revision): a repeated command, whose result was too large to keep
 TRANSACTION_REFUSED: Final = 12  # (TRANSACTION_REFUSED,): two operations write the same key
 ANSWER_TOO_LARGE: Final = 13  # (ANSWER_TOO_LARGE,): the operations read more than MAX_READ_BYTES
-LEASE_EXISTS: Final = 14  # [1] (LEASE_EXISTS, lease): the chosen lease exists, or its number is in use for a lock
-FEATURES_IN_USE: Final = 15  # [1] (FEATURES_IN_USE, names): the level cannot be lowered because of these
-ACCOUNT_CONFLICT: Final = 16  # [2] (ACCOUNT_CONFLICT, reason)
+LEASE_EXISTS: Final = 14  # (LEASE_EXISTS, lease): the chosen lease exists, or its number is in use for a lock
+FEATURES_IN_USE: Final = 15  # (FEATURES_IN_USE, names): the level cannot be lowered because of these
+ACCOUNT_CONFLICT: Final = 16  # (ACCOUNT_CONFLICT, reason)
 
-# [2] Refusals. Sessions do not keep them, so the command can be sent again.
+# Refusals. Sessions do not keep them, so the command can be sent again.
 UNAUTHENTICATED: Final = 17  # (UNAUTHENTICATED, user): the user or the token is not valid any more
 FORBIDDEN: Final = 18  # (FORBIDDEN, right, namespace, start, end), see :func:`missing_right`
 FOREIGN_LEASE: Final = 19  # (FOREIGN_LEASE, lease[, right]): another user's, or it has a key or lock without the right
@@ -179,10 +179,10 @@ _ENVELOPE_BYTES: Final = 32  # the largest size of a batch before its commands
 def put(key: bytes, value: bytes | None, expect: int = ANY, *, lease: int = NO_LEASE, ttl_ms: int = 0) -> Command:
     """Return a command that sets ``key``, if ``expect`` holds.
 
-    As an operation of a transaction, it has no ``ttl_ms``, and the only condition is ``EXISTS`` [1]. If that does not
+    As an operation of a transaction, it has no ``ttl_ms``, and the only condition is ``EXISTS``. If that does not
     hold, nothing of the transaction is executed, and its result is ``(PRECONDITION_FAILED, 0)``.
 
-    :param value: [1] ``None`` to change only the lease; ``expect`` must be ``EXISTS``.
+    :param value: ``None`` to change only the lease; ``expect`` must be ``EXISTS``.
     :param lease: an existing lease, which deletes the key at its end.
     :param ttl_ms: create a new lease for this key with this time to live; 0 for none.
     """
@@ -206,7 +206,7 @@ def delete(key: bytes, expect: int = ANY) -> Command:
 def delete_range(start: bytes, end: bytes, flags: int = 0) -> Command:
     """Return a command that deletes all keys of a range in one revision.
 
-    :param flags: [1] ``PREVIOUS`` to return the deleted records. If they are too large for an answer, nothing is
+    :param flags: ``PREVIOUS`` to return the deleted records. If they are too large for an answer, nothing is
         deleted, and the result is ``(ANSWER_TOO_LARGE,)``.
     """
     return (DELETE_RANGE, 0, start, end, flags) if flags else (DELETE_RANGE, 0, start, end)
@@ -220,9 +220,9 @@ def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
 def increment(key: bytes, by: int, ttl_ms: int = 0) -> Command:
     """Return a command that adds to a decimal number. A missing key counts as 0. The key keeps its lease.
 
-    [1] It can be an operation of a transaction.
+    It can be an operation of a transaction.
 
-    :param ttl_ms: [1] if the key does not exist, create a lease for it with this time to live; 0 for none. So a counter
+    :param ttl_ms: if the key does not exist, create a lease for it with this time to live; 0 for none. So a counter
         ends some time after its first increment, however often it is incremented.
     """
     return (INCREMENT, 0, key, by, ttl_ms) if ttl_ms else (INCREMENT, 0, key, by)
@@ -257,7 +257,7 @@ def sorted_range(
     min_create_revision: int = 0,
     max_create_revision: int = 0,
 ) -> Operation:
-    """Return the operation of a transaction that reads a range completely, sorted by any field [1].
+    """Return the operation of a transaction that reads a range completely, sorted by any field.
 
     Its result is ``(RANGE, ((key, record), ...), number of keys in the range, whether there are more records)``. The
     number does not depend on the bounds. Every node visits all keys of the range, unless they are sorted by key and the
@@ -291,10 +291,10 @@ def transaction(
 
     The results are those of the executed list: ``(PUT,)``, ``(DELETE, deleted)``, ``(DELETE_RANGE, number of keys)``,
     ``(TXN, succeeded, results)``, and those of :func:`get` and :func:`range_of`. A transaction can also be an operation
-    of another one. [1] ``(DELETE_RANGE, number of keys, ((key, record), ...))`` with ``PREVIOUS``, ``(INCREMENT,
+    of another one. ``(DELETE_RANGE, number of keys, ((key, record), ...))`` with ``PREVIOUS``, ``(INCREMENT,
     value)``, and with a time to live ``(INCREMENT, value, lease)``.
 
-    :param flags: [1] ``ETCD_RULES`` for the rules of etcd, also in nested transactions. A compare of a missing key's
+    :param flags: ``ETCD_RULES`` for the rules of etcd, also in nested transactions. A compare of a missing key's
         value is false, whatever the operator. A range without keys is compared like one missing key. Compares of nested
         transactions see the state before the whole transaction. Deletes may overlap.
     """
@@ -310,7 +310,7 @@ def compact(revision: int) -> Command:
 def grant(ttl_ms: int, lease: int = 0) -> Command:
     """Return a command that creates a lease with a time to live of ``ttl_ms`` (from 1) in cluster time.
 
-    :param lease: [1] the number of the lease, from 1 to 2**63 - 1; 0 for the next one. If it is in use, the result is
+    :param lease: the number of the lease, from 1 to 2**63 - 1; 0 for the next one. If it is in use, the result is
         ``(LEASE_EXISTS, lease)``.
     """
     return (GRANT, 0, ttl_ms, lease) if lease else (GRANT, 0, ttl_ms)
@@ -357,24 +357,21 @@ def lock(
 
 
 def with_label(command: Command, label: bytes, *, is_default: bool = False) -> Command:
-    """Return a request for a lock with a text that names its client [4].
+    """Return a request for a lock with a text that names its client.
 
-    Call it after :func:`in_session`. The fingerprint must not depend on the label, since a node removes a label that
-    the cluster cannot store, and the client may repeat its request on a node that knows no labels.
+    Call it after :func:`in_session`, since the fingerprint does not depend on the label.
 
     :param command: a ``LOCK`` without a label, with or without a session or fence.
-    :param is_default: whether the client has added it without being asked to.
+    :param is_default: whether the client has added it without being asked to. Only a leader of 0.10.0 uses this.
     """
     if command[0] != LOCK:
         return (*command[:4], with_label(command[4], label, is_default=is_default))
     return (*command[:6], *(command[6:] or (None, b"")), label, is_default)
 
 
-def without_label(command: Command, *, only_default: bool = False) -> Command:
-    """Undo :func:`with_label`; return any other command unchanged."""
-    if command[0] in (SESSION, FENCED):
-        return (*command[:4], without_label(command[4], only_default=only_default))
-    if command[0] != LOCK or len(command) <= 8 or (only_default and not command[9]):
+def without_label(command: Command) -> Command:
+    """Return a ``LOCK`` as it was before :func:`with_label`."""
+    if len(command) <= 8:
         return command
     return command[:6] if command[6] is None else command[:8]
 
@@ -397,8 +394,7 @@ def fenced(name: bytes, token: int, command: Command) -> Command:
 def set_feature_level(level: int) -> Command:
     """Return a command that sets the feature level of the cluster.
 
-    The leader proposes it before the first entry that needs the level. It refuses to lower the level while data needs
-    it; the result is then ``(FEATURES_IN_USE, names)``.
+    A leader proposes only the highest one; see :mod:`raftkv.kvstore.feature_levels`.
     """
     return (SET_FEATURE_LEVEL, level)
 
@@ -430,7 +426,7 @@ def expire_sessions(before_ms: int) -> Command:
 
 
 def forget_answers(client_id: bytes, keep_bytes: int) -> Command:
-    """Return a command that replaces the older large results of a session with ``ANSWER_NOT_KEPT`` [7].
+    """Return a command that replaces the older large results of a session with ``ANSWER_NOT_KEPT``.
 
     :param client_id: as it is stored.
     :param keep_bytes: the latest large results stay, as far as they have this size together.
@@ -443,7 +439,7 @@ def pack_batch(cluster_time_ms: int, wall_time_ms: int, commands: Sequence[Comma
 
     :param cluster_time_ms: the cluster time, from the leader. Commands have no other time.
     :param wall_time_ms: Unix time in milliseconds, for display, the end of tokens, and restoring to a point in time.
-    :param authors: [2] of the commands.
+    :param authors: of the commands.
     """
     packed: bytes = msgpack.packb(
         (AUTHORS_VERSION, cluster_time_ms, wall_time_ms, commands, authors)
@@ -460,11 +456,13 @@ def unpack_batch(payload: bytes) -> tuple[int, tuple[Command, ...]]:
 
 
 def may_change_users(payload: bytes) -> bool:
-    """Return whether a payload has a command without which a cluster stays open and has no users."""
+    """Return whether a payload shows that its cluster may have users: it changes or names one, or closes it."""
     if not payload.startswith(AUTHORS_HEAD):
         return False
     try:
-        return any(innermost(command)[0] in (SET_USER, SET_OPEN) for command in unpack_batch(payload)[1])
+        _, _, commands, authors = unpack_payload(payload)
+        has_user = any(author[0] > ANONYMOUS_USER for author, _ in authors)
+        return has_user or not {SET_USER, SET_OPEN}.isdisjoint(map(itemgetter(0), commands))
     except (ValueError, TypeError, LookupError):
         return True  # the state machine reports the malformed entry
 
@@ -555,10 +553,10 @@ def error_of_result(command: Command, result: Result) -> errors.RaftKVError | No
         return errors.Conflict(f"lease: {result[1]} exists already, or is the number of a lock's ticket")
     if status == FEATURES_IN_USE:
         return errors.Conflict(f"level: still needed by {', '.join(result[1])}")
-    return _error_of_level_2(result)
+    return _error_of_refusal(result)
 
 
-def _error_of_level_2(result: Result) -> errors.RaftKVError:
+def _error_of_refusal(result: Result) -> errors.RaftKVError:
     status, *details = result
     if status == ACCOUNT_CONFLICT:
         return errors.Conflict(*details)

@@ -161,6 +161,7 @@ class CommitView:
         self._segments = deque(records.history.capture_segments())
         self._sums = (SUMS, records.weight % digest.MODULUS, records.count_usage().rows(), self._segments[0][0])
         self.key_count = store.key_count
+        self.is_without_users = self._others.is_without_users
         self.size_bytes = sum(store.usage(namespace)[1] for namespace in store.accounts.namespaces())
         self.overlay.freeze()
 

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 import msgpack
 
 from raftkv.errors import InvariantViolation
-from raftkv.kvstore import digest
-from raftkv.kvstore.account_changes import FREED_REVISION, AccountExecution
+from raftkv.kvstore import digest, old_levels
+from raftkv.kvstore.account_changes import AccountExecution
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import NODE_AUTHOR, Author, AuthorRuns, RevisionAuthors, Signature
 from raftkv.kvstore.command_table import ACCOUNT_CODES
@@ -57,18 +57,11 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.feature_levels import (
     ACCOUNTS_LEVEL,
-    BOUNDS_LEVEL,
-    ETCD_NAMESPACE_LEVEL,
     HIGHEST_LEVEL,
-    NAMES_LEVEL,
-    PLAIN_NAME,
-    TENANCY_LEVEL,
-    has_common_name,
 )
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
-from raftkv.kvstore.namespaces import OWNED_SESSION
 from raftkv.kvstore.quotas import Quota
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Session, Sessions, recall
@@ -136,7 +129,6 @@ class EntryExecution:
         self.cluster_time_ms = 0  # the largest one of all entries, so it never decreases
         self.applied_index = 0
         self.feature_level = 0
-        self.lowered_at: dict[int, int] = {}  # not part of the state: by level, the last entry that has lowered it
         self.alarms: tuple[tuple[int, int], ...] = ()  # sorted
         self.accounts = Accounts()
         self.authors = RevisionAuthors()
@@ -190,7 +182,7 @@ class EntryExecution:
                 self.cluster_time_ms = cluster_time_ms
             if authors or self.feature_level >= ACCOUNTS_LEVEL:
                 self.remaining_steps = self._execute_authored(commands, authors, results)
-            elif paused := self._execute_run(commands, results):
+            elif paused := self._execute_run(commands, results):  # an old entry
                 self.remaining_steps = self._finish_run(paused, commands, len(commands), results)
         except _MALFORMED as error:
             raise _cannot_apply(index, error) from error
@@ -524,34 +516,12 @@ class EntryExecution:
         _, level = command
         if type(level) is not int or not 0 <= level <= HIGHEST_LEVEL:
             raise ValueError(f"this program implements feature levels up to {HIGHEST_LEVEL}, not {level!r}")
-        if level < ACCOUNTS_LEVEL and (in_use := self.accounts.in_use()):
-            return (FEATURES_IN_USE, in_use)
-        if level < TENANCY_LEVEL and self.accounts.share_table.rows:
-            return (FEATURES_IN_USE, ("quotas of sessions, leases, locks or watches",))
-        users = self.accounts.user_table.rows.values()
-        if level < TENANCY_LEVEL and any(has_common_name(user.certificates) for user in users):
-            return (FEATURES_IN_USE, ("common names in the certificates of users",))
-        accounts = (*self.accounts.user_table.rows, *self.accounts.role_table.rows)
-        if level < NAMES_LEVEL and (newer := sorted(name for name in accounts if not PLAIN_NAME.fullmatch(name))):
-            return (FEATURES_IN_USE, (f"names of users or roles such as {newer[0]!r}",))
-        if level < ETCD_NAMESPACE_LEVEL and (tenants := self.accounts.tenants()):
-            return (FEATURES_IN_USE, (f"users with an etcd_namespace, such as {tenants[0]!r}",))
-        if level < BOUNDS_LEVEL and self.accounts.write_limit_table.rows:
-            return (FEATURES_IN_USE, ("max_scan_keys or write_bytes_per_second of a namespace",))
-        if level == 0 and (names := self._features_in_use()):
-            return (FEATURES_IN_USE, names)
-        if level < TENANCY_LEVEL <= self.feature_level and (
-            yield from self._records.has_binary_key(self.compact_revision, self._leases_and_locks.budget)
-        ):
-            return (FEATURES_IN_USE, ("binary keys (delete them, then compact the history)",))
+        if level < HIGHEST_LEVEL:
+            if names := (yield from old_levels.data_above(level, self, self._records, self._leases_and_locks)):
+                return (FEATURES_IN_USE, names)
+            old_levels.discard_above(level, self, self._leases_and_locks, self._sessions, self._compact)
         if level >= ACCOUNTS_LEVEL:
             self._records.count_usage()
-        elif self.feature_level >= ACCOUNTS_LEVEL:
-            self._drop_accounts()
-        if level < TENANCY_LEVEL <= self.feature_level:
-            self._leases_and_locks.locks.drop_labels()  # clients add them by default, so they must not prevent this
-        if level < self.feature_level:
-            self.lowered_at[self.feature_level] = self.applied_index + 1
         self.feature_level = level
         return (OK, level)
 
@@ -567,21 +537,6 @@ class EntryExecution:
             sessions = self._sessions if with_sessions else None
             return _first_step(execution.free_namespace(limit, sessions, now_ms=self.cluster_time_ms))
         return execution.carry_out(command)
-
-    def _drop_accounts(self) -> None:
-        """Remove what is left of removed users and namespaces, since a program of a lower level cannot hold it."""
-        if freed_revision := self.accounts.counter(FREED_REVISION):
-            complete(self._compact((COMPACT, 0, freed_revision)))
-        self._sessions.remove_prefix(OWNED_SESSION)
-        self._leases_and_locks.leases.forget_owners()
-        self._leases_and_locks.author = None
-        self.accounts = Accounts()
-        self.authors.clear()
-
-    def _features_in_use(self) -> tuple[str, ...]:
-        """Return the data that a program of level 0 could not handle."""
-        chosen = next(reversed(self._leases_and_locks.leases.numbers()), 0) > self._leases_and_locks.last_number
-        return (*(("leases with chosen ids",) if chosen else ()), *(("alarms",) if self.alarms else ()))
 
     def _set_alarm(self, command: Command) -> Result:
         _, member, alarm, active = command

@@ -35,7 +35,7 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.history import History, PastStates, Tombstones
 from raftkv.kvstore.leases import Leases
-from raftkv.kvstore.namespaces import NamespaceUsage, is_binary_key
+from raftkv.kvstore.namespaces import NamespaceUsage
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.record_tables import FIRST_TABLE_KEYS, RecordTable, ShardedRecordTable
 from raftkv.kvstore.revision_slots import (
@@ -173,17 +173,6 @@ class Records:
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return the number of keys in a range."""
         return self._keys.count(start, end)
-
-    def has_binary_key(self, oldest_revision: int, budget: WorkBudget) -> Steps[bool]:
-        """Return whether a key is not UTF-8, at any revision from ``oldest_revision`` on. It visits all keys."""
-        changed = map(itemgetter(0), self.history.slots_after(oldest_revision))
-        for key in chain(self.keys(b"", None, reverse=False), changed):
-            if not key.isascii() and is_binary_key(key):
-                return True
-            budget.left -= 1
-            if budget.left <= 0:
-                yield from budget.spend(0)
-        return False
 
     def count_usage(self) -> NamespaceUsage:
         """Return the usage of the namespaces. Writes update it only after the first call, which visits all records.

@@ -234,12 +234,14 @@ class SnapshotView:
     :exc:`SnapshotError` if the records do not match the digest, as after a memory error.
 
     :ivar header: the content of the first chunk.
+    :ivar is_without_users: whether the cluster is open, and has no users.
     """
 
     def __init__(
         self,
         *,
         header: SnapshotHeader,
+        is_without_users: bool,
         records: Iterator[tuple[bytes, Record]],
         records_weight: int,
         history: Iterator[tuple[int, Slot | None]],
@@ -260,6 +262,7 @@ class SnapshotView:
         :param closed: called once, when nothing more will be read.
         """
         self.header = header
+        self.is_without_users = is_without_users
         self._records = records
         self._records_weight = records_weight
         self._history = history

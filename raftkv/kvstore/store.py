@@ -131,10 +131,6 @@ class Store:
         """Give a few keys the many tables and blocks of a large store; the simulator calls it after each entry."""
         self._records.scale_down(first_table_keys=first_table_keys, block_keys=block_keys)
 
-    def former_level(self, after_index: int) -> int:
-        """Return the highest feature level that an entry after an index has lowered; 0 if this store applied none."""
-        return max((level for level, index in self._state.lowered_at.items() if index > after_index), default=0)
-
     def take_changed_tickets(self) -> list[int]:
         """Return the tickets that acquired their lock or ended since the last call. There may be only one caller."""
         locks = self._leases_and_locks.locks
@@ -653,6 +649,7 @@ class Store:
         )
         self._capture = SnapshotView(
             header=header,
+            is_without_users=self.accounts.is_without_users,
             records=self._records.capture() if with_records else iter(()),
             records_weight=self._records.weight if with_records else 0,
             history=self._records.capture_history() if with_records else iter(()),

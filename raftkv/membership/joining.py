@@ -33,18 +33,14 @@ class JoinRefused(Exception):
     """The cluster rejects this node permanently; the message says why."""
 
 
-def join_request(config: NodeConfig, incarnation: str, *, feature_level: int = 0) -> dict[str, Any]:
-    """Return the request of a node that wants to join.
-
-    :param feature_level: the highest one that it supports.
-    """
+def join_request(config: NodeConfig, incarnation: str) -> dict[str, Any]:
+    """Return the request of a node that wants to join."""
     return {
         "id": config.node_id,
         "incarnation": incarnation,
         "raft_addr": config.raft_advertised_addr,
         "rpc_addr": config.rpc_advertised_addr,
         "http_addr": config.http_advertised_addr,
-        "feature_level": feature_level,
     }
 
 
@@ -65,8 +61,6 @@ def joined_from(answer: Any, incarnation: str) -> Joined:
         cluster_id=answer["cluster_id"],
         configuration=configuration,
         configuration_index=index,
-        is_new=answer.get("is_new") is True,
-        bounds_answers=answer.get("bounds_answers") is True,
     )
 
 

@@ -70,14 +70,6 @@ class MemberDirectory:
         known = self._credible(member_id)
         return None if known is None else known.feature_level
 
-    def members_without(self, level: int) -> tuple[str, ...]:
-        """Return the members that do not support a feature level, or have not connected yet."""
-        return tuple(name for name in sorted(self._configuration().members) if (self.feature_level(name) or 0) < level)
-
-    def has_member_below(self, level: int) -> bool:
-        """Return whether a member has announced a lower feature level."""
-        return any(known and known.feature_level < level for known in map(self._known, self._configuration().members))
-
     def updated_configuration(self, configuration: Configuration | None = None) -> Configuration | None:
         """Return the configuration with newer addresses and incarnations, or ``None`` if nothing has changed.
 

@@ -91,7 +91,7 @@ class MemberReplacement:
     def former_members(self) -> frozenset[str]:
         """Return the learners to promote whose machines are gone, if the cluster has enough voters without them.
 
-        One with an open connection does not count, since only a handshake checks its feature level.
+        One with an open connection does not count.
         """
         configuration = self._node.configuration
         if len(configuration.voters) < self._wanted_size():

@@ -57,11 +57,6 @@ class Membership:
     """The membership requests of one node.
 
     :param describe: returns the JSON object of ``GET /v1/cluster`` as this node knows it.
-    :param required_level: returns the feature level in use.
-    :param former_level: returns the highest level that an entry after an index has lowered.
-    :param is_level_known: returns whether this leader knows that no unapplied entry raises that level.
-    :param is_new_cluster: returns whether the cluster is new; a node that joins is notified of it.
-    :param bounds_answers: likewise, whether it raises the feature level for large answers by itself.
     :param seconds: the monotonic clock for time-outs.
     :param wake: requests a turn of the driver.
     :param in_next_turn: has a function called once in the driver's next turn.
@@ -81,11 +76,6 @@ class Membership:
         promoter: LearnerPromoter,
         forwarder: IForwarder,
         describe: Callable[[], dict[str, Any]],
-        required_level: Callable[[], int],
-        former_level: Callable[[int], int],
-        is_level_known: Callable[[], bool],
-        is_new_cluster: Callable[[], bool],
-        bounds_answers: Callable[[], bool],
         seconds: Callable[[], float],
         wake: Callable[[], None],
         in_next_turn: Callable[[Callable[[], None]], None],
@@ -100,11 +90,6 @@ class Membership:
         self._promoter = promoter
         self._forwarder = forwarder
         self._describe = describe
-        self._required_level = required_level
-        self._former_level = former_level
-        self._is_level_known = is_level_known
-        self._is_new_cluster = is_new_cluster
-        self._bounds_answers = bounds_answers
         self._seconds = seconds
         self._wake = wake
         self._in_next_turn = in_next_turn
@@ -144,27 +129,16 @@ class Membership:
 
         If a member of this name has another data directory, it has lost that one, and the new node takes its place.
 
-        :param document: ``id``, ``incarnation``, ``raft_addr``, ``rpc_addr``, ``http_addr`` and ``feature_level`` of
-            the node.
+        :param document: ``id``, ``incarnation``, ``raft_addr``, ``rpc_addr`` and ``http_addr`` of the node.
         """
 
-        def is_level_in_doubt() -> bool:
-            # The log may have any level that this member supports.
-            return document.get("feature_level", 0) < self._identity.feature_level and not self._is_level_known()
-
         def plan(configuration: Configuration) -> Configuration:
-            self._check_level(document)  # again, since the level may have risen in the meantime
-            if is_level_in_doubt():
-                raise ProposalDropped
             target = with_joined_node(member, configuration, gone=self._long_silent() if self._reuses_addresses else ())
             known = configuration.members.get(member.id)
             is_new = known is None or known.incarnation != member.incarnation
             return with_arrival(member.id, target) if is_new and self._records_arrivals else target
 
         async def lead(deadline: float) -> dict[str, Any]:
-            self._check_level(document)
-            while self._node.role is Role.LEADER and is_level_in_doubt():
-                await self._turn(deadline, RequestTimeout("the leader has not applied its log yet", "not_applied"))
             busy = RequestTimeout("another change of the members is in progress", "not_applied")
             await self._wait_for_former_node(member, deadline)
             if self._reuses_addresses:
@@ -176,8 +150,6 @@ class Membership:
                 "cluster_id": self._identity.cluster_id,
                 "configuration": configuration.encode().decode(),
                 "configuration_index": index,
-                "is_new": self._is_new_cluster(),
-                "bounds_answers": self._bounds_answers(),
             }
 
         try:
@@ -264,29 +236,6 @@ class Membership:
                     raise
                 self._log.debug("{what} is tried again: {reason}", what=name, reason=refusal)
             await self._turn(deadline, NoLeader())
-
-    def _check_level(self, document: Mapping[str, Any]) -> None:
-        """Refuse a node whose program could not apply the entries of the log.
-
-        :param document: of a node that joins; without a level from an early release.
-        """
-        level, required_level = document.get("feature_level", 0), self._required_level()
-        # A new node receives the whole log if it is still there, and otherwise the snapshot with the entries after it.
-        former_level = self._former_level(self._node.snapshot_index if self._node.first_index > 1 else 0)
-        if type(level) is not int or level < required_level:
-            refusal = Conflict(
-                f"its program supports feature level {str(level)[:20]}, but the cluster uses level {required_level}; "
-                "expected a later release"
-            )
-        elif level < former_level:
-            refusal = Conflict(
-                f"its program supports feature level {level}, but the log still has entries of level {former_level}; "
-                f"run 'raftkv feature-level {required_level}' until it succeeds"
-            )
-        else:
-            return
-        self._log.warn("{peer} cannot join: {reason}", peer=document.get("id"), reason=refusal)
-        raise refusal
 
     # -- nodes that join -----------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
 
-from raftkv.errors import NoLeader, NotFound, RaftKVError
+from raftkv.errors import NoLeader, RaftKVError
 from raftkv.interfaces import IForwarder, IPeerTransport
 from raftkv.membership.member_changes import checked_id
 from raftkv.membership.member_directory import MemberDirectory
@@ -111,8 +111,8 @@ class SuccessorCheck:
             address = self._directory.addresses(name).rpc_addr
             try:
                 unreached = await self._forwarder.call(address, UNREACHED, {"id": successor})
-            except (NotFound, NoLeader):
-                continue  # an older release, or a fault of that member, must not keep leadership here
+            except NoLeader:
+                continue  # a fault of that member must not keep leadership here
             except RaftKVError as error:
                 return f"{name} does not confirm that it can reach it: {error}"
             if cut := [each for each in heard if each in unreached and successor in (name, each)]:

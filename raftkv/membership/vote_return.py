@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
-from raftkv.errors import NotFound, RaftKVError
+from raftkv.errors import RaftKVError
 from raftkv.interfaces import IForwarder, IPeerTransport
 from raftkv.membership.learner_promotion import MAY_STOP, LearnerPromoter
 from raftkv.membership.member_directory import MemberDirectory
@@ -89,8 +89,6 @@ class VoteReturn:
         asked = self._forwarder.call(address, MAY_STOP, {"id": node.node_id})
         try:
             return await asked.addTimeout(self._config.election_timeout_seconds, self._clock) is True
-        except NotFound:
-            return True  # a leader of release 0.5.0 or earlier has no standbys
         except (RaftKVError, defer.TimeoutError) as reason:
             self._log.debug("the leader is asked again whether this node may stop: {reason}", reason=reason)
             return False

@@ -17,7 +17,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
 from raftkv.kvstore.account_documents import namespace_command, role_command, user_command
 from raftkv.kvstore.commands import OK, Command, pack_batch, set_feature_level
-from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 
 _SECTIONS: Final = {"namespaces": namespace_command, "roles": role_command, "users": user_command}
@@ -93,7 +93,7 @@ def initial_commands(path: str | Path, warn: Callable[[str], object] = lambda _:
     # Only a closed cluster accepts this field.
     named += [(f"users.{name}", user_command(name, {ETCD_NAMESPACE: each})) for name, each in tenants.items()]
     commands = [command for _, command in named]
-    results = Store().apply(1, pack_batch(0, 0, [set_feature_level(max(map(level_of, commands))), *commands]))
+    results = Store().apply(1, pack_batch(0, 0, [set_feature_level(HIGHEST_LEVEL), *commands]))
     for (where, _), result in zip(named, results[1:], strict=True):
         if result[0] != OK:
             raise ConfigurationError(f"{path}: {where}: {result[1]}")

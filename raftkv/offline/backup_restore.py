@@ -188,7 +188,9 @@ def _write(disk: IDisk, meta: Meta, replaces: SnapshotMeta, rebuilt: RebuiltStat
         """Not called: only the new snapshot is read, by the writer that verifies it."""
 
     directory = SnapshotDirectory(disk, cluster_id=meta.cluster_id, unreadable=unreadable, keyring=keyring)
-    return write_state(disk, rebuilt.store, directory.create(replaces, rebuilt.store.revision))
+    store = rebuilt.store
+    writer = directory.create(replaces, store.revision, is_without_users=store.accounts.is_without_users)
+    return write_state(disk, store, writer)
 
 
 def write_state(

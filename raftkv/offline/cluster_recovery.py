@@ -209,7 +209,12 @@ def _write_first_snapshot(
         disk,
         temporary=_FIRST_SNAPSHOT,
         name=snapshot_name(first.index, first.term),
-        head=SnapshotHead(cluster_id=meta.cluster_id, meta=first, revision=store.revision),
+        head=SnapshotHead(
+            cluster_id=meta.cluster_id,
+            meta=first,
+            revision=store.revision,
+            is_without_users=store.accounts.is_without_users,
+        ),
         install=lambda temporary, info: info,  # finish_recovery renames it
         keyring=keyring,
     )

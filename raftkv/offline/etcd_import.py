@@ -16,10 +16,11 @@ from raftkv.etcd.etcd_permissions import grant_of
 from raftkv.kvstore import Store, digest
 from raftkv.kvstore.account_commands import set_open, set_role, set_user
 from raftkv.kvstore.accounts import OPEN_ANONYMOUS
+from raftkv.kvstore.callers import ANONYMOUS_USER, NODE_AUTHOR
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import OK, Command, grant, pack_batch, put, set_feature_level
 from raftkv.kvstore.digest import Record
-from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.rights import ADMIN_ROLE
@@ -28,6 +29,7 @@ from raftkv.offline.etcd_snapshot import EtcdSnapshot
 
 _ROOT_ROLE: Final = b"root"  # has all rights in etcd, whatever its permissions are
 _ENTRY_COMMANDS: Final = 1000
+_LEASE_OWNER: Final = (ANONYMOUS_USER, "", "", 0, False)  # the leases of etcd have no owner
 
 Unsupported = Callable[
     [str], None
@@ -38,7 +40,6 @@ Unsupported = Callable[
 class _KeySums:
     count: int = 0
     weight: int = 0  # in the digest
-    feature_level: int = 0
 
 
 @dataclass(slots=True, kw_only=True)
@@ -64,7 +65,6 @@ def import_state(
     for key, record in _storable(source, limits, "checking the keys", unsupported):
         sums.count += 1
         sums.weight += digest.token(key) * digest.weight(record)
-        sums.feature_level = max(sums.feature_level, level_of(put(key, record[0])))
 
     class ImportedRecords(Records):
         def __init__(self, leases: Leases) -> None:
@@ -80,13 +80,15 @@ def import_state(
 
     commands = [*_account_commands(source, unsupported), *initial_accounts]
     commands += [set_open(False)] if source.is_closed else []
-    commands += [grant(ttl_seconds * 1000, lease) for lease, ttl_seconds in source.leases.items() if lease > 0]
-    commands.insert(0, set_feature_level(max([sums.feature_level, *map(level_of, commands)])))
+    commands.insert(0, set_feature_level(HIGHEST_LEVEL))
+    grants = [grant(ttl_seconds * 1000, lease) for lease, ttl_seconds in source.leases.items() if lease > 0]
     store = Store(ImportedRecords)
-    for index, first in enumerate(range(0, len(commands), _ENTRY_COMMANDS), 1):
-        for result in store.apply(index, pack_batch(0, 0, commands[first : first + _ENTRY_COMMANDS])):
-            if result[0] != OK:
-                raise ConfigurationError(f"{source.path}: the accounts cannot be imported: {result[1]}")
+    for author, its_commands in ((NODE_AUTHOR, commands), (_LEASE_OWNER, grants)):
+        for first in range(0, len(its_commands), _ENTRY_COMMANDS):
+            batch = its_commands[first : first + _ENTRY_COMMANDS]
+            for result in store.apply(store.applied_index + 1, pack_batch(0, 0, batch, [(author, len(batch))])):
+                if result[0] != OK:
+                    raise ConfigurationError(f"{source.path}: the accounts cannot be imported: {result[1]}")
     users = [user for user in store.accounts.users() if user.name != OPEN_ANONYMOUS.name]
     return ImportedState(
         store=store,

@@ -5,8 +5,7 @@
 * ``joined``: written by a node that joins a running cluster, before ``meta``.
 * ``joining``: the node has joined with discovery, and has not been ready yet. It is written before ``meta``, or never.
 * ``history``: the id of the cluster's history, once the node knows it.
-* ``new``: no older program has been a member of the cluster. It is written before ``meta``, or never.
-* ``bounds``: likewise; the cluster raises the feature level for large answers by itself.
+* ``new`` and ``bounds``: left by releases up to 0.10.0, and ignored.
 * ``removed``: this node was removed from its cluster.
 * ``fenced``: the state of this node differed from that of the majority.
 
@@ -315,8 +314,7 @@ def store_joined(disk: IDisk, joined: Joined) -> None:
         "configuration_index": joined.configuration_index,
         "incarnation": joined.incarnation,
     }
-    flags = {"is_new": joined.is_new, "bounds_answers": joined.bounds_answers}
-    write_note(disk, JOINED_FILE, value | {name: True for name, is_set in flags.items() if is_set})
+    write_note(disk, JOINED_FILE, value)
 
 
 def load_joined(disk: IDisk) -> Joined | None:
@@ -333,8 +331,6 @@ def load_joined(disk: IDisk) -> Joined | None:
         cluster_id=value["cluster_id"],
         configuration=Configuration.decode(configuration.encode()) if configuration is not None else None,
         configuration_index=value["configuration_index"],
-        is_new=value.get("is_new", False),
-        bounds_answers=value.get("bounds_answers", False),
     )
 
 

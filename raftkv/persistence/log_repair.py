@@ -13,7 +13,7 @@ Everything here blocks, except for :meth:`LogRepair.request` and :meth:`LogRepai
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from raftkv import checksums
 from raftkv.errors import CorruptData, InvariantViolation
@@ -124,10 +124,10 @@ class LogRepair:
             if slot.is_readable and slot.kind == EntryKind.CONFIGURATION:
                 yield self._entry(slot)
 
-    def has_payload(self, head: bytes, *, after_index: int) -> bool:
-        """Return whether the payload of a readable entry after an index begins with ``head``."""
+    def has_payload(self, matches: Callable[[bytes], bool], *, after_index: int) -> bool:
+        """Return whether the payload of a readable entry after an index has a property."""
         slots = (slot for slot in reversed(self._log.slots) if slot.is_readable and slot.index > after_index)
-        return any(self._entry(slot).payload.startswith(head) for slot in slots)
+        return any(matches(self._entry(slot).payload) for slot in slots)
 
     # -- requests to other members -------------------------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """The audit trail of a state: who has changed which key or account, and when.
 
-It has the revisions in the history since feature level 2, and the last changes of the accounts. It has no values.
+It has the revisions in the history that have an author, and the last changes of the accounts. It has no values.
 """
 
 from __future__ import annotations

@@ -178,7 +178,8 @@ class Bootstrap:
         def joining(addresses: Callable[[], Sequence[str]]) -> Services:
             client = environment.make_client()
             self._joining = Joining(
-                request=join_request(config, identity.incarnation, feature_level=identity.feature_level),
+                # A leader of 0.10.0 checks the level.
+                request={**join_request(config, identity.incarnation), "feature_level": identity.feature_level},
                 addresses=addresses,
                 forwarder=client,
                 clock=clock,

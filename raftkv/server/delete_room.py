@@ -28,7 +28,7 @@ class DeleteRoom(NamedTuple):
     :ivar most_bytes: beyond this, the node would be exhausted.
     :ivar lease_bytes: for the end of one lease.
     :ivar unfreed_bytes: of compacted records that it still holds, as during a commit.
-    :ivar lasting_bytes: ``kept_bytes`` after the commit of a large overlay; 0 during an alarm, and from 0.6.0.
+    :ivar lasting_bytes: ``kept_bytes`` after the commit of a large overlay; 0 during an alarm.
     """
 
     node_id: str
@@ -37,7 +37,7 @@ class DeleteRoom(NamedTuple):
     most_bytes: int
     lease_bytes: int
     unfreed_bytes: int
-    lasting_bytes: int = 0
+    lasting_bytes: int
 
 
 class DeleteRooms:

@@ -15,7 +15,6 @@ from twisted.internet.interfaces import IReactorTime
 
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import IBatchWorker, Identity, IDisk, IForwarder, IPeerTransport, IStorage
-from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
 from raftkv.kvstore.work_steps import STEP_KEYS
 from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LogSettings
@@ -63,7 +62,6 @@ class Environment:
     :ivar step_seconds: time between two such turns; only simulations wait.
     :ivar raft_bounds: overrides of :class:`~raftkv.raft.RaftSettings`; tests use small bounds.
     :ivar unreadable: called for each snapshot file that fails its check.
-    :ivar feature_level: the highest one that this node announces; tests use others.
     :ivar check_snapshots: may begin the search for the newest valid snapshot in a thread, while the log is read. It
         provides a function that returns the result.
     :ivar watch: returns the storage that the driver uses: the given one, or a test's wrapper.
@@ -96,7 +94,6 @@ class Environment:
     step_keys: int = STEP_KEYS
     step_seconds: float = 0.0
     raft_bounds: Mapping[str, Any] = field(default_factory=dict)
-    feature_level: int = ANNOUNCED_LEVEL
     check_snapshots: Callable[[NewestSnapshot], AbstractContextManager[NewestSnapshot]] = nullcontext
     watch: Callable[[IStorage], IStorage] = lambda storage: storage
     cpu_seconds: Callable[[], float] = float

@@ -36,7 +36,7 @@ from raftkv.interfaces import (
     IPeerTransport,
     IStorage,
 )
-from raftkv.kvstore.commands import AUTHORS_HEAD
+from raftkv.kvstore.commands import may_change_users
 from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.log_repair import LogRepair
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile, ISnapshotSink, ISnapshotSource
@@ -339,7 +339,7 @@ def assemble_repair(
     if (is_alone and repair.end_is_lost) or (not others and repair.missing()):
         raise damage
     history = load_history(environment.disk, meta, joined)
-    identity = identity_of(config, meta.cluster_id, meta.incarnation, environment.feature_level, history)
+    identity = identity_of(config, meta.cluster_id, meta.incarnation, history)
     nothing = NoSnapshots()
     transport = environment.transport(identity, nothing, nothing, lambda: repair.term)
     transport.suggest(config.peers)
@@ -354,5 +354,5 @@ def assemble_repair(
         fatal=environment.fatal,
         may_have_accounts=bool(config.auth_initial)
         or (newest is not None and saved.may_have_accounts(newest))
-        or repair.has_payload(AUTHORS_HEAD, after_index=newest.index if newest else 0),
+        or repair.has_payload(may_change_users, after_index=newest.index if newest else 0),
     )

@@ -14,14 +14,12 @@ from raftkv.config import NodeConfig, cluster_id_of_peers
 from raftkv.config.file_warnings import more_nodes_advice
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import Identity, IDisk, Joined, Recovered
-from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.membership.history_identity import HistoryIdentity
 from raftkv.persistence.data_directory import (
-    BOUNDS_FILE,
     JOINED_FILE,
     JOINING_FILE,
-    NEW_FILE,
     Meta,
     check_meta,
     load_history_id,
@@ -46,9 +44,7 @@ def has_begun(disk: IDisk) -> bool:
     return load_meta(disk) is not None or joined_cluster(disk) is not None
 
 
-def identity_of_new_node(
-    config: NodeConfig, disk: IDisk, *, make_id: Callable[[], str], feature_level: int = ANNOUNCED_LEVEL
-) -> Identity:
+def identity_of_new_node(config: NodeConfig, disk: IDisk, *, make_id: Callable[[], str]) -> Identity:
     """Return the identity of a node without data. Its incarnation is written to disk before other nodes learn of it.
 
     If the node dies before it gets a response, it asks again with the same incarnation, which may already be a member.
@@ -58,7 +54,7 @@ def identity_of_new_node(
         joined = Joined(incarnation=make_id())
         store_joined(disk, joined)
     cluster_id = "" if config.join or config.discovers_cluster else cluster_id_of_peers(config.initial_peers())
-    return identity_of(config, cluster_id, joined.incarnation, feature_level)
+    return identity_of(config, cluster_id, joined.incarnation)
 
 
 def founding_agreement(config: NodeConfig, identity: Identity, disk: IDisk) -> FoundingAgreement:
@@ -76,7 +72,6 @@ def identity_of(
     config: NodeConfig,
     cluster_id: str,
     incarnation: str,
-    feature_level: int = ANNOUNCED_LEVEL,
     history: HistoryIdentity | None = None,
 ) -> Identity:
     """Return the identity that a node sends to others."""
@@ -87,7 +82,7 @@ def identity_of(
         raft_addr=config.raft_advertised_addr,
         rpc_addr=config.rpc_advertised_addr,
         http_addr=config.http_advertised_addr,
-        feature_level=feature_level,
+        feature_level=HIGHEST_LEVEL,
         history=history,
         peers_id=cluster_id_of_peers(config.initial_peers()),
     )
@@ -126,10 +121,6 @@ def load_or_create_identity(
             raise ConfigurationError(
                 f"raft.join: {config.node_id} has not joined its cluster yet; its data directory is empty"
             )
-        if joined is None or joined.is_founder or joined.is_new:
-            write_note(disk, NEW_FILE, {})
-        if joined is None or joined.is_founder or joined.bounds_answers:
-            write_note(disk, BOUNDS_FILE, {})
         if joined is not None and not joined.is_founder and config.discovery_source:
             write_note(disk, JOINING_FILE, {})
         if joined is not None:

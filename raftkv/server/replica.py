@@ -22,7 +22,7 @@ from zope.interface import implementer
 
 from raftkv import __version__
 from raftkv.config import NodeConfig
-from raftkv.errors import BadRequest, Conflict, DigestTie, RaftKVError, Removed, ShuttingDown
+from raftkv.errors import DigestTie, RaftKVError, Removed, ShuttingDown
 from raftkv.interfaces import (
     Command,
     Consistency,
@@ -41,8 +41,6 @@ from raftkv.interfaces import (
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
-from raftkv.kvstore.commands import error_of_result, set_feature_level
-from raftkv.kvstore.feature_levels import BOUNDS_LEVEL, ENCRYPTION_LEVEL, TENANCY_LEVEL
 from raftkv.membership import LearnerPromoter, MemberDirectory, Membership, RemovalWatch
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.history_identity import HistoryIdentity
@@ -50,7 +48,6 @@ from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.membership.successor_check import SuccessorCheck
 from raftkv.membership.vote_return import VoteReturn
 from raftkv.persistence.disk_reserve import DiskReserve
-from raftkv.persistence.key_file import needs_keys
 from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
@@ -121,7 +118,6 @@ class NodeParts:
     keyring: NodeKeyring
     proposals: Proposals
     initial_accounts: InitialAccounts
-    may_raise_for_accounts: Callable[[], bool]  # the feature level, for a condition on a user or role
     reads: Reads
     lock_waiters: LockWaiters
     watches: Watches
@@ -146,8 +142,7 @@ class NodeParts:
     participants: tuple[Participant, ...]
     entries: LogEntriesSource
     recovered_snapshot: SnapshotMeta | None
-    accounts_index: int  # the last entry of feature level 2 at the start, in the log or the snapshot; 0 for none
-    log_changes_users: bool  # at the start
+    accounts_index: int  # the last entry that may change accounts at the start, in log or snapshot; 0 without users
     slow_requests: SlowRequests
     pauses: ProcessPauses
     machine: Callable[[], dict[str, Any]]
@@ -195,7 +190,6 @@ class Replica(Service):
         self._parts = parts
         self._node = parts.raft
         self._accounts_index = parts.accounts_index
-        self._may_get_users = parts.log_changes_users  # from the entries up to that index
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
         self._is_handing_over = False
@@ -314,7 +308,6 @@ class Replica(Service):
         if store.accounts.in_use():
             # The state may be replaced by an older one, in which the cluster is open or users have more rights.
             self._accounts_index = max(self._accounts_index, store.applied_index)
-            self._may_get_users = True
         self._parts.proposals.interrupt(reason)
         self._parts.reads.interrupt(reason)
         self._parts.lock_waiters.interrupt("the node had to stop serving")
@@ -367,17 +360,9 @@ class Replica(Service):
     def awaits_accounts(self) -> bool:
         return self._parts.initial_accounts.refusal() is not None
 
-    def may_compare_accounts(self) -> bool:
-        return self._parts.may_raise_for_accounts() or self.state_machine.store.feature_level >= TENANCY_LEVEL
-
     def is_replaying_accounts(self) -> bool:
         # A new leader may have replaced the end of the log by fewer entries.
-        store = self.state_machine.store
-        if store.applied_index >= self._accounts_index or store.applied_index >= self._node.last_index:
-            return False
-        # Other features raise the level too, such as the labels of locks. Only a loaded snapshot shows its users.
-        is_loading = store.applied_index < self._node.snapshot_index
-        return self._may_get_users or is_loading or store.accounts.has_users or not store.accounts.is_open
+        return self.state_machine.store.applied_index < min(self._accounts_index, self._node.last_index)
 
     def report_token_uses(self, last_uses: Callable[[], Mapping[str, float]]) -> None:
         self._parts.tokens.local_uses = last_uses
@@ -604,41 +589,6 @@ class Replica(Service):
             "round_trip": progress.round_trip_seconds and round(progress.round_trip_seconds, 6),
             **({"failed_snapshots": progress.failed_snapshots} if progress.failed_snapshots else {}),
         }
-
-    def lower_feature_level(self, level: int) -> Deferred[dict[str, Any]]:
-        done: Deferred[dict[str, Any]] = Deferred()
-        command = set_feature_level(level)
-
-        def ready(error: RaftKVError | None) -> None:
-            present_level = self.state_machine.store.feature_level
-            if error is not None:
-                done.errback(error)
-            elif present_level < level != BOUNDS_LEVEL:  # the only level that no ordinary request raises
-                done.errback(BadRequest(f"level: expected {BOUNDS_LEVEL}, or at most {present_level}, which is in use"))
-            elif level == present_level:
-                done.callback({"feature_level": level})
-            elif level < ENCRYPTION_LEVEL <= present_level:
-                self.member_statuses().addCallbacks(check_keys, done.errback)
-            else:
-                self.write([command], answered)
-
-        def check_keys(statuses: Mapping[str, Any]) -> None:
-            if names := [name for name, status in statuses.items() if status and needs_keys(status)]:
-                done.errback(
-                    Conflict(f"feature level {ENCRYPTION_LEVEL} is needed for encryption on {', '.join(names)}")
-                )
-            else:
-                self.write([command], answered)
-
-        def answered(outcome: Sequence[Result] | RaftKVError) -> None:
-            error = outcome if isinstance(outcome, RaftKVError) else error_of_result(command, outcome[0])
-            if error is None:
-                done.callback({"feature_level": level})
-            else:
-                done.errback(error)
-
-        self.barrier("linearizable", ready)
-        return done
 
     def change_members(self, document: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         return fail(Removed()) if self._parts.removal.is_removed else self._parts.membership.change(document)

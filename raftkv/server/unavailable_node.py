@@ -146,9 +146,6 @@ class UnavailableNode:
     def awaits_accounts(self) -> bool:
         return False
 
-    def may_compare_accounts(self) -> bool:
-        return False
-
     def is_replaying_accounts(self) -> bool:
         return self._may_have_accounts
 
@@ -245,9 +242,6 @@ class UnavailableNode:
         return fail(self._refusal())
 
     def transfer_leadership(self, document: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
-        return fail(self._refusal())
-
-    def lower_feature_level(self, level: int) -> Deferred[dict[str, Any]]:
         return fail(self._refusal())
 
     def calls(self) -> dict[str, Callable[[Mapping[str, Any]], object]]:

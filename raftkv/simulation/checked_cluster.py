@@ -13,10 +13,8 @@ from math import inf
 
 from raftkv.errors import CorruptData, DamagedLog
 from raftkv.interfaces import Recovered, Result
-from raftkv.kvstore.commands import unpack_batch
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL, level_of
 from raftkv.membership.joining import JoinRefused
-from raftkv.raft.messages import Entry, EntryKind, Message
+from raftkv.raft.messages import Entry, Message
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Write
 from raftkv.server.node import assemble
@@ -78,8 +76,6 @@ class CheckedCluster(SimulatedCluster):
     def may_fail(self, name: str, life: Life, error: BaseException) -> bool:
         """See :class:`SimulatedCluster`."""
         allowed, capacity_bytes = self.allowed_failures, self.nodes[name].disk.capacity_bytes
-        if isinstance(error, JoinRefused) and self.nodes[name].feature_level < HIGHEST_LEVEL:
-            return True  # its program does not support the level in use
         if isinstance(error, JoinRefused) and life.process is not None:
             address, members = life.process.identity.raft_addr, self.committed_configuration().members
             owners = (each.id for each in members.values() if each.raft_addr == address and each.id != name)
@@ -89,25 +85,6 @@ class CheckedCluster(SimulatedCluster):
         if life.replica is not None and allowed.had_enough_space(name, error, capacity_bytes):
             return False
         return allowed.may_stop(name, error, disk_errors=life.disk_errors)
-
-    def check_level(self, name: str, entry: Entry) -> None:
-        """Check that the program of a node supports all commands of an entry.
-
-        :raises Violation: it does not, so that an old program would stop.
-        """
-        life = self.nodes[name].life
-        if entry.kind is not EntryKind.COMMANDS or life is None or life.process is None:
-            return
-        supported_level = life.process.identity.feature_level
-        if supported_level == HIGHEST_LEVEL:
-            return
-        if (raft := self.nodes[name].raft) is not None and name not in self.committed_configuration().members:
-            configuration, index = raft.committed_configuration()
-            if index < entry.index and name not in configuration.members:
-                return  # the entry follows its removal, so the cluster loses nothing if it stops
-        _, commands = unpack_batch(entry.payload)
-        if max(map(level_of, commands), default=0) > supported_level:
-            raise Violation("feature level", f"{name} supports level {supported_level}, but applies {entry}")
 
 
 class _Checks(ClusterObserver):
@@ -147,7 +124,6 @@ class _Checks(ClusterObserver):
         if self._paused.pop(name, inf) < len(cluster.safety_checker.leaders):
             cluster.long_entries["long entries during an election"] += 1
         cluster.safety_checker.applied(name, entry)
-        cluster.check_level(name, entry)
         if cluster.starts_empty:
             now, is_excused = cluster.clock.seconds(), cluster.safety_checker.states.is_excused(name, entry.index)
             cluster.replay.note(name, entry, results, now=now, is_excused=is_excused)

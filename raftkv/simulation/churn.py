@@ -177,9 +177,7 @@ class Churn(WeightedFaultSchedule):
             self._join_later(name)  # its disk has failed; it tries again, like a restarted process
             return
         self._joining.add(name)
-        request = join_request(
-            cluster.config(name), joined.incarnation, feature_level=cluster.nodes[name].feature_level
-        )
+        request = join_request(cluster.config(name), joined.incarnation)
         ask = partial(_ask_to_join, request)
         answered = partial(self._join_answered, name, request["incarnation"])
         self._call(name, ask, answered, rng=self._joining_rng)

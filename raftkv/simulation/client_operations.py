@@ -281,10 +281,10 @@ class Operations:
         value = b"%d" % self._number() if key in COUNTERS else self._client.draw_value()
         return put(key, value, lease=lease)
 
-    # -- feature level 1 ---------------------------------------------------------------------------------------------
+    # -- for etcd's API ----------------------------------------------------------------------------------------------
 
     def later(self) -> None:
-        """Send a command that needs feature level 1."""
+        """Send one of the commands that give etcd's API its semantics."""
         rng = self._rng
         match rng.choice(("grant", "count", "keep", "delete", "transact", "transact", "transact")):
             case "grant":

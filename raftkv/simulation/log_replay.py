@@ -46,9 +46,8 @@ from raftkv.kvstore.commands import (
     delete,
     innermost,
     put,
-    without_label,
 )
-from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.namespaces import DEFAULT, stored_command
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.requests.ended_leases import present_results
@@ -178,21 +177,19 @@ class LogReplay:
 
 
 def _check_levels(commands: Sequence[Command], level: int, index: int) -> None:
-    """Check that each command has at most the feature level in use, which an earlier command must have raised."""
+    """Check that each command runs at the highest feature level, which an earlier one may have raised."""
     for command in commands:
         if command[0] == SET_FEATURE_LEVEL:
             level = command[1]
-        elif level_of(command) > level:
+        elif level < HIGHEST_LEVEL:
             raise Violation("feature level", f"entry {index} has {command} at feature level {level}")
 
 
 def name_of(command: Command) -> Name:
-    """Return what identifies a command of the log. From feature level 2 on, the leader gives each range an end. Any
-    node may remove a label.
-    """
+    """Return what identifies a command of the log. The leader gives each range an end."""
     if command[0] == SESSION:
         return command[1], command[2]
-    return stored_command(DEFAULT, NODE_USER, without_label(command))
+    return stored_command(DEFAULT, NODE_USER, command)
 
 
 #: Commands that nodes propose themselves. Simulated clients send them only in sessions.

@@ -36,7 +36,7 @@ from raftkv.simulation.final_scenarios import (
 from raftkv.simulation.history import OperationHistory
 from raftkv.simulation.liveness import Liveness
 from raftkv.simulation.outcome import Outcome, count_operations, outcome_of, paused_collector
-from raftkv.simulation.program_changes import Downgrade, ProgramChanges, draw_programs, with_later_operations
+from raftkv.simulation.program_changes import ProgramChanges, draw_pause_seconds, with_later_operations
 from raftkv.simulation.random_settings import (
     FAULT_SECONDS,
     RandomSources,
@@ -108,7 +108,7 @@ class Simulation:
             sources.storage, states_change=digest_interval > 0, members_change=members_change
         )
         settings = _draw_settings(sources, spares=spares, losses=losses, storage_faults=storage_faults)
-        self._programs = draw_programs(sources.programs)
+        self._change_pause_seconds = draw_pause_seconds(sources.programs)
         self.cluster = CheckedCluster(
             settings=draw_digests(digest_interval, settings),
             network_settings=draw_network(sources.main),
@@ -144,15 +144,13 @@ class Simulation:
             without=without,
         )
         self.program_changes = ProgramChanges(
-            self.cluster, random=sources.programs, settings=self._programs, without=without
+            self.cluster, random=sources.programs, pause_seconds=self._change_pause_seconds, without=without
         )
         self.watchers = self._make_watchers(sources.watchers)
         self.persistent_fault = draw_persistent_fault(sources.persistent_fault) if not spares else ""
         may_rotate = not (
             self.persistent_fault or spares or corruption.pause_seconds or not self.workload.settings.complex_share
         )
-        # A snapshot may still have the past of a corrupted state, which a restarted node could not load.
-        self.is_downgraded = self._programs.is_downgraded and not corruption.pause_seconds
         self.rotates_leadership = may_rotate and sources.rotation.random() < 0.2
         self.liveness = Liveness(
             self.cluster, workload=self.workload, history=self.history, churn=self.churn, watchers=self.watchers
@@ -167,7 +165,7 @@ class Simulation:
         settings = draw_operations(sources.operations, draw_workload(sources.main))
         if reduction.clients is not None:
             settings = replace(settings, clients=min(reduction.clients, settings.clients))
-        settings = replace(settings, mix=with_later_operations(settings.mix, self._programs))
+        settings = replace(settings, mix=with_later_operations(settings.mix, self._change_pause_seconds))
         workload = Workload(
             network=self.cluster.network,
             history=self.history,
@@ -278,8 +276,6 @@ class Simulation:
         require(lambda: self.watchers.are_up_to_date, "every watcher receives all changes")
         self.watchers.stop()
         require(live.is_in_sync, "the cluster is idle")
-        if self.is_downgraded:
-            Downgrade(cluster, liveness=live).run()
         ClusterShrinkage(
             cluster, survivor=self.survivor, random=self._shrinkage_rng, workload=self.workload, liveness=live
         ).run()

@@ -230,18 +230,24 @@ class SnapshotDirectory:
         if not self._pinned[name]:
             del self._pinned[name]
 
-    def head(self, meta: SnapshotMeta, revision: int) -> SnapshotHead:
+    def head(self, meta: SnapshotMeta, revision: int, *, is_without_users: bool = False) -> SnapshotHead:
         """Return the head for a state of this node; any thread may call this."""
-        return SnapshotHead(cluster_id=self._cluster_id, meta=meta, revision=revision, history_id=self._history_id())
+        return SnapshotHead(
+            cluster_id=self._cluster_id,
+            meta=meta,
+            revision=revision,
+            history_id=self._history_id(),
+            is_without_users=is_without_users,
+        )
 
-    def create(self, meta: SnapshotMeta, revision: int) -> SnapshotWriter:
+    def create(self, meta: SnapshotMeta, revision: int, *, is_without_users: bool = False) -> SnapshotWriter:
         """Create a snapshot file for the state of this node."""
         name = snapshot_name(meta.index, meta.term)
         return SnapshotWriter(
             self._disk,
             temporary=f"{self._folder}/{name}{TEMPORARY_SUFFIX}",
             name=name,
-            head=self.head(meta, revision),
+            head=self.head(meta, revision, is_without_users=is_without_users),
             install=self.install,
             keyring=self.keyring,
             key_id=self.keyring.hold(self._folder),

@@ -3,7 +3,7 @@
 A file consists of a head, frames and a tail. Numbers are little endian, checksums CRC-32C.
 
 * **Head**: see :class:`HeadFormat`; the body contains cluster id, index, term, committed configuration with the index
-  of its entry, revision, and history id.
+  of its entry, revision, history id, and whether the state has no users.
 * **Frames**: mark, length of the data, length before compression, checksum of these fields and the data. The data is
   one chunk of the state machine, compressed with zstandard independently of the others.
 * **Tail**: mark, :class:`FileChecksum`, number of chunks, size before compression, BLAKE2b digest of all bytes before
@@ -110,13 +110,16 @@ class SnapshotHead:
     :ivar cluster_id: hex; snapshots of other clusters are never restored.
     :ivar meta: index, term and configuration.
     :ivar revision: of the store.
-    :ivar history_id: empty if the node did not know it. Releases before 0.8.0 write none, and ignore it.
+    :ivar history_id: empty if the node did not know it. Releases before 0.8.0 write none.
+    :ivar is_without_users: whether the cluster is known to be open and to have no users, so that a node may show its
+        status before it has loaded the state. Releases up to 0.10.0 do not write it.
     """
 
     cluster_id: str
     meta: SnapshotMeta
     revision: int
     history_id: str = ""
+    is_without_users: bool = False
 
     @property
     def marks(self) -> Marks:
@@ -131,7 +134,7 @@ class SnapshotTail:
     :ivar chunks: number of chunks.
     :ivar raw_bytes: size of all chunks before compression.
     :ivar digest: BLAKE2b of everything before the tail.
-    :ivar file_checksum: 0 if the file has none. Release 0.3.0 and earlier ones write 0, and ignore it.
+    :ivar file_checksum: 0 if the file has none. Release 0.3.0 and earlier ones write 0.
     """
 
     chunks: int
@@ -178,6 +181,7 @@ def encode_head(head: SnapshotHead, label: bytes = b"") -> bytes:
             "configuration_index": head.meta.configuration_index,
             "revision": head.revision,
             **({"history_id": head.history_id} if head.history_id else {}),
+            **({"is_without_users": True} if head.is_without_users else {}),
         },
         label,
     )
@@ -195,6 +199,7 @@ def decode_head(value: Mapping[str, Any]) -> SnapshotHead:
         ),
         revision=value["revision"],
         history_id=value.get("history_id", ""),
+        is_without_users=value.get("is_without_users", False),
     )
 
 

@@ -96,7 +96,13 @@ class SnapshotTaker:
         return self._taking is not None
 
     def take(
-        self, view: ChunkSource, meta: SnapshotMeta, revision: int, share: Callable[[], float] = float
+        self,
+        view: ChunkSource,
+        meta: SnapshotMeta,
+        revision: int,
+        share: Callable[[], float] = float,
+        *,
+        is_without_users: bool = False,
     ) -> Deferred[SnapshotInfo]:
         """Write a snapshot of a captured state.
 
@@ -112,7 +118,9 @@ class SnapshotTaker:
         if self._taking is not None:
             raise InvariantViolation("a snapshot was started while another one is in progress")
         self._taking = _Taking(self._clock, self._calls, view, self._settings, share)
-        finished = self._taking.begin(partial(self._directory.create, meta, revision))
+        finished = self._taking.begin(
+            partial(self._directory.create, meta, revision, is_without_users=is_without_users)
+        )
         return finished.addBoth(self._finished)
 
     def hurry(self) -> None:

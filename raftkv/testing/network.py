@@ -58,7 +58,6 @@ class ProcessConnections:
     :ivar members: the peers to which this process connects.
     :ivar receiver: gets the messages; ``None`` until the transport has started.
     :ivar key_value: gets reads and writes.
-    :ivar required_level: returns the feature level that the peers have to support.
     :ivar calls: handle the other requests, by name.
     :ivar source: reads snapshots for other processes.
     :ivar sink: stores snapshots from other processes.
@@ -79,7 +78,6 @@ class ProcessConnections:
     sink: ISnapshotSink | None = None
     incoming: Callable[[], None] | None = None
     current_term: Callable[[], int] = lambda: 0
-    required_level: Callable[[], int] = lambda: 0
     is_fenced: Callable[[], bool] = lambda: False
     open_calls: dict[int, tuple[str, Callable[[], None]]] = field(default_factory=dict)
 
@@ -262,7 +260,7 @@ class SimulatedNetwork:
     def _send_group(self, process: ProcessConnections, to: str, group: list[Message]) -> None:
         settings, chance, sender = self.settings, self._random, process.identity.node_id
         is_connected = to in process.members or self._is_connected_stranger(process, to)
-        if not is_connected or _refuse_each_other(process, self.processes.get(to)):
+        if not is_connected:
             self.counts["refused"] += 1
             return
         if self.is_blocked(sender, to):
@@ -368,7 +366,7 @@ class SimulatedNetwork:
             return
         other, name = self.processes.get(peer), process.identity.node_id
         is_cut = self.is_blocked(name, peer) or self.is_blocked(peer, name)
-        if other is None or is_cut or _refuse_each_other(process, other):
+        if other is None or is_cut:
             self.clock.callLater(self._random.uniform(0.2, 0.6), self.greet, process, peer)
             return
         process.known[peer] = other.identity
@@ -380,13 +378,6 @@ class SimulatedNetwork:
         """Return a new number for a request."""
         self._last_number += 1
         return self._last_number
-
-
-def _refuse_each_other(one: ProcessConnections, other: ProcessConnections | None) -> bool:
-    """Return whether a process does not support the feature level that the other one requires."""
-    return other is not None and (
-        one.identity.feature_level < other.required_level() or other.identity.feature_level < one.required_level()
-    )
 
 
 class Trace:

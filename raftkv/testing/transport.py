@@ -17,7 +17,6 @@ from raftkv.errors import NoLeader, OutcomeUnknown, RaftKVError, StorageError
 from raftkv.interfaces import Command, Identity, IForwarder, IPeerReceiver, IPeerTransport, Position, Result
 from raftkv.kvstore.callers import CallerRuns
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile
-from raftkv.protocols.rpc_port.rpc_messages import POSITION_LEVEL
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import InstallSnapshot, Message, SnapshotMeta
 from raftkv.testing.clock import NodeClock
@@ -167,9 +166,6 @@ class SimulatedTransport:
     def suggest(self, addresses: Mapping[str, str]) -> None:
         """See :class:`IPeerTransport`; addresses are not used here."""
 
-    def require_level(self, level: Callable[[], int]) -> None:
-        self._process.required_level = level
-
     def trust(self, later: Callable[[], Mapping[str, Member]]) -> None:
         """See :class:`IPeerTransport`; identities are not checked here."""
 
@@ -187,9 +183,9 @@ class SimulatedForwarder:
     def __init__(self, network: SimulatedNetwork, process: ProcessConnections) -> None:
         self._network = network
         self._process = process
-        self._report_position: Callable[[Position | None], None] = lambda position: None
+        self._report_position: Callable[[Position], None] = lambda position: None
 
-    def on_position(self, listener: Callable[[Position | None], None]) -> None:
+    def on_position(self, listener: Callable[[Position], None]) -> None:
         self._report_position = listener
 
     def write(
@@ -200,7 +196,7 @@ class SimulatedForwarder:
         callers: CallerRuns = (),
         term: int = 0,
     ) -> None:
-        position: Position | None = None
+        position = Position()
 
         def ask(process: ProcessConnections, answer: Callable[[Any], None]) -> None:
             if (leader := process.key_value) is None:
@@ -208,8 +204,7 @@ class SimulatedForwarder:
 
             def written(outcome: Sequence[Result] | RaftKVError) -> None:
                 nonlocal position
-                if min(process.identity.feature_level, self._process.identity.feature_level) >= POSITION_LEVEL:
-                    position = leader.position()
+                position = leader.position()
                 answer(outcome)
 
             leader.write(commands, written, forwarded=True, callers=callers, term=term)
@@ -220,9 +215,6 @@ class SimulatedForwarder:
             done(outcome)
 
         self._call(rpc_addr, ask, answered)
-
-    def checks_terms(self, rpc_addr: str) -> bool:
-        return True
 
     def call(self, rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:
         fired: Deferred[Any] = Deferred()
@@ -312,7 +304,7 @@ class _Transfer:
 
     def _offer(self) -> None:
         target = self._target
-        if target is None or target.sink is None or target.identity.feature_level < self._file.feature_level:
+        if target is None or target.sink is None:
             self._break()
             return
         if target.incoming is not None:

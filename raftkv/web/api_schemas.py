@@ -12,10 +12,9 @@ from raftkv.config import Limits
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
 from raftkv.errors import BY_CODE
 from raftkv.fault_tolerance import VoterState
-from raftkv.kvstore.account_commands import USER_OR_ROLE_NAME
+from raftkv.kvstore.account_commands import PLAIN_NAME, USER_OR_ROLE_NAME
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
-from raftkv.kvstore.feature_levels import PLAIN_NAME
 from raftkv.kvstore.namespaces import USAGE_FIELDS, WRITE_LIMIT_FIELDS
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.lease_listing import LISTED, MAX_LISTED
@@ -177,7 +176,6 @@ def _requests(limits: Limits) -> dict[str, Schema]:
         "MemberChanges": _request({"add": _list(reference("NewMember")), **changes, "force": _FLAG}),
         "NewMember": _request(details, member),
         "TransferLeadership": _request({"to": MEMBER_ID}),
-        "LowerFeatureLevel": _request({}, {"level": _integer()}),
     }
 
 
@@ -308,7 +306,6 @@ def _node_responses() -> dict[str, Schema]:
         ),
         "Leadership": _response({"leader": _TEXT, "term": count}),
         "Reloaded": _response({"applied": _list(_TEXT), "restart": _list(_TEXT)}),
-        "FeatureLevel": _response({"feature_level": count}),
         "Snapshot": _response(snapshot),
         "Snapshots": _response({"snapshots": _list(reference("Snapshot"))}),
         "SnapshotProgress": _response({"index": count, "written_bytes": count, "previous_bytes": _either(count)}),

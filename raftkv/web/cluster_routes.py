@@ -179,22 +179,6 @@ class MemberRoutes:
         document = json_object(exchange.body, ("to",)) if exchange.body else {}
         _answer_when_done(exchange, self._node.transfer_leadership(document))
 
-    @app.route("/v1/cluster/feature-level", methods=["POST"])
-    @Operation(
-        "Lower the feature level before a downgrade, or raise it to 7",
-        right="operate",
-        body="json",
-        document="LowerFeatureLevel",
-        response="FeatureLevel",
-    )
-    def lower_feature_level(self, exchange: Exchange, parameters: Parameters) -> None:
-        _refuse_dependencies(exchange.headers)
-        check_json_type(exchange.headers)
-        level = json_object(exchange.body, ("level",)).get("level")
-        if type(level) is not int or level < 0:
-            raise BadRequest(f"level: expected a number from 0, found {str(level)[:80]!r}")
-        _answer_when_done(exchange, self._node.lower_feature_level(level))
-
 
 async def fault_tolerance_of(node: INode, clock: IReactorTime) -> FaultTolerance:
     """Return whether the cluster of a node can lose a voter; takes some seconds if a voter lags."""

@@ -21,7 +21,6 @@ from prometheus_client.registry import Collector
 from raftkv.alarms import ALARMS
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.interfaces import INode
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.namespaces import USAGE_FIELDS
 from raftkv.web.metric_descriptions import ETCD_NAMES, METRICS
 
@@ -209,8 +208,7 @@ class _Family(Collector):
 def metrics_text(registry: CollectorRegistry, node: INode) -> Generator[None, None, bytes]:
     """Return the metrics of a registry, and those of the namespaces. A thousand namespaces take about 100 ms."""
     others = generate_latest(registry)
-    # Below that level, the first count of keys and bytes would visit all records, and slow down later writes.
-    documents = iter(node.namespace_documents() if node.status().get("feature_level", 0) >= ACCOUNTS_LEVEL else ())
+    documents = iter(node.namespace_documents())
     texts: tuple[list[bytes], list[bytes]] = ([], [])
     while True:
         usage, quotas = (_labelled(f"raftkv_namespace_{name}", GaugeMetricFamily) for name in ("usage", "quota"))

@@ -7,8 +7,7 @@ from typing import Final
 
 _REPLACES: Final = """\
 To change an account without undoing another client's change, read it, and send its `roles`, or its `grants` and
-`cluster`, in `replaces`. After 409, read it again. `{}` only requires that it exists. In an upgraded cluster below
-feature level 4, two simultaneous requests can both succeed.
+`cluster`, in `replaces`. After 409, read it again. `{}` only requires that it exists.
 """
 
 #: What holds for all routes, in CommonMark.
@@ -17,8 +16,8 @@ A replicated, linearizable key-value store. Every node serves this API. `/ns/NAM
 
 - A write with `X-Client-Id` and `X-Request-Seq` can be repeated without being applied twice: a repeat gets the first
   response, even if that was 412. Writes may arrive in any order within a window of 1,024 numbers. A response above
-  16 KiB is not kept; its repeat is 409 `answer_not_kept` with the `revision` at which the write was applied. At
-  feature level 7, the same holds for older responses above about 50 bytes, once they take too much memory.
+  16 KiB is not kept; its repeat is 409 `answer_not_kept` with the `revision` at which the write was applied. The
+  same holds for older responses above about 50 bytes, once they take too much memory.
 - Documents are JSON in UTF-8, with the type `application/json`, without a type, or with the type that curl's `-d`
   sends. Unknown or duplicate parameters and fields are errors. Bodies are not decompressed.
 - Bytes that are not UTF-8 are percent-encoded in a URL, and sent in the field with the suffix `_base64` in a document.

@@ -392,7 +392,6 @@ SMALL = (
     Case("POST /v1/cluster/members", {"body": {"remove": ["absent"]}}, refusal=MISSING),
     *_small("DELETE /v1/cluster/members/{id}, POST /v1/cluster/members/{id}/promote", {"id": "absent"}, MISSING),
     Case("POST /v1/cluster/transfer-leadership", {"body": {"to": "n1"}}),
-    Case("POST /v1/cluster/feature-level", {"body": {"level": 1000}}, refusal="level: expected"),
     Case("POST /set", {"body": {"key": "other", "value": "1"}}, refusal=FULL),
     Case("PUT /v1/kv/", {"body": b"1"}, refusal="empty"),
     Case("POST /v1/increment", {"body": {"key": "counter"}}, refusal=FULL),

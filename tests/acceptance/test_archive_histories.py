@@ -15,13 +15,10 @@ from tests.functional.manual_commands import blocks
 from tests.functional.processes import RAFTKV, Node, environment, require_engine
 from tests.support.released.programs import MixedClusterTestCase, released_program
 
-LAST_WITHOUT_IDS = "b93b3e3"  #: release 0.7.1
-
 
 class ArchiveTestCase(BackupTestCase, MixedClusterTestCase):
     """Three nodes that share an archive."""
 
-    release = LAST_WITHOUT_IDS
     engine = "memory"
 
     def setUp(self) -> None:
@@ -233,7 +230,7 @@ class OneHistoryTests(ArchiveTestCase):
         self.assert_restored()
 
     def test_beside_a_release(self) -> None:
-        """Release 0.7.1 and this program continue and restore each other's encrypted files, whichever leads."""
+        """The last release and this program continue and restore each other's encrypted files, whichever leads."""
         self.assertEqual(run_here(self.folder, "keys", "create", "raftkv.keys").returncode, 0)
         encryption = {"keyFile": "raftkv.keys", "readableKeyNames": True}
         old, new, _ = self.start_cluster(released=3, archiveInterval=3600, encryption=encryption)

@@ -8,8 +8,6 @@ from tests.support.released.programs import MixedClusterTestCase
 
 
 class ReleaseTests(MixedClusterTestCase):
-    release = "0.4.0"
-
     def test_both_roles(self) -> None:
         """Whichever program leads, idle followers apply a write, keep their connections, and serve a first request."""
         old, new, _ = nodes = self.make_mixed_cluster()

@@ -323,21 +323,3 @@ class UpgradeTests(DeletesTestCase):
         self.wait_for_keys(0)
         self.call(node, "PUT", "/v1/kv/k", "v")
         self.report("started and deleted")
-
-    def test_beside_earlier_release(self) -> None:
-        """An earlier leader declines the reports, an earlier follower applies the early compactions, and back."""
-        self.release = UNBOUNDED_RELEASE
-        self.supervise()
-        old, new, _ = self.make_mixed_cluster(limits={"maxMemoryBytes": 256 * MIB}, engine="lmdb", **TIMING)
-        self.make_leader(old)
-        self.load_namespace(500)
-        self.make_leader(new)
-        with Bystander(self.nodes):
-            self.remove_shop()
-            self.wait_for_keys(MOST_KEYS)
-        self.wait_for_keys(0)
-        self.assertIn("are compacted early", new.log())
-        self.restart_with(new, UNBOUNDED_RELEASE)
-        self.assert_same_state(self.nodes)
-        self.assertNotIn("Traceback", "".join(node.log() for node in self.nodes))
-        self.report("deleted")

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 from functools import partial
 from itertools import product
-from pathlib import Path
 
 from tests.functional.processes import STEADY, Node
 from tests.functional.sealed_test_case import SMALL, SealedTestCase, texts_in
@@ -21,7 +19,6 @@ class EveryPowerLossTests(test_sealed_nodes.PowerLossTests):
 
 class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
     timeout = 900
-    release = "0.3.0"
 
     def change_engine(self, node: Node, engine: str) -> None:
         node.kill()
@@ -85,7 +82,7 @@ class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
         return node
 
     def test_stopped_node(self) -> None:
-        """Releases refuse the directory unchanged. The offline commands name a missing key, and work with it."""
+        """Without keys, a node refuses the directory unchanged. Offline commands name the key, and work with it."""
         self.call(f"keys create {self.keys}")
         for engine in ENGINES[:2]:
             node = self.make_sealed(engine, engine, self.keys)
@@ -96,8 +93,6 @@ class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
             self.assertEqual(node.stop(), 0)
             node.configure(encryption=None)
             self.assert_refused_unchanged(node, "no key file")
-            for release in ("0.1.0", "0.2.0", "0.3.0"):
-                self.assert_refused_unchanged(node, "format version", released_program(release))
             for command, status, expected in (
                 (f"wal check {node.data_dir}", 2, "no damage found"),
                 (f"recover {node.data_dir} --force-new-cluster --node-id {engine} --yes", 1, "the only member"),
@@ -129,7 +124,7 @@ class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
             return tuple(node for node in nodes if "unencrypted_member" in node.status()["alarms"]) == expected
 
         use(new, "k1")
-        self.wait_until(partial(are_alarmed, new, other), "the alarms", 120)
+        self.wait_until(partial(are_alarmed, old, new, other), "the alarms", 120)
         self.wait_until(lambda: "n1 has unencrypted" in new.log(), "the name of the released node")
         use(old, "k1")
         use(other, "k1")
@@ -151,26 +146,3 @@ class EncryptedEngineTests(SealedTestCase, MixedClusterTestCase):
         self.restart_with(new, self.release)
         self.assert_has_values(new)
         self.assertNotIn("Traceback", self.logs(10_000))
-
-    def test_keys_beside_release(self) -> None:
-        """Different keys under one ID raise an alarm among the new nodes; those of 0.4.0 are not compared."""
-        self.release = "0.4.0"
-        self.call(f"keys create {self.keys}")
-        old, new, other = nodes = self.make_mixed_cluster(encryption={"keyFile": str(self.keys)}, **STEADY)
-
-        def use_file(node: Node, path: Path) -> None:
-            node.configure(encryption={"keyFile": str(path)})
-            self.assertEqual(node.control("POST", "/v1/reload").status, 200)
-
-        def are_alarmed(*expected: Node) -> bool:
-            return tuple(node for node in nodes if "keys_differ" in node.status()["alarms"]) == expected
-
-        for node in nodes:
-            own = shutil.copy(self.keys, self.folder / f"{node.name}.keys")
-            self.call(f"keys add {own}")
-            use_file(node, own)
-        self.wait_until(partial(are_alarmed, new, other), "the alarms", 60)
-        self.assertRegex(self.call(f"doctor -a {old.url}", status=1), r"the ID k2; check values: n2 \w+, n3 \w+\n")
-        use_file(other, self.folder / "n2.keys")
-        self.wait_until(are_alarmed, "the end of the alarms", 60)
-        self.assertRegex(self.raftkv("doctor", "-a", new.url).stdout, "have the key k1; not compared.*: n1")

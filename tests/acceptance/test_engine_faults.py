@@ -13,7 +13,6 @@ from tests.functional.engine_nodes import EngineNodesTestCase, damage_tables
 from tests.functional.load import Load
 from tests.functional.processes import Node, free_port, sleep
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, require_small_disks
-from tests.support.released.programs import released_program
 
 OFTEN: dict[str, Any] = {"snapshotInterval": 0.3, "snapshotThreshold": 4096, "logSegmentBytes": 65536}
 
@@ -168,24 +167,19 @@ class LmdbFaultTests(EngineFaultTests):
 
 class ReleasedDataTests(test_released.ReleasedTests):
     def test_conversions(self) -> None:
-        """B115: released nodes change among all engines one by one, and back; the old program refuses an engine."""
-        old, nodes = released_program("0.1.0-early"), self.released_nodes()
+        """B115: nodes with the data of the first release change among all engines one by one, and back."""
+        nodes = self.released_nodes()
 
-        def restart(node: Node, engine: str | None) -> None:
+        def restart(node: Node, engine: str) -> None:
             self.assertEqual(node.stop(), 0, self.logs())
-            if version := {"rocksdb": 3, "lmdb": 4}.get(node.settings["raft"].get("engine")):
-                use_engine(node, None)
-                node.start(first_path=old)
-                self.assertNotEqual(node.wait(), 0)
-                self.assertIn(f"format version {version}", node.log())
             use_engine(node, engine)
-            node.start(first_path=None if engine else old)
+            node.start()
             self.wait_ready(*nodes)
 
         for node in nodes:
-            node.start(first_path=old)
+            node.start()
         self.wait_ready(*nodes)
-        for engines in (("rocksdb", "lmdb", "lmdb"), ("lmdb", "rocksdb", "memory"), ("memory",) * 3, (None,) * 3):
+        for engines in (("rocksdb", "lmdb", "lmdb"), ("lmdb", "rocksdb", "memory"), ("memory",) * 3):
             for node, engine in zip(nodes, engines, strict=True):
                 restart(node, engine)
                 self.assert_holds_all(node)

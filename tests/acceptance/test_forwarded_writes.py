@@ -14,8 +14,6 @@ _WRITES = 20
 
 
 class ForwardedWriteTests(MixedClusterTestCase, WorkerTestCase):
-    release = "b93b3e3"  # the last one with protocol version 4
-
     timeout = 300
 
     def write_while_suspended(self, leader: Node, follower: Node) -> list[Response]:
@@ -42,9 +40,6 @@ class ForwardedWriteTests(MixedClusterTestCase, WorkerTestCase):
     def assert_succeed(self, leader: Node, follower: Node) -> None:
         self.assertEqual([each.status for each in self.write_while_suspended(leader, follower)], [200] * _WRITES)
 
-    def assert_unknown(self, leader: Node, follower: Node) -> None:
-        self.assertEqual(self.write_while_suspended(leader, follower)[0].json["error"]["outcome"], "unknown")
-
     def test_workers(self) -> None:
         """Writes that arrive at HTTP workers succeed."""
         leader, follower, _ = self.make_cluster(httpWorkers=1)
@@ -53,11 +48,7 @@ class ForwardedWriteTests(MixedClusterTestCase, WorkerTestCase):
         self.assertGreaterEqual(self.metric(follower, "worker_requests_total"), _WRITES)
 
     def test_beside_release(self) -> None:
-        """They succeed if both the leader and the follower know terms, and otherwise have an unknown outcome."""
-        old, new, other = self.make_mixed_cluster()
-        self.assert_unknown(leader=old, follower=new)
-        self.assert_unknown(leader=new, follower=old)
-        self.assert_succeed(leader=new, follower=other)
-        for node in (new, other):
-            self.restart_with(node, self.release)
-        self.assertEqual(other.request("GET", f"/v1/kv/{new.name}-{other.name}-00").json["value"], "value")
+        """They succeed whichever program leads."""
+        old, new, _ = self.make_mixed_cluster()
+        self.assert_succeed(leader=old, follower=new)
+        self.assert_succeed(leader=new, follower=old)

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
 from typing import Any
 
-from tests.functional.processes import RAFTKV, Node, environment
-from tests.support.released.programs import MixedClusterTestCase
+from tests.functional.processes import RAFTKV, environment
 from tests.support.supervised_nodes import (
     MIB,
     SMALL_KEYS,
-    TIMING,
     SupervisedTestCase,
     Write,
     overwrite,
@@ -121,34 +118,3 @@ class SupervisedTests(SupervisedTestCase):
     def test_small_node_with_an_engine(self) -> None:
         """The same holds for the history of nodes with an engine, which need more room for their commits."""
         self.outgrow_one_node(overwrite, 320, engine="lmdb", history={"maxBytes": 0})
-
-
-class UpgradeTests(MixedClusterTestCase):
-    release = "0.3.0"
-    forks_nodes = False  # they get their memory limits after the start
-
-    def set_limit(self, node: Node, limit: Any) -> None:
-        node.configure(limits={"maxMemoryBytes": limit})
-        node.signal(signal.SIGHUP)
-        self.wait_until(lambda: ("memory_full" in node.status()["alarms"]) == bool(limit), "the alarm to change")
-
-    def test_beside_older_node(self) -> None:
-        """A node of 0.3.0 counts as having room, and as leader takes a full memory for a full disk."""
-        old, first, second = self.make_mixed_cluster(**TIMING)
-        self.make_leader(first)
-        self.set_limit(second, "16MiB")
-        self.assertEqual(first.set("k", "1").status, 200)
-        self.set_limit(second, 0)
-        self.assert_same_state(self.nodes)
-        for node in (second, first):
-            self.set_limit(node, "16MiB")
-        self.wait_until(lambda: "cluster_full" in old.status()["alarms"], "the older node to lead")
-        self.assertEqual([node.set("k", "2").status for node in self.nodes], [507] * 3)
-        self.assertEqual(first.request("DELETE", "/v1/kv/k").status, 200)
-        for node in (second, first):
-            self.set_limit(node, 0)
-        self.wait_until(lambda: old.set("k", "3").status == 200, "a write")
-        first.configure(limits=None)
-        self.restart_with(first, self.release)
-        self.assert_same_state(self.nodes)
-        self.assertEqual(first.status()["feature_level"], 0)

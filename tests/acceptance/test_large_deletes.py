@@ -167,17 +167,17 @@ class ReleasedTests(LargeValuesTestCase):
             node.kill()
 
     def test_beside_the_release(self) -> None:
-        """All engines have the snapshots of ad3ab6f after a large delete, and each program opens the other's files."""
+        """All engines have the snapshots of the last release after a large delete; each opens the other's files."""
         peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
         engines = zip(peers, ("rocksdb", "rocksdb", "lmdb"), strict=True)
         old, *new = nodes = [self.make_node(name, peers=peers, engine=engine) for name, engine in engines]
         for node in nodes:
-            node.start(first_path=released_program("0.1.0") if node is old else None)
+            node.start(first_path=released_program() if node is old else None)
         self.wait_ready(*nodes, limit_seconds=90)
         self.make_leader(old)
 
         def content(node: Node) -> tuple[int, int, bytes]:
-            """Take a snapshot, and return it without its head, where only this release writes a history id."""
+            """Take a snapshot, and return it without its head, which differs between releases."""
             taken = self.call(node, "POST", "/v1/snapshots").json
             name = f"snapshots/{snapshot_name(taken['index'], taken['term'])}"
             with closing(open_reader(SnapshotReader, LocalDisk(str(node.data_dir)), name)) as reader:
@@ -192,7 +192,7 @@ class ReleasedTests(LargeValuesTestCase):
         with Bystander(nodes):
             self.call(old, "DELETE", "/v1/kv?prefix=big/")
         self.wait_until(lambda: len(contents()) == 1, "equal snapshots", 120)
-        for programs in ((None, "0.1.0", "0.1.0"), ("0.1.0", None, None)):
+        for programs in ((None, self.release, self.release), (self.release, None, None)):
             for node, program in zip(nodes, programs, strict=True):
                 self.restart_with(node, program)
                 self.assert_past(node, before, 50, 200_000)
@@ -201,6 +201,6 @@ class ReleasedTests(LargeValuesTestCase):
         self.make_leader(new[0])
         self.call(new[0], "POST", "/v1/compact", {"revision": before + 1})
         contents()
-        self.restart_with(new[1], "0.1.0")
+        self.restart_with(new[1], self.release)
         self.assert_same_state(nodes)
         self.assertEqual([self.deletes_from(node, before + 1) for node in nodes], [50] * 3)

@@ -1,4 +1,4 @@
-"""Long reads on real nodes: beside a release that knows no reports of readers, by a slow client, and as JSON."""
+"""Long reads on real nodes: beside the last release, by a slow client, and as JSON."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ HISTORY = 100
 
 
 class LongReadTests(MixedClusterTestCase):
-    release = "0.5.0"
     timeout = 600
 
     def put_many(self, node: Node, count: int, size_bytes: int) -> None:
@@ -37,10 +36,10 @@ class LongReadTests(MixedClusterTestCase):
         return node.request("GET", f"{path}&continue={quote(token)}").status
 
     def test_beside_release(self) -> None:
-        """An older leader declines the reports without a trace, and an older follower reads as before."""
+        """The leader keeps the history for a follower's reader, whichever program leads."""
         old, new, other = nodes = self.make_mixed_cluster(history={"maxRevisions": HISTORY})
         self.put_many(new, 100, 1)
-        cases = ((old, new, HISTORY // 2), (new, old, HISTORY // 2), (new, other, 3 * HISTORY))
+        cases = ((old, new, 3 * HISTORY), (new, old, 3 * HISTORY), (new, other, 3 * HISTORY))
         for company in (nullcontext(), Bystander(nodes)):  # first alone, since its pages keep history too
             with company:
                 for leader, follower, writes in cases:

@@ -1,4 +1,4 @@
-"""A user reaches its real limit of tokens, in a cluster with a node of 0.2.0."""
+"""A user reaches its real limit of tokens, in a cluster with a node of the last release."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ from tests.support.released.programs import MixedClusterTestCase
 
 
 class ManyLoginsTests(MixedClusterTestCase):
-    release = "0.2.0"
-
     timeout = 600
 
     def test_used_logins_stay(self) -> None:

@@ -184,9 +184,9 @@ class NameServerTests(FunctionalTestCase):
 
     @isolated
     def test_empty_node(self):
-        """A node that has lost its data joins while the first name server is silent, beside one of 0.3.0."""
+        """A node that has lost its data joins while the first name server is silent, beside one of the last release."""
         self.nodes[0].stop()
-        self.nodes[0].start(first_path=released_program("0.3.0"))
+        self.nodes[0].start(first_path=released_program())
         self.wait_for_voters()
         self.silent = SERVERS[:1]
         self.nodes[2].kill()

@@ -1,4 +1,4 @@
-"""Stale reads on real followers, beside a node of 0.2.0."""
+"""Stale reads on real followers, beside a node of the last release."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from tests.support.released.programs import released_program
 
 
 class OwnWriteTests(FunctionalTestCase):
-    """One node of release 0.2.0, and two of this program."""
+    """One node of the last release, and two of this program."""
 
     timeout = 600
 
@@ -20,7 +20,7 @@ class OwnWriteTests(FunctionalTestCase):
         """Under either leader, a follower reads its own writes; after a restart without one, it refuses."""
         peers = {name: f"127.0.0.1:{free_port()}" for name in ("old", "new", "follower")}
         old, new, follower = (self.make_node(name, peers=peers, **STEADY) for name in peers)
-        old.start(first_path=released_program("0.2.0"))
+        old.start(first_path=released_program())
         new.start()
         follower.start()
         self.wait_ready(old, new, follower)
@@ -38,6 +38,6 @@ class OwnWriteTests(FunctionalTestCase):
         follower.start()
         self.wait_until(follower.status, "the restart")
         self.assertEqual(follower.request("GET", "/v1/kv/k?consistency=stale").status, 503)
-        old.start(first_path=released_program("0.2.0"))
+        old.start(first_path=released_program())
         self.wait_ready(follower)
         self.assertEqual(follower.get("k", "stale"), "last")

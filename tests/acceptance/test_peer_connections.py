@@ -1,4 +1,4 @@
-"""The connections between real nodes: beside protocol version 1, and to a paused process."""
+"""The connections between real nodes: beside the last release, and to a paused process."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from tests.support.released.programs import MixedClusterTestCase, released_progr
 
 
 class PeerConnectionTestCase(MixedClusterTestCase):
-    release = "0.2.0"
-
     timeout = 300
 
     def put_megabytes(self, node: Node, count: int) -> None:
@@ -43,10 +41,6 @@ class ReleaseTests(PeerConnectionTestCase):
             self.assertEqual([node.get("k") for node in nodes], [leader.name] * 3)
         self.assert_same_state(nodes)
         self.assert_no_connection_aborted()
-
-
-class RepeatedHelloTests(ReleaseTests):
-    release = "fc96fe4f"  # has protocol version 1, and repeats its hello
 
 
 class PausedFollowerTests(PeerConnectionTestCase):

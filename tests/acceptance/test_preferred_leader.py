@@ -55,7 +55,6 @@ class PreferredLeaderTests(MixedClusterTestCase):
 
     def test_closed_rpc_port(self) -> None:
         """A preferred node of the release leads only after its RPC port can be reached, and passes leadership back."""
-        self.release = "0.3.0"
         old, leader, _ = nodes = self.make_mixed_cluster(electionTimeout=1.0, heartbeatInterval=0.1)
         self.make_leader(leader)
         raft = old.settings["raft"]

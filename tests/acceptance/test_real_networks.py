@@ -86,8 +86,8 @@ class RealNetworkTests(SynchronousTestCase):
         self.assertEqual(found, [{"failures": 0, "needless elections": 0}])
 
     def test_released_node(self) -> None:
-        """A distant node of 0.2.0 serves, keeps its connections and exchanges snapshots, in both roles."""
-        setups = [replace(SETUP, sources={"n1": released_program("0.2.0")}, leader=leader) for leader in ("n1", "n2")]
+        """A distant node of the last release serves, keeps its connections and exchanges snapshots, in both roles."""
+        setups = [replace(SETUP, sources={"n1": released_program()}, leader=leader) for leader in ("n1", "n2")]
         scenarios = (host_scenarios.long_distance, node_scenarios.snapshot)  # which fails unless its follower serves
         found = self.figures([(scenario, setup) for scenario in scenarios for setup in setups])
         self.assertEqual(found[:2], [UNDISTURBED] * 2)

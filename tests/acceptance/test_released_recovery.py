@@ -1,4 +1,4 @@
-"""``raftkv recover`` with the data and the nodes of 0.2.0."""
+"""``raftkv recover`` with the data and the nodes of the last release."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ from tests.support.released.programs import MixedClusterTestCase, released_progr
 
 class RecoveryTests(MixedClusterTestCase):
     """The directory of a node of the release, with a held lock."""
-
-    release = "0.2.0"
 
     def test_release_continues(self) -> None:
         """The release starts with the recovered directory, and a node of this program joins it, and the reverse."""
@@ -28,7 +26,7 @@ class RecoveryTests(MixedClusterTestCase):
             raft = {key: value for key, value in other.settings["raft"].items() if key != "peers"}
             other.configure(raft={**raft, "join": [survivor.settings["rpcAddr"]]})
             for node in (survivor, other):
-                node.start(first_path=released_program("0.2.0") if node is old else None)
+                node.start(first_path=released_program() if node is old else None)
                 self.wait_ready(node, limit_seconds=90)
             blocked = other.request("GET", "/v1/elections/e").json["leader"]
             self.assertGreater(blocked["token"], held["token"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import signal
 from collections.abc import Sequence
 
@@ -52,11 +51,10 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
         kept, replaced, leader, new = nodes = self.make_nodes(self.names.source, 4)
         self.publish(nodes[:3])
         for node in (kept, replaced):
-            node.start(first_path=released_program("0.3.0"))
+            node.start(first_path=released_program())
         self.start(leader)
         self.call(f"set k v -a {leader.url}")
         self.enterContext(Bystander(nodes, discover=self.names.source))
-        level = self.leader(nodes).status()["feature_level"]  # with the label of its lock
         self.publish(nodes)
         self.start(new)
         self.wait_for_voters(*nodes)
@@ -68,18 +66,18 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             self.wait_for_voters(*rest)
             self.call(f"member transfer {kept.name} -a {leader.url}")
             self.publish(nodes)
-            gone.start(first_path=released_program("0.3.0"))
+            gone.start(first_path=released_program())
             self.wait_for_voters(*nodes)
-        self.restart_with(leader, "0.3.0")
-        self.assertEqual([(node.get("k"), node.status()["feature_level"]) for node in nodes], [("v", level)] * 4)
+        self.restart_with(leader, self.release)
+        self.assertEqual([node.get("k") for node in nodes], ["v"] * 4)
 
     def test_readiness_beside_release(self) -> None:
-        """New nodes replace those of 0.4.0 by their readiness alone, while the source still lists the stopped ones."""
+        """New nodes replace those of the last release by readiness alone, while the source lists the stopped ones."""
         nodes = self.make_nodes(self.names.source, 6)
         old, new = nodes[:3], nodes[3:]
         self.publish(old)
         for node in old:
-            node.start(first_path=released_program("0.4.0"))
+            node.start(first_path=released_program())
         self.wait_ready(*old, limit_seconds=90)
         self.make_leader(old[2])
         self.enterContext(Bystander(nodes, discover=self.names.source))
@@ -95,32 +93,7 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             self.assertEqual(gone.stop(), 0)
             self.assertEqual(self.call(f"incr n -a {added.url} --timeout 30").strip(), str(number + 1))
         self.assertEqual([node.status()["alarms"] for node in new], [[]] * 3)
-        self.restart_with(new[0], "0.4.0")
-
-    def test_setting_comes_with_new_set(self) -> None:
-        """Beside nodes of 0.6.0 without ``discovery.voters``, the last new node waits until three stops are safe."""
-        nodes = self.make_nodes(self.names.source, 6)
-        old, new, last = nodes[:3], nodes[3:], nodes[5]
-        self.publish(old)
-        for node in old:
-            node.start(first_path=released_program("0.6.0"))
-        self.wait_ready(*old)
-        self.enterContext(Bystander(nodes, discover=self.names.source))
-        last.path.write_text(last.path.read_text().replace('"expect"', '"voters"'))
-        self.publish(nodes)
-        self.start(*new[:2])
-        last.start()
-        self.wait_for_voters(*nodes)
-        self.wait_until(lambda: is_ready(last) or b"discovery.voters is 3" in self.readiness(last), "its decision")
-        self.assertFalse(is_ready(last))
-        report = json.loads(self.call(f"doctor --json -a {old[0].url}"))
-        results = [each["result"] for each in report["checks"] if each["check"] == "voters"]
-        self.assertEqual((report["healthy"], results), (True, ["warning"]))
-        self.assertEqual(old[0].stop(), 0)
-        self.call(f"member remove {old[0].name} -a {last.url}")
-        self.wait_ready(last)
-        self.assertEqual((last.status()["alarms"], [node.stop() for node in old[1:]]), ([], [0, 0]))
-        self.call(f"set k v -a {last.url} --timeout 30")
+        self.restart_with(new[0], self.release)
 
     def readiness(self, node: Node) -> bytes:
         return node.request("GET", "/health/ready").body
@@ -131,13 +104,13 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
 
     timeout = 600
 
-    async def begin(self, released: int = 0, release: str = "0.5.0") -> tuple[list[Node], list[Node]]:
+    async def begin(self, released: int = 0) -> tuple[list[Node], list[Node]]:
         """Return the running old nodes, of which so many have a release, and the new ones."""
         nodes = self.make_nodes(self.names.source, 6, voters=3)
         old, new = nodes[:3], nodes[3:]
         self.publish(old)
         for number, node in enumerate(old):
-            node.start(first_path=released_program(release) if number < released else None)
+            node.start(first_path=released_program() if number < released else None)
         self.wait_ready(*old, limit_seconds=90)
         self.nodes = old
         self.make_leader(old[2])
@@ -190,10 +163,6 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
         """The new nodes are stopped together after they have got all votes, and log that they return them."""
         await self.give_up(*await self.begin())
 
-    async def test_given_up_beside_standbys_of_release(self) -> None:
-        """The same if the old nodes have 0.6.0."""
-        await self.give_up(*await self.begin(released=3, release="0.6.0"))
-
     async def give_up(self, old: list[Node], new: list[Node]) -> None:
         await self.step(self.add, *new)
         listed = await self.step(self.call, f"member list -a {new[0].url}")
@@ -203,16 +172,16 @@ class WholeSetTests(DiscoveryTestCase, LoadTestCase, MixedClusterTestCase):
         await self.assert_carried_by(old)
 
     async def test_given_up_beside_release(self) -> None:
-        """Nodes of 0.5.0 become standbys and get their votes back. That release opens this one's data."""
+        """Nodes of the last release become standbys and get their votes back. That release opens this one's data."""
         old, new = await self.begin(released=2)
         await self.step(self.add, *new)
         self.assertEqual([node.status()["role"] for node in old], ["learner"] * 3)
         await self.step(self.end, new, signal.SIGTERM)
-        await self.step(self.restart_with, old[2], "0.5.0")
+        await self.step(self.restart_with, old[2], self.release)
         await self.assert_carried_by(old)
 
     async def test_rolling_from_release(self) -> None:
-        """Nodes of 0.5.0, one of which leads, are replaced one at a time."""
+        """Nodes of the last release, one of which leads, are replaced one at a time."""
         old, new = await self.begin(released=3)
         for number, (gone, added) in enumerate(zip(old, new, strict=True)):
             await self.step(self.add, added)

@@ -1,4 +1,4 @@
-"""Semaphores on real nodes: an earlier release, which knows nothing of them, and a long queue."""
+"""Semaphores on real nodes: the last release, and a long queue."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class WorkerTests(FunctionalTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.node = self.make_node()
-        self.node.start(first_path=released_program("0.3.0"))
+        self.node.start(first_path=released_program())
         self.wait_ready(self.node)
 
     def test_upgrade(self) -> None:

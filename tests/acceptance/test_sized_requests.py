@@ -17,7 +17,6 @@ _SETTINGS = {"tls": True, "electionTimeout": 5, "heartbeatInterval": 0.2, "logLe
 
 
 class SizedRequestTests(MixedClusterTestCase):
-    release = "0.9.0"
     forks_nodes = False  # grpcio starts threads
     timeout = 1800
 
@@ -111,32 +110,16 @@ class SizedRequestTests(MixedClusterTestCase):
         self.assertIn("at most 1024", refusal["error"]["message"])
         self.assertEqual(failed, [])
 
-    def test_beside_release(self):
-        """Whatever works between two nodes of 0.9.0 also works if the leader or the follower is upgraded."""
-        old, other, new = self.start(released=2, maxTransactionOperations=2000)
-        table = [case for case in cases(Limits(), 2000, 2000) if "gateway" not in case.name]
-        table = [case for case in table if not case.name.endswith("at once")]  # with 0.9.0, chance decides
-
-        def failing(leader, follower):
-            self.make_leader(leader)
-            return {(name, size) for name, size, _ in self.faults(table, leader, follower)}
-
-        released = failing(old, other)
-        self.assertEqual(failing(old, new), {("over_grpc: operations", 2000)})
-        self.assertIn(("over_grpc: operations", 2000), released)
-        self.assertLessEqual(failing(new, other), released)
-
     def test_long_transaction_beside_release(self):
-        """With default limits, 1,024 operations need an upgraded leader and follower. Others refuse them cleanly."""
+        """With default limits, 1,024 operations pass whichever program leads."""
         old, new, other = self.start(released=1)
         puts = [{"op": "put", "key": f"t/{number}", "value": "v"} for number in range(1024)]
         compares = [{"key": put["key"], "target": "version", "op": "=", "value": 0} for put in puts]
         send = http("POST", "/v1/txn", lambda _: {"compare": compares, "success": puts})
-        for leader, follower, status in ((old, new, 400), (new, old, 400), (new, other, 200)):
+        for leader, follower in ((old, new), (new, old)):
             self.make_leader(leader)
-            self.assertIsNone(old.get("t/0"))
             with self.other_writers(*self.nodes) as failed:
-                self.assertEqual([send(follower, 0)[1][0] for _ in range(5)], [status] * 5)
+                self.assertEqual([send(follower, 0)[1][0] for _ in range(5)], [200] * 5)
             self.assertEqual(failed, [])
         self.assert_same_state(self.nodes)
         self.assertEqual(old.get("t/1023"), "v")

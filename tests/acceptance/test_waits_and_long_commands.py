@@ -20,8 +20,6 @@ SLOW_STEPS = (
 
 
 class FrozenNodeTests(MixedClusterTestCase):
-    release = "0.2.0"
-
     timeout = 300
 
     def test_beside_the_release(self):
@@ -32,10 +30,9 @@ class FrozenNodeTests(MixedClusterTestCase):
             self.make_leader(leader)
             self.wait_ready(*self.nodes)
             self.abandon_wait(frozen, leader, f"/v1/locks/under-{leader.name}")
-        self.assertEqual(new.status()["feature_level"], 0)
         for node in (frozen, new):
             node.kill()  # without a last snapshot
-            node.start(first_path=released_program("0.1.0"))
+            node.start(first_path=released_program())
             self.wait_ready(node, limit_seconds=90)
         self.assert_same_state(self.nodes)
 

@@ -13,8 +13,6 @@ from tests.support.released.programs import MixedClusterTestCase
 
 
 class WrongSnapshotTests(MixedClusterTestCase):
-    release = "0.2.0"
-
     timeout = 300
 
     def snapshot(self, node: Node, value: str, query: str = "") -> None:

@@ -11,7 +11,6 @@ import sys
 
 import yaml
 
-from raftkv.kvstore import feature_levels
 from tests.functional.commands import CommandTestCase, run_here
 from tests.functional.processes import RAFTKV, STEADY, environment, free_port
 from tests.support.tlsproxy import Authority, Proxy
@@ -138,22 +137,16 @@ class CommandTests(CommandTestCase):
         self.assertIn("no answer", run_here(self.folder, "status", "-a", nodes[1].url, "-a", nodes[0].url).stdout)
 
     def test_members(self) -> None:
-        """A watch outlives its only given node, a downgrade needs every member, and a risky removal is announced."""
+        """A watch outlives its only given node, and a risky removal is announced."""
         nodes = self.make_cluster()
         self.variables = {"RAFTKV_ADDRESSES": f"127.0.0.1:{nodes[0].http_port}"}
         self.call("incr n --ttl 1h")
-        self.assertIn("uses feature level 1\n", self.call("feature-level"))
-        self.patch(feature_levels, "HIGHEST_LEVEL", 0)  # the command may be older than the nodes
-        self.assertEqual(self.documents("feature-level 0"), [{"feature_level": 0, "snapshots": ["n1", "n2", "n3"]}])
-        self.assertTrue(all(node.request("GET", "/v1/snapshots").json["snapshots"] for node in nodes))
-
         self.call("member transfer n3")
         watch = self.spawn("watch", "n", "--from-revision=1", "--limit=2", "-a", nodes[2].url)
         self.assertEqual(watch.stdout.readline(), "1\tput\tn\t1\n")
         nodes[2].kill()
         self.call("incr n")
         self.assertEqual(watch.communicate(timeout=60)[0], "2\tput\tn\t2\n")
-        self.assertIn("before this command succeeds: n3: ", self.call("feature-level 0 --timeout 2", status=1))
 
         removal, keyboard = self.spawn_at_terminal("member", "remove", "n2", "n3")
         os.write(keyboard, b"n\n")

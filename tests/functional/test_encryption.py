@@ -47,20 +47,6 @@ class EngineTests(SealedTestCase):
             "the warning after the reload",
         )
 
-    def test_downgrade(self) -> None:
-        """Encryption prevents a downgrade only if the older release cannot read the files."""
-        self.call(f"keys create {self.keys}")
-        node = self.make_node(engine="rocksdb", encryption=self.encryption, **SMALL)
-        node.start()
-        self.wait_ready(node)
-        self.assertEqual(node.control("PUT", "/v1/auth/users/Level5", {}).status, 200)
-        self.assertIn("encryption with rocksdb", self.call(f"feature-level 5 -a {node.url}", status=1))
-        node.kill()
-        node.configure(raft={**node.settings["raft"], "engine": "memory"})
-        node.start()
-        self.wait_ready(node)
-        self.assertIn("can be downgraded", self.call(f"feature-level 5 -a {node.url}"))
-
 
 class EncryptionTests(LoadTestCase):
     def setUp(self) -> None:

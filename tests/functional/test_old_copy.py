@@ -7,7 +7,7 @@ import shutil
 
 from tests.functional.commands import run_here
 from tests.functional.processes import STEADY, Node
-from tests.support.released.programs import MixedClusterTestCase, released_program
+from tests.support.released.programs import MixedClusterTestCase
 
 
 class OldCopyTests(MixedClusterTestCase):
@@ -43,16 +43,3 @@ class OldCopyTests(MixedClusterTestCase):
         self.wait_for_output("status", other, "can lose a node: yes", 0)
         self.restart_with(node, self.release)
         self.assert_same_state(nodes)
-
-    def test_released_follower(self) -> None:
-        """A voter of 0.4.0 stays behind, and ``doctor`` reports that. Its upgrade repairs it."""
-        self.release = "0.4.0"
-        node, leader, _ = nodes = self.make_mixed_cluster(**STEADY)
-        self.revert(node, leader, first_path=released_program(self.release))
-        self.wait_for_output(
-            "doctor", leader, r"warning +can lose a node: no, .*\n.*\nproblem +progress: n1 makes no ", 1
-        )
-        self.wait_for_output("status", leader, r"can lose a node: no, (?s:.*)\nn1 .* stuck\n", 0)
-        self.restart_with(node, None)
-        self.assert_same_state(nodes)
-        self.wait_until(lambda: leader.request("GET", "/v1/cluster/fault-tolerance").json["can_lose_node"], "a yes")

@@ -1,4 +1,4 @@
-"""``raftkv role set`` and ``user set`` beside other changes, and beside nodes that know no condition."""
+"""``raftkv role set`` and ``user set`` beside other changes, and beside a node of the last release."""
 
 from __future__ import annotations
 
@@ -119,7 +119,6 @@ class InterruptedTests(CommandTestCase):
 
 
 class ReleaseTests(MixedClusterTestCase, CommandTestCase):
-    release = "c644b4f"
     timeout = 300
 
     def grant_through_each(self, nodes):
@@ -134,36 +133,8 @@ class ReleaseTests(MixedClusterTestCase, CommandTestCase):
         self.assert_same_state(nodes)
 
     def test_beside_release(self):
-        """The commands work through an older node, and through this one whichever leads; the way back stays open."""
+        """The commands work through a node of the release, and through this one whichever leads."""
         _, new = nodes = self.make_mixed_cluster(size=2, **STEADY)
         self.grant_through_each(nodes)
         self.restart_with(new, self.release)
         self.assert_same_state(nodes)
-
-    def test_upgraded(self):
-        """In a cluster that the release has bootstrapped, parallel grants all stay; the way back stays open."""
-        nodes = self.make_mixed_cluster(size=3, released=3, **STEADY)
-        self.variables = as_administrator(nodes[0])
-        self.call("role add app")
-        for node in nodes:
-            self.restart_with(node, None)
-        assert_parallel_grants(self, nodes)
-        self.assertEqual(nodes[0].status()["feature_level"], 4)
-        for node in nodes:
-            self.restart_with(node, self.release)
-        self.call("role set app --grant read:back/")
-        self.assertEqual(len(self.documents("role show app")[0]["grants"]), 21)
-        self.assert_same_state(nodes)
-
-    def test_half_upgraded(self):
-        """The commands raise the level of the release's cluster while one of its nodes is still a member."""
-        upgraded, _ = nodes = self.make_mixed_cluster(size=2, released=2, **STEADY)
-        self.restart_with(upgraded, None)
-        self.grant_through_each(nodes)
-        self.assertEqual(upgraded.status()["feature_level"], 4)
-
-
-class FileWithFieldTests(ReleaseTests):
-    """Release 0.9.0 writes a field into the file ``new``."""
-
-    release = "0.9.0"

@@ -1,4 +1,4 @@
-"""Data of a released revision can be opened, and a cluster of that revision can be upgraded node by node.
+"""Data of a released revision can be opened, and a cluster of the last one can be upgraded node by node.
 
 ``tests/support/released/VERSION`` has the data directories of three nodes, an archive and a backup, and everything
 that must be readable from them. ``features.*`` has the same for single nodes with optional features.
@@ -16,7 +16,7 @@ from urllib.parse import quote
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.commands import run_here
 from tests.functional.processes import Node
-from tests.support.released.catalogue import NEWEST_RELEASE, RELEASED, STORED, identifier
+from tests.support.released.catalogue import RELEASED, STORED, identifier
 from tests.support.released.programs import released_program
 from tests.support.released.stored_nodes import StoredNodesTestCase, login
 
@@ -99,12 +99,16 @@ class ReleasedTests(StoredNodesTestCase):
         found = {one["key"]: (one.get("value"), one.get("value_base64")) for one in self.read(node, "/v1/kv")["kvs"]}
         self.assertEqual(found, wanted)
 
+
+class NewestReleaseTests(ReleasedTests):
+    revision = STORED[-1]
+
     def test_upgrade(self) -> None:
-        """Nodes of the revision are replaced one by one, and each mixture takes writes through every node.
+        """B101: nodes of the last release are replaced one by one, and each mixture takes writes through every node.
 
         The newest data is also that of the newest release, which therefore runs on it.
         """
-        old = released_program(NEWEST_RELEASE if self.revision == STORED[-1] else self.revision)
+        old = released_program()
         nodes = self.released_nodes()
         for node in nodes:
             node.start(first_path=old)
@@ -129,10 +133,6 @@ class ReleasedTests(StoredNodesTestCase):
         """Write a key; ``None`` during the election after a node was stopped."""
         answer = node.request("PUT", f"/v1/kv/{quote(key, safe='')}", b"here")
         return None if answer.status == 503 else answer
-
-
-class NewestReleaseTests(ReleasedTests):
-    revision = STORED[-1]
 
 
 class ReleasedFeatureTests(StoredNodesTestCase):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-
 from tests.functional.processes import ROOT, FunctionalTestCase, Node
 from tests.support.released.programs import released_program
 
@@ -29,7 +27,7 @@ class ReplacedPackageTests(FunctionalTestCase):
 
     def test_upgrade(self) -> None:
         """The release continues on the commits of this program, with large values and after a large delete."""
-        self.install(released_program("0.1.0"))
+        self.install(released_program())
         self.start(node := self.make_node(engine="lmdb"))
         for number in range(36):
             self.assertEqual(node.set(f"large/{number}", "v" * 1_000_000).status, 200)
@@ -39,36 +37,4 @@ class ReplacedPackageTests(FunctionalTestCase):
         self.assertEqual(node.request("DELETE", "/v1/kv?prefix=large/", limit=60).status, 200)
         self.commit(node)
         self.assertEqual(self.count(node), 0)
-        self.assertNotIn("damaged", node.log())
-
-    def test_upgrade_with_history_id(self) -> None:
-        """A release that knows no history id of snapshots continues, also after a commit that has one."""
-        self.install(str(ROOT))
-        self.start(node := self.make_node(engine="lmdb"))
-        node.set("a", "v")
-        self.commit(node)
-        node.stop()
-        self.install(released_program("0.7.1"))
-        self.start(node)
-        self.install(str(ROOT))
-        self.commit(node)
-        node.set("b", "v")
-        self.commit(node)
-        self.assertEqual(self.count(node), 2)
-        self.assertNotIn("damaged", node.log())
-
-    def test_downgrade(self) -> None:
-        """The release writes no commit for this program, since it would leave out the large values of the history."""
-        self.install(str(ROOT))
-        self.start(node := self.make_node(engine="lmdb"))
-        revision = node.set("key", "a" * 5000).json["revision"]
-        self.commit(node)
-        node.set("key", "b")
-        self.install(released_program("0.1.0"))
-        with contextlib.suppress(OSError):  # the node stops
-            node.request("POST", "/v1/snapshots", limit=60)
-        node.stop()
-        self.start(node)
-        self.assertEqual(node.request("GET", f"/get?key=key&revision={revision}").json["value"], "a" * 5000)
-        self.assertEqual(node.get("key"), "b")
         self.assertNotIn("damaged", node.log())

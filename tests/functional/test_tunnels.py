@@ -6,20 +6,19 @@ import json
 
 from raftkv.client import KVClient, NativeClient
 from tests.functional.commands import CommandTestCase
-from tests.support.released.programs import released_program
 
 
 class TunnelTests(CommandTestCase):
     """Two single nodes with the same name."""
 
-    def start_both(self, program: str | None = None) -> None:
+    def start_both(self) -> None:
         self.local = self.make_node("local", nodeID="n1")
         ports = self.local.settings
         self.remote = self.make_node(
             "remote", nodeID="n1", httpAdvertisedAddr=ports["httpAddr"], rpcAdvertisedAddr=ports["rpcAddr"]
         )
         for node in self.nodes:
-            node.start(first_path=program)
+            node.start()
         self.wait_ready(*self.nodes)
         self.variables = {"RAFTKV_ADDRESSES": self.remote.url}
 
@@ -33,7 +32,6 @@ class TunnelTests(CommandTestCase):
         self.assertEqual(self.raftkv("lock", "x", "--", "true").returncode, 0)
         self.assertIn(f"through {self.remote.settings['httpAddr']}", self.call("bench --requests 10 --keys 5"))
         self.assertIn("belongs to this cluster", self.call("bench --requests 10 --via native", status=1))
-        self.call("feature-level 0")
         local, remote = self.local.status(), self.remote.status()
         self.assertEqual((local["revision"], local["snapshot_index"]), (0, 0))
         self.assertEqual((self.remote.get("n"), remote["keys"]), ("6", 3001))
@@ -46,8 +44,3 @@ class TunnelTests(CommandTestCase):
         self.assertIn("lead to different clusters", self.call(mirror, status=1))
         for command in ("get n", "member list", "bench --requests 1 --keys 1"):
             self.assertIn("lead to different clusters", self.call(f"{command} -a {self.remote.url},{self.local.url}"))
-
-    async def test_released_servers(self) -> None:
-        """All writes reach the given node, also if the nodes report no history."""
-        self.start_both(released_program("0.2.0"))
-        await self.use_remote()

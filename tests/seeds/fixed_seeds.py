@@ -6,10 +6,8 @@ from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.raft.election import ElectionState
 from raftkv.simulation.simulation import run_seed
-from raftkv.testing.transport import SimulatedForwarder
 
 SEEDS_EACH = 10
 
@@ -34,10 +32,8 @@ def add_tests(case: type[SynchronousTestCase], seeds: range) -> None:
 
 
 def use_random_failovers(case: SynchronousTestCase) -> None:
-    """Let followers wait for random timeouts and bind no writes, as they do under the oldest leaders.
+    """Let followers wait for random timeouts, as they do if their leader has given them no turns.
 
     This is for a seed whose rare event occurs only with that timing.
     """
     case.patch(ElectionState, "_patience_ticks", property(lambda election: election._timeout_ticks))
-    for forwarder in (RpcForwarder, SimulatedForwarder):
-        case.patch(forwarder, "checks_terms", lambda forwarder, address: False)

@@ -17,7 +17,6 @@ from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.simulation.ports.node_connections import HttpClient
-from raftkv.simulation.program_changes import Downgrade
 from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.snapshot.log_archive import ArchiveHead, ArchiveWriter
 from tests.seeds.seed_search import assert_caught
@@ -120,8 +119,6 @@ class BrokenRuleTests(SynchronousTestCase):
     def test_stale_backup(self) -> None:
         """A backup without entries that were committed before the request is detected."""
         self.patch(Backups, "_until_readable", lambda backups, consistency: _at_once())
-        # A downgrade needs current snapshots too, and would fail first.
-        self.patch(Downgrade, "run", lambda downgrade: None)
         self.assert_caught("was committed before", start=1)
 
     def test_moving_state(self) -> None:

@@ -10,7 +10,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Conflict
 from raftkv.membership import member_changes
-from raftkv.membership.member_directory import MemberDirectory
 from raftkv.persistence.segmented_log import SegmentedLog
 from raftkv.server.requests import keepalive_batching
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
@@ -83,10 +82,6 @@ class RunTests(SynchronousTestCase):
         self.patch(DelayedKeepalives, "tick", lambda keepalives, now: None)
         assert_caught(self, partial(run_seed, features=["long-commands"]), "renewed lease lost")
 
-    def test_slow_downgrade(self) -> None:
-        """A downgrade succeeds although lowering the level takes longer than its request may."""
-        self.assertFalse(run_seed(2012313199).failure)
-
     def test_overtaken_keepalive(self) -> None:
         """A lease stays although a former leader's repeat overtakes the client's retry at the next leader."""
         use_random_failovers(self)
@@ -116,11 +111,6 @@ class RunTests(SynchronousTestCase):
     def test_level_after_removal(self) -> None:
         """The level may rise as soon as the last older member is removed, although that node still gets entries."""
         self.assertFalse(run_seed(2701035160).failure)
-
-    def test_level_before_removal(self) -> None:
-        """A level that rises beside an older member is detected."""
-        self.patch(MemberDirectory, "members_without", lambda directory, level: ())
-        self.assertIn("supports level 0", run_seed(2701035160).failure)
 
     def test_renewal_in_long_entry(self) -> None:
         """A token works after its renewal, also before any node has applied the rest of that entry."""

@@ -55,11 +55,10 @@ class ReleaseTests(SynchronousTestCase):
     """The tables for the tests of upgrades."""
 
     def test_commits(self) -> None:
-        """The table of releases has the commits that the tests run, and the commands build its first two rows."""
+        """The table of releases has the commit that the tests run, and the commands build its first two rows."""
         rows = release_table()
-        _early, *later = COMMITS.items()
         self.assertEqual(
-            [row for row in later if row not in rows],
+            [row for row in [*COMMITS.items()][-1:] if row not in rows],
             [],
             "correct these rows in docs/rolling-upgrades.md, or record them again with make released FLAGS=VERSION",
         )

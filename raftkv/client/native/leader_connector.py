@@ -22,7 +22,7 @@ from raftkv.client.retry import NOT_VERIFIED, LateHandshakes, Refusals, RetryPol
 from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.errors import RaftKVError, Unauthenticated
-from raftkv.kvstore.feature_levels import TENANCY_LEVEL
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -165,7 +165,7 @@ class LeaderConnector:
 
     def _protocol(self, ready: Callable[[RpcClientProtocol], None], hello_seconds: float) -> RpcClientProtocol:
         return RpcClientProtocol(
-            identity=replace(client_identity(), feature_level=TENANCY_LEVEL),  # it can decode binary keys
+            identity=replace(client_identity(), feature_level=HIGHEST_LEVEL),  # or 0.10.0 escapes binary keys
             purpose=Purpose.CLIENT,
             ready=ready,
             clock=self._reactor,

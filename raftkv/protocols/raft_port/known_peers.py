@@ -9,7 +9,6 @@ from twisted.logger import Logger
 
 from raftkv.interfaces import Identity
 from raftkv.protocols.framing import MessageLineReceiver
-from raftkv.protocols.handshake import Refused
 from raftkv.raft.configuration import Member
 
 _MAX_REMEMBERED: Final = 256  # identities; connections of non-members must not exhaust the memory
@@ -25,7 +24,6 @@ class KnownPeers:
     :ivar addresses: where to dial each member except this node.
     :ivar known: the latest identity of each peer.
     :ivar later: see :meth:`raftkv.interfaces.IPeerTransport.trust`.
-    :ivar required_level: returns the feature level in use.
     """
 
     _log = Logger()
@@ -35,7 +33,6 @@ class KnownPeers:
         self.addresses: dict[str, str] = {}
         self.known: dict[str, Identity] = {}
         self.later: Callable[[], Mapping[str, Member]] = dict
-        self.required_level: Callable[[], int] = lambda: 0
         self._node_id = node_id
         self._identity_learned = learned
         self._moved: dict[str, str] = {}  # addresses that are newer than the configuration
@@ -62,18 +59,6 @@ class KnownPeers:
         """
         member = self.later().get(identity.node_id)
         return self.is_member(identity) or (member is not None and member.incarnation == identity.incarnation)
-
-    def check_level(self, identity: Identity) -> None:
-        """Check that a node supports the feature level in use: it could not apply the entries of the log.
-
-        :raises Refused: it does not.
-        """
-        required_level = self.required_level()
-        if identity.feature_level < required_level:
-            raise Refused(
-                f"its program supports feature level {identity.feature_level}, but the cluster uses level "
-                f"{required_level}; upgrade {identity.node_id}"
-            )
 
     def learn(self, identity: Identity) -> None:
         """Store the identity that a peer has sent."""

@@ -19,7 +19,7 @@ from zope.interface import implementer
 from raftkv.interfaces import Identity
 from raftkv.protocols.connecting import Reconnector, ReconnectPolicy, connection_problem
 from raftkv.protocols.framing import MIB, FrameLimits, MessageLineReceiver
-from raftkv.protocols.handshake import DUPLEX_VERSION, Hello, Purpose, Refused
+from raftkv.protocols.handshake import Hello, Purpose, Refused
 from raftkv.protocols.raft_port.known_peers import KnownPeers, PeerLiveness
 from raftkv.protocols.raft_port.raft_connection import RaftConnection
 from raftkv.protocols.raft_port.snapshot_transfer import TransferSettings
@@ -143,7 +143,6 @@ class OutgoingPeerProtocol(RaftConnection):
             raise Refused(f"it is {hello.identity.node_id!r}, not {self._link.peer!r}")
         if not self._link.may_receive(hello.identity):
             raise Refused(f"{self._link.peer} has another data directory than the member of this name")
-        self._link.check_level(hello.identity)
 
     def refused(self, reason: str) -> None:
         """Try the next address."""
@@ -152,7 +151,7 @@ class OutgoingPeerProtocol(RaftConnection):
 
     def handshake_done(self, hello: Hello) -> None:
         """Begin to send."""
-        self.receives_raft = self.version >= DUPLEX_VERSION
+        self.receives_raft = True
         self._link.connected(self, hello)
 
     def output_drained(self) -> None:
@@ -176,7 +175,6 @@ class PeerLink:
         self.address = address
         self.endpoint = endpoint
         self.may_receive = links.known_peers.may_receive
-        self.check_level = links.known_peers.check_level
         self._links = links
         self.connection: OutgoingPeerProtocol | None = None
         self._unsent_bytes = 0  # written since the transport became full

@@ -47,11 +47,11 @@ INSTALL_SNAPSHOT: Final = 16  # (16, term, meta)
 READ_INDEX_REQUEST: Final = 17  # (17, term, context, lease)
 READ_INDEX_RESPONSE: Final = 18  # (18, term, context, index)
 TIMEOUT_NOW: Final = 19  # (19, term)
-# From version 2 of the protocol on:
+# On the connection that the receiver has dialed, which is the usual route for them:
 RANKED_HEARTBEAT: Final = 50  # (50, the elements of 14, turn, is_outranked)
 RANKED_HEARTBEAT_RESPONSE: Final = 51  # (51, the elements of 15, priority, is_fit)
-_MEMORY_FACTOR: Final = 16  # from version 3 on, room includes the level of the memory, times this
-IDLE_HEARTBEAT_RESPONSE: Final = 52  # from version 4 on: (52, the elements of 51), from a node without listeners
+_MEMORY_FACTOR: Final = 16  # room includes the level of the memory, times this
+IDLE_HEARTBEAT_RESPONSE: Final = 52  # (52, the elements of 51), from a node without listeners
 
 # Entries are grouped by term and kind: (term, kind, payload, payload, ...). Their indexes follow from prev_log_index.
 # A message with more entries than this is sent as several messages (see split), since the limit on the length of arrays
@@ -82,7 +82,7 @@ def encode(message: Message) -> Wire:
 
 
 def encode_ranked(message: Message) -> Wire:
-    """Return the value for a message like :func:`encode`, with the fields that version 1 of the protocol lacks."""
+    """Return the value for a message like :func:`encode`, with the fields for the choice of a leader."""
     if type(message) is Heartbeat and message.turn is not None:
         return (RANKED_HEARTBEAT, *_encode_heartbeat(message)[1:], message.turn, message.is_outranked)
     if type(message) is HeartbeatResponse and message.priority is not None:

@@ -8,7 +8,7 @@ from typing import Any
 
 from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import Identity
-from raftkv.protocols.handshake import DUPLEX_VERSION, HandshakeProtocol, Hello, Purpose, decode_hello, is_hello
+from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, decode_hello, is_hello
 from raftkv.protocols.raft_port.raft_codec import decode
 from raftkv.raft.messages import InstallSnapshot, Message
 
@@ -34,9 +34,8 @@ class RaftConnection(HandshakeProtocol):
         self._history_changed = history_changed
 
     def repeat_hello(self) -> None:
-        """Send the hello again if the history in it has changed. Older programs would close the connection."""
-        may_send = self._dials_for is not None or self.version >= DUPLEX_VERSION
-        if may_send and self.peer_hello is not None and self.peer_hello.identity.history_id is not None:
+        """Send the hello again if the history in it has changed."""
+        if self.peer_hello is not None:
             self.send_hello(Purpose.RAFT)
 
     def messages_received(self, messages: list[Any]) -> None:

@@ -33,7 +33,6 @@ from raftkv.kvstore.commands import (
     SET_ALARM,
     SET_FEATURE_LEVEL,
 )
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 
 _SESSION_TYPES: Final = (int, bytes, int, bytes, tuple)
 #: The types of the elements of commands that only nodes may send, except for changes of the accounts.
@@ -41,7 +40,6 @@ _NODES_TYPES: Final = {
     EXPIRE: (int, int),
     EXPIRE_SESSIONS: (int, int),
     FORGET_ANSWERS: (int, bytes, int),
-    SET_FEATURE_LEVEL: (int, int),
     SET_ALARM: (int, int, int, bool),
 }
 
@@ -137,7 +135,7 @@ def checked_callers(runs: tuple[Any, ...], commands: int) -> CallerRuns:
     for run in runs:
         if type(run) is not tuple or tuple(map(type, run)) != (tuple, int) or run[1] < 1:
             raise BadRequest("callers: expected pairs of a caller and its number of commands")
-        if tuple(map(type, run[0])) not in ((int, str, str, str, int, bool), (int, str, str, str, int)):
+        if tuple(map(type, run[0])) != (int, str, str, str, int, bool):
             raise BadRequest("callers: expected a user, a token, an address, a namespace and a password version")
     if sum([count for _, count in runs]) != commands:
         raise BadRequest(f"callers: expected those of {commands} commands")
@@ -148,6 +146,8 @@ def _check_nodes_command(command: tuple[Any, ...]) -> None:
     if command[0] in ACCOUNT_CODES:
         check_account_command(command)
         return
+    if command[0] == SET_FEATURE_LEVEL:
+        raise BadRequest("the leader sets the feature level by itself, and never lowers it")
     if tuple(map(type, command)) != _NODES_TYPES.get(command[0]):
         raise BadRequest("unknown or malformed command")
     code, number = command[:2]
@@ -157,9 +157,5 @@ def _check_nodes_command(command: tuple[Any, ...]) -> None:
         check_number(number, "before_ms", lowest=0)
     elif code == FORGET_ANSWERS:
         check_number(command[2], "keep_bytes", lowest=0)
-    elif code == SET_FEATURE_LEVEL:
-        check_number(number, "level", lowest=0)
-        if number > HIGHEST_LEVEL:
-            raise BadRequest(f"level: at most {HIGHEST_LEVEL}, found {number}")
     elif not 0 <= number < 2**64 or not 1 <= command[2] <= 255:
         raise BadRequest(f"alarm: expected a member from 0 to 2**64 - 1 and a type from 1 to 255, found {command[1:3]}")

@@ -26,7 +26,6 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     CONSISTENCIES,
     MAX_STALE_MS,
     PackedRange,
-    pack_escaped_items,
     pack_items,
 )
 from raftkv.reading.continue_tokens import ContinueTokens
@@ -46,8 +45,8 @@ if TYPE_CHECKING:
 
 #: Handles a CALL: takes its arguments, and returns a value for msgpack or a Deferred, or raises RaftKVError.
 Call = Callable[[Mapping[str, Any]], object]
-#: Handles a CALL that reads the store as one client may. The flag says whether the client expects keys in UTF-8.
-StoreCall = Callable[[Access, Mapping[str, Any], bool], object]
+#: Handles a CALL that reads the store as one client may.
+StoreCall = Callable[[Access, Mapping[str, Any]], object]
 T = TypeVar("T")
 
 #: Arguments of all reads: the number of a consistency and, for stale reads, the maximum age of the state.
@@ -205,7 +204,7 @@ class StoreCalls:
 
     # -- one key at an old revision --------------------------------------------------------------------------------
 
-    def _record(self, access: Access, found: Mapping[str, Any], _: bool) -> Deferred[dict[str, Any]]:
+    def _record(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _RECORD_ARGUMENTS)
         key = arguments.key(self._limits)
         revision = arguments.number("revision", default=0)
@@ -221,7 +220,7 @@ class StoreCalls:
 
     # -- ranges -----------------------------------------------------------------------------------------------------
 
-    def _range(self, access: Access, found: Mapping[str, Any], expects_text_keys: bool) -> Deferred[object]:
+    def _range(self, access: Access, found: Mapping[str, Any]) -> Deferred[object]:
         arguments = CallArguments(found, _RANGE_ARGUMENTS)
         query = self._query(arguments)
         ranges = RangeReads(access, self._tokens, self._turns)
@@ -236,7 +235,7 @@ class StoreCalls:
             steps = ranges.begin(query, position)
             if query.count_only:
                 return _step(self._counted(steps), ranges, result)
-            return _step(self._read_page(steps, query.limit, expects_text_keys), ranges, result)
+            return _step(self._read_page(steps, query.limit), ranges, result)
 
         ranges.when_readable(position, consistency, max_stale, ready)
         return result
@@ -269,11 +268,11 @@ class StoreCalls:
         count = yield from steps.counted()
         return {"count": count, "revision": steps.revision}
 
-    def _read_page(self, steps: RangeSteps, limit: int, expects_text_keys: bool) -> Generator[bytes, None, PackedRange]:
+    def _read_page(self, steps: RangeSteps, limit: int) -> Generator[bytes, None, PackedRange]:
         """Read as much as one response may hold, with a pause after each step."""
         request = steps.request
         count = yield from steps.counted()
-        encoding = Encoding(pack_escaped_items if expects_text_keys else pack_items, request.keys_only)
+        encoding = Encoding(pack_items, request.keys_only)
         left = min(limit, MAX_LISTED_AT_ONCE) if limit else MAX_LISTED_AT_ONCE
         items: list[bytes] = []
         folders: list[bytes] = []
@@ -301,7 +300,7 @@ class StoreCalls:
 
     # -- leases -----------------------------------------------------------------------------------------------------
 
-    def _lease(self, access: Access, found: Mapping[str, Any], _: bool) -> Deferred[dict[str, Any]]:
+    def _lease(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _LEASE_ARGUMENTS)
         number = arguments.number("lease")
         limit = arguments.number("limit", highest=MAX_LISTED, default=LISTED)
@@ -315,7 +314,7 @@ class StoreCalls:
 
         return self._read(access, arguments, serve)
 
-    def _leases(self, access: Access, found: Mapping[str, Any], _: bool) -> Deferred[dict[str, Any]]:
+    def _leases(self, access: Access, found: Mapping[str, Any]) -> Deferred[dict[str, Any]]:
         arguments = CallArguments(found, _LEASES_ARGUMENTS)
         limit = min(arguments.number("limit", highest=MAX_LISTED, default=LISTED), MAX_LISTED_AT_ONCE)
         token = arguments.token()

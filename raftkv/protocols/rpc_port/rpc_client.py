@@ -14,10 +14,9 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
-from raftkv.errors import LevelNotSupported, OutcomeUnknown, ProtocolViolation, RaftKVError, RequestTimeout, TooLarge
+from raftkv.errors import OutcomeUnknown, ProtocolViolation, RaftKVError, RequestTimeout, TooLarge
 from raftkv.interfaces import Command, Consistency, Identity, Position
-from raftkv.kvstore.callers import DEFAULT_NAMESPACE, CallerRuns
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL, ETCD_NAMESPACE_LEVEL
+from raftkv.kvstore.callers import CallerRuns
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import TERMINATOR, FrameLimits, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose
@@ -82,7 +81,7 @@ class RpcClientProtocol(HandshakeProtocol):
             warnings=warnings,
         )
         self.refusal = ""  # why one of the sides has refused the connection
-        self.position: Position | None = None  # of the other node, including all writes that it has answered
+        self.position = Position()  # of the other node, including all writes that it has answered
         self._ready = ready
         self.request_timeout_seconds = request_timeout_seconds
         # By request id, in the order of sending: done, time, whether it may change something, expected number of items.
@@ -122,21 +121,12 @@ class RpcClientProtocol(HandshakeProtocol):
         :param done: gets a tuple of results, or one error for all.
         :param forwarded: this node forwards the write, and the other one must not forward it again.
         :param callers: of a forwarded write.
-        :param term: of a forwarded write; 0 for none. A node below protocol version 5 would close the connection.
+        :param term: of a forwarded write; 0 for none.
         """
         if len(commands) > MAX_ITEMS:
             done(TooLarge(f"{len(commands)} commands in one request, at most {MAX_ITEMS} are allowed"))
             return
-        if callers and self.peer_hello is not None and self.peer_hello.identity.feature_level < ACCOUNTS_LEVEL:
-            # Its cluster is open, and its program would close the connection after an unknown element.
-            if any(caller.namespace != DEFAULT_NAMESPACE for caller, _ in callers):
-                done(LevelNotSupported(ACCOUNTS_LEVEL, (self.peer_hello.identity.node_id,)))
-                return
-            callers = ()
-        runs: Sequence[object] = callers
-        if callers and self.peer_hello is not None and self.peer_hello.identity.feature_level < ETCD_NAMESPACE_LEVEL:
-            runs = [(caller[:5], count) for caller, count in callers]  # without is_etcd: its cluster has no tenants
-        optional = (runs, term) if term else (runs,) if runs else ()
+        optional = (callers, term) if term else (callers,) if callers else ()
         self._ask(WRITE, (commands, FORWARDED if forwarded else 0, *optional), done, changes=True, items=len(commands))
 
     def get(

@@ -43,7 +43,6 @@ from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import checked_key, size_of
 from raftkv.kvstore.command_table import only_renews, passes_overload, returns_records
 from raftkv.kvstore.commands import error_of_result
-from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -70,11 +69,9 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     NODE_LIMITS,
     PING,
     POSITION,
-    POSITION_LEVEL,
     RESULT,
     WRITE,
     PackedRange,
-    escaped_result,
     pack_result,
     pack_results,
     request_id_of,
@@ -145,8 +142,6 @@ class RpcServerProtocol(HandshakeProtocol):
         self._from_node = False
         self._is_member = False
         self._is_stalled = False  # a member whose transport has been full for the time limit of requests
-        self._expects_text_keys = False
-        self._expects_positions = False
         self._refuses_requests = False
         self._closes_when_idle = False
         self._outstanding = 0  # commands, keys and calls without a response
@@ -181,8 +176,6 @@ class RpcServerProtocol(HandshakeProtocol):
         """Note whether the other side is a client or a node."""
         self._from_node = hello.purpose is Purpose.NODE
         self._place = place_of(self.transport)
-        self._expects_text_keys = not self._from_node and hello.identity.feature_level < TENANCY_LEVEL
-        self._expects_positions = self._from_node and hello.identity.feature_level >= POSITION_LEVEL
         self._login = RpcLogin(
             self._authorizer, facts_of(self.transport), hello.identity.node_id if self._from_node else None
         )
@@ -356,7 +349,7 @@ class RpcServerProtocol(HandshakeProtocol):
 
     def _written(self, ids: Sequence[tuple[int, int]], outcome: Sequence[Result] | RaftKVError) -> None:
         total = sum(map(_count_of, ids))
-        if self._expects_positions and not (self.closing or isinstance(outcome, RaftKVError)):
+        if self._from_node and not (self.closing or isinstance(outcome, RaftKVError)):
             self.queue_packed([pack((POSITION, *self._login.access.position()))], self._authorizer.at_turn_end)
         if isinstance(outcome, RaftKVError):
             error = encode_error(outcome)
@@ -408,8 +401,6 @@ class RpcServerProtocol(HandshakeProtocol):
         ready, max_bytes = self._ready_results, self._limits.max_message_bytes
         while ready and not self.output_paused and not self.closing:
             request_id, results, _ = ready.popleft()
-            if self._expects_text_keys:
-                results = list(map(escaped_result, results))
             yield pack_result(request_id, results, max_bytes), len(results)
 
     # -- reads of single keys ----------------------------------------------------------------------------------------
@@ -579,7 +570,7 @@ class RpcServerProtocol(HandshakeProtocol):
             request_id, name, arguments, size_bytes = queued.popleft()
             self._queued_read_bytes -= size_bytes
             started = self._clock.seconds()
-            found = maybeDeferred(self._reads[name], self._login.access, arguments, self._expects_text_keys)
+            found = maybeDeferred(self._reads[name], self._login.access, arguments)
             read: Deferred[None] = found.addCallback(self._read, request_id).addBoth(
                 self._call_ended, name, arguments, started
             )

@@ -17,14 +17,11 @@ locks. They read keys with GET. All other reads are a CALL with one of these nam
   ``count``, ``continue``; at most 1,000.
 
 All of them also take ``consistency`` and ``max_stale_ms``, like GET. A missing or nil argument means no limit, or the
-current revision. Unknown arguments are refused. The tokens of ``continue`` are those of the HTTP API. Nodes of older
-versions respond to an unknown CALL with ``not_found``. The arguments of a CALL have at most 256 KiB.
+current revision. Unknown arguments are refused. The tokens of ``continue`` are those of the HTTP API. The response
+to an unknown CALL is ``not_found``. The arguments of a CALL have at most 256 KiB.
 
 The call ``login`` takes ``token``, or ``user`` and ``password``, and optionally ``namespace`` -> ``user``. It applies
 to all later requests of the connection; with a password, to those after its response.
-
-A client whose hello has a feature level below 4 expects that keys are UTF-8. It gets the binary keys of ranges with
-escapes such as ``\\xfd``.
 
 Clients can also use the calls ``leader``, ``cluster``, ``status`` and, for a node that joins, ``join``. All other calls
 are for nodes, and ``forbidden`` to clients. Watches, elections and waiting for a lock are available over HTTP only.
@@ -41,15 +38,14 @@ import msgpack
 
 from raftkv.errors import OutcomeUnknown
 from raftkv.interfaces import Consistency, Result
-from raftkv.key_text import escaped_key
-from raftkv.kvstore.commands import MAX_READ_BYTES, OK, RANGE, RECORD_BYTES, TXN
+from raftkv.kvstore.commands import MAX_READ_BYTES, OK, RECORD_BYTES
 from raftkv.protocols.framing import MIB, FrameLimits, pack
 from raftkv.protocols.rpc_port.rpc_errors import encode_error
 
 # Requests. 0 and 1 are reserved for the handshake.
 WRITE: Final = 2  # (WRITE, request_id, commands, flags)       -> one result for each command
-#                   (WRITE, request_id, commands, FORWARDED, ((caller, number of commands), ...)), at feature level 2
-#                   (WRITE, request_id, commands, FORWARDED, callers as above or (), term), in protocol version 5
+#                   (WRITE, request_id, commands, FORWARDED, ((caller, number of commands), ...))
+#                   (WRITE, request_id, commands, FORWARDED, callers as above or (), term)
 GET: Final = 3  # (GET, request_id, keys, consistency)         -> one record for each key, or nil
 #                 (GET, request_id, keys, stale, max_stale_ms or nil) -> the same, with the maximum age of the state
 CALL: Final = 4  # (CALL, request_id, name, arguments)         -> the value that the call returns
@@ -60,7 +56,6 @@ RESULT: Final = 20  # (RESULT, request_id, value)
 #                     (RESULT, request_id, records, staleness_ms or nil), to a GET with max_stale_ms
 ERROR: Final = 21  # (ERROR, request_id, code, message, outcome, details)
 POSITION: Final = 22  # (POSITION, applied index, term, revision), before the results of a node's WRITE
-POSITION_LEVEL: Final = 5  #: nodes whose hello has a lower feature level do not know POSITION
 
 FORWARDED: Final = 1  # flag of a WRITE from another node, which must not be forwarded again (B64)
 
@@ -133,28 +128,6 @@ class PackedRange(NamedTuple):
 def pack_items(items: Sequence[tuple[bytes, Any]]) -> list[bytes]:
     """Pack each key with its record."""
     return list(map(pack, items))
-
-
-def pack_escaped_items(items: Sequence[tuple[bytes, Any]]) -> list[bytes]:
-    """Do the same for a client that expects UTF-8."""
-    return pack_items(escaped_items(items))
-
-
-def escaped_items(items: Sequence[tuple[bytes, Any]]) -> Sequence[tuple[bytes, Any]]:
-    """Return keys with their records for a client that expects UTF-8."""
-    return [item if item[0].isascii() else (escaped_key(item[0]).encode(), item[1]) for item in items]
-
-
-def escaped_result(result: Result) -> Result:
-    """Do the same for the ranges in the result of a write."""
-    is_transaction = len(result) == 4 and result[0] == OK and type(result[2]) is bool
-    return (*result[:3], tuple(map(_escaped_operation, result[3]))) if is_transaction else result
-
-
-def _escaped_operation(result: Result) -> Result:
-    if result[0] == TXN:
-        return (TXN, result[1], tuple(map(_escaped_operation, result[2])))
-    return (RANGE, escaped_items(result[1]), *result[2:]) if result[0] == RANGE else result
 
 
 def request_id_of(head: bytes) -> int | None:

@@ -16,9 +16,7 @@ from dataclasses import dataclass
 from raftkv.errors import NoLeader, OutcomeUnknown, RaftKVError, may_concern_one
 from raftkv.interfaces import IForwarder, Result
 from raftkv.kvstore import Store
-from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
 from raftkv.kvstore.command_table import only_renews
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
 from raftkv.server.requests.shared_limits import SharedLimits
@@ -115,7 +113,7 @@ class Forwarding:
         self.forwarded_commands += len(commands)
         term, last_index = self._node.current_term, self._node.last_index
         # Only an entry of this term shows how long the log of its leader is.
-        is_bound = self._node.term_at(last_index) == term and self._forwarder.checks_terms(address)
+        is_bound = self._node.term_at(last_index) == term
         request = _Request(writes, term if is_bound else 0, last_index)
         self._open[request] = None
 
@@ -135,13 +133,7 @@ class Forwarding:
             else:
                 self._answer(writes, outcome)
 
-        callers = callers_of(writes)
-        if self._store().feature_level < ACCOUNTS_LEVEL and all(
-            caller.user == ANONYMOUS_USER and caller.namespace == DEFAULT_NAMESPACE and caller.password_version == -1
-            for caller, _ in callers
-        ):
-            callers = ()  # the leader assumes these
-        self._forwarder.write(address, commands, answered, callers, request.term)
+        self._forwarder.write(address, commands, answered, callers_of(writes), request.term)
 
     def applied(self, entry: Entry) -> None:
         """Send the writes again whose requests can never take effect, now that this entry is committed."""

@@ -134,7 +134,7 @@ class Reads:
         self._postponed: deque[tuple[_Read, RaftKVError | None]] = deque()  # each has a step in the scheduler
         self._next_context = first_context
         self._reported = Position()  # which the state may not have reached
-        # While it is unknown what was reported, as before this start: the first request whose index covers it.
+        # While it is unknown what was reported before this start: the first request whose index covers it.
         self._covering_context: int | None = first_context
         self._leader_lost_at: float | None = seconds()
         self._pending = 0
@@ -203,11 +203,9 @@ class Reads:
         # Within a long entry, the revision is ahead of the index.
         return Position(store.applied_index, self._node.current_term, 0 if store.is_applying else store.revision)
 
-    def reported(self, position: Position | None) -> None:
-        """Note that a client gets a result from the leader's state; ``None`` if its position is unknown."""
-        if position is None:
-            self._covering_context = self._next_context
-        elif position > self._reported:
+    def reported(self, position: Position) -> None:
+        """Note that a client gets a result from the leader's state."""
+        if position > self._reported:
             self._reported = position
             if position.applied_index > self._node.commit_index:
                 self._wake()

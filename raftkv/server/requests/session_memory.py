@@ -1,7 +1,7 @@
 """Refuses writes in sessions before the log, if memory is short and their answers take too much of it.
 
-That needs no feature level. From level 7 on, :class:`~raftkv.server.state.leader_tasks.AnswerCleanup` keeps large
-answers far below the bound. ``docs/decisions/full-memory.md`` has the reasons.
+:class:`~raftkv.server.state.leader_tasks.AnswerCleanup` keeps large answers far below the bound.
+``docs/decisions/full-memory.md`` has the reasons.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from raftkv.kvstore.commands import (
     UNLOCK,
     innermost,
 )
-from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.work_steps import complete
@@ -140,7 +139,7 @@ class SessionMemory:
                 if command[0] != SESSION or self._admits(store, namespace, command, removers):
                     continue
                 if innermost(command)[0] != KEEPALIVE:
-                    return self._error(store)
+                    return self._error()
                 keepalives.append(command)
         except BaseUnreadable as error:
             return error
@@ -193,13 +192,10 @@ class SessionMemory:
             return sessions.large_bytes + self._reserved_bytes < self._bound_bytes
         return held_bytes < self._bound_bytes / store.accounts.namespace_count
 
-    def _error(self, store: Store) -> LimitReached:
-        excess_bytes = max(store.sessions.size_bytes - self._bound_bytes, 0)
-        may_forget = store.feature_level < BOUNDS_LEVEL and store.sessions.large_bytes > excess_bytes
-        advice = f"; with 'raftkv feature-level {BOUNDS_LEVEL}', fewer are kept" if may_forget else ""
+    def _error(self) -> LimitReached:
         return LimitReached(
             "memory is short (limits.maxMemoryBytes), and the answers that are kept for repeated writes have used "
-            f"their part of it until their sessions expire (limits.sessionTTL){advice}"
+            "their part of it until their sessions expire (limits.sessionTTL)"
         )
 
 

@@ -1,7 +1,7 @@
 """Admits new sessions, leases and lock requests within the limits that all namespaces share, or within a reserve.
 
-The leader decides before the log, by its applied state and its own settings. So this needs no feature level, and the
-writes that are pending when a limit is reached can exceed it.
+The leader decides before the log, by its applied state and its own settings. So the writes that are pending
+when a limit is reached can exceed it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from raftkv.errors import LimitReached
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import SESSION
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, stored_command
 from raftkv.kvstore.overlay import BaseUnreadable
@@ -81,9 +80,7 @@ class SharedLimits:
 def stored_commands(store: Store, write: PendingWrite) -> Iterator[tuple[Namespace, Command]]:
     """Yield each command of a write as the log would have it, with its namespace."""
     accounts = store.accounts
-    if store.feature_level < ACCOUNTS_LEVEL:
-        yield from ((DEFAULT, command) for command in write.proposed)
-    elif write.authors:
+    if write.authors:
         numbers = (author[3] for author, count in write.authors for _ in range(count))
         for number, command in zip(numbers, write.proposed, strict=True):
             yield accounts.namespace_by_number(number) or DEFAULT, command

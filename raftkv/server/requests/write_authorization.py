@@ -15,7 +15,7 @@ from raftkv.kvstore import Store, account_changes
 from raftkv.kvstore.account_commands import revoke_token
 from raftkv.kvstore.accounts import Accounts, Token, User
 from raftkv.kvstore.authorization import refusal_of
-from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, NODE_AUTHOR, Author, Caller
+from raftkv.kvstore.callers import NODE_AUTHOR, Author, Caller
 from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
     ACCOUNT_CONFLICT,
@@ -28,7 +28,6 @@ from raftkv.kvstore.commands import (
     SET_FEATURE_LEVEL,
     UNAUTHENTICATED,
 )
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from raftkv.kvstore.lease_rights import ends_changing_lease
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, WriteLimits, client_result, stored_command
 from raftkv.kvstore.overlay import BaseUnreadable
@@ -99,27 +98,21 @@ class WriteAuthorization:
     def decide(self, writes: list[PendingWrite]) -> Decisions:
         """Sort writes, and set the fields that say what to propose for each."""
         store = self._store()
-        has_accounts = store.feature_level >= ACCOUNTS_LEVEL
         is_settled, is_applying = store.applied_index >= self.unsettled_index, store.is_applying
         if self._version is not store.accounts.version:
             self._callers, self._version = {}, store.accounts.version
         decisions = allowed, refused, waiting = Decisions([], [], [])
-        wall_ms = self._wall_ms() if has_accounts else 0
+        wall_ms = self._wall_ms()
         for write in writes:
-            if not has_accounts and not write.feature_level and len(write.callers) == 1:
-                caller = write.callers[0][0]
-                if caller is NODE or (is_settled and caller[0] <= ANONYMOUS_USER and caller[3] == DEFAULT_NAMESPACE):
-                    allowed.append(write)  # without accounts, these callers have all rights to keys
-                    continue
             if not is_settled or (is_applying and _ends_changing_lease(store, write)):
                 waiting.append(write)
                 continue
-            if has_accounts and write.commands and self._allows_plain_put(write, wall_ms):
+            if write.commands and self._allows_plain_put(write, wall_ms):
                 allowed.append(write)
                 continue
-            if write.feature_level and (token := _renewed_token(store.accounts, write, wall_ms)):
+            if write.changes_accounts and (token := _renewed_token(store.accounts, write, wall_ms)):
                 _authorize_renewal(write, token)
-            elif write.feature_level and not self._has_room_for_token(store.accounts, write.commands[0], wall_ms):
+            elif write.changes_accounts and not self._has_room_for_token(store.accounts, write.commands[0], wall_ms):
                 waiting.append(write)
                 continue
             else:
@@ -132,9 +125,7 @@ class WriteAuthorization:
                 refused.append(write)
                 continue
             allowed.append(write)
-            if not has_accounts and write.feature_level < ACCOUNTS_LEVEL:
-                write.authors = ()  # the entry keeps the format of its level
-            if write.feature_level:
+            if write.changes_accounts:
                 is_settled = not self.changes_rights(write)
         return decisions
 
@@ -160,8 +151,6 @@ class WriteAuthorization:
 
     def changes_rights(self, write: PendingWrite) -> bool:
         """Return whether other writes must wait until this one is applied."""
-        if write.feature_level >= ACCOUNTS_LEVEL > self._store().feature_level:
-            return True
         if write.commands and write.commands[0] is self._last_token:
             return True
         is_renewal = len(write.proposed) > len(write.commands)
@@ -191,8 +180,8 @@ class WriteAuthorization:
         authors: list[tuple[Author, int]] = []
         exceptions: dict[int, Result | Namespace] = {}
         counted: list[Counted] = []
-        is_mixed = bool(write.feature_level) and _is_mixed(write)
-        has_accounts, place = store.feature_level >= ACCOUNTS_LEVEL, 0
+        is_mixed = write.changes_accounts and _is_mixed(write)
+        place = 0
         for caller, count in write.callers:
             known = self._callers.get(caller) or self._look_up(store.accounts, caller)
             permissions, namespace, _, author, has_rate, _ = known
@@ -209,7 +198,7 @@ class WriteAuthorization:
                 if has_rate and refusal is None:
                     refusal = self._count(store, known, command, counted, wall_ms)
                 if refusal is None:
-                    proposed.append(stored_command(namespace, caller[0], command) if has_accounts else command)
+                    proposed.append(stored_command(namespace, caller[0], command))
                 else:
                     exceptions[place] = refusal
                 place += 1
@@ -286,7 +275,7 @@ def _is_mixed(write: PendingWrite) -> bool:
 
 def _refusal(store: Store, caller: Caller, command: Command, *, is_mixed: bool) -> Result | None:
     if is_mixed and command[0] in _CHANGING_RIGHTS:
-        return (ACCOUNT_CONFLICT, "a change of the accounts or the feature level must be a write of its own")
+        return (ACCOUNT_CONFLICT, "a change of the accounts must be a write of its own")
     return refusal_of(store, caller, command)
 
 

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from raftkv.errors import OutcomeUnknown, RaftKVError
 from raftkv.interfaces import Command, Result
-from raftkv.kvstore.callers import NODE_AUTHOR, AuthorRuns, CallerRuns
+from raftkv.kvstore.callers import NODE, NODE_AUTHOR, AuthorRuns, CallerRuns
 from raftkv.kvstore.command_table import ACCOUNT_CODES, READ_CODES, ROWS, returns_records
 from raftkv.kvstore.commands import (
     GRANT,
@@ -26,8 +26,9 @@ from raftkv.kvstore.commands import (
     TXN,
     innermost,
     lock,
+    set_feature_level,
 )
-from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
 from raftkv.server.requests.write_rates import Counted
 
@@ -42,8 +43,10 @@ COMMAND_BYTES: Final = 256
 #: Maximum size of the keys and values of one write: with the encoding of the commands, it must fit into an entry and
 #: into one request.
 MAX_WRITE_BYTES: Final = 7 * MIB
-#: Makes a revision without changes, at every feature level. No limit refuses this very object, which frees memory.
+#: Makes a revision without changes. No limit refuses this very object, which frees memory.
 EMPTY_REVISION: Final = lock(b"raftkv: compaction", ttl_ms=1)
+_ACCOUNT_CHANGES: Final = ACCOUNT_CODES | {SET_FEATURE_LEVEL}  # a lower level has no accounts
+_MAY_RETURN_RECORDS: Final = ROWS.codes(lambda row: row.returns_records) | {TXN}
 
 
 @dataclass(slots=True, eq=False)
@@ -53,12 +56,12 @@ class PendingWrite:
     :ivar forwarded: whether another node sent it.
     :ivar size_bytes: size of its keys and values.
     :ivar weight_bytes: memory while it is pending: the same and :data:`COMMAND_BYTES` for each of its parts.
-    :ivar feature_level: the highest that one of its commands needs.
+    :ivar changes_accounts: whether one of its commands is about accounts, or otherwise concerns all later writes.
     :ivar arrived: time of arrival on the monotonic clock.
     :ivar proposed: the commands for the log: on the leader, the allowed ones with stored keys.
     :ivar reports_leases: whether a result may report a lock or a lease that has ended by the time of the response.
     :ivar term: the only one in which it may be proposed; 0 for any.
-    :ivar authors: of the proposed commands; empty below feature level 2.
+    :ivar authors: of the proposed commands; empty until the leader has authorized them.
     :ivar client_results: returns the results of ``commands`` for those of ``proposed``; ``None`` if they are equal.
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
     :ivar counted: the rates that its commands have counted against.
@@ -71,7 +74,7 @@ class PendingWrite:
     forwarded: bool
     size_bytes: int
     weight_bytes: int
-    feature_level: int
+    changes_accounts: bool
     arrived: float
     callers: CallerRuns
     proposed: Sequence[Command]
@@ -128,19 +131,20 @@ def _joined(runs: list[tuple[_Sender, int]]) -> list[tuple[_Sender, int]]:
     return joined
 
 
-def measure(commands: Sequence[Command]) -> tuple[int, int, int, bool]:
-    """Return the size of all keys and values, the memory that the commands take in total, the feature level that they
-    need, and :attr:`PendingWrite.reports_leases`.
+def measure(commands: Sequence[Command]) -> tuple[int, int, bool, bool, bool]:
+    """Return these fields of a :class:`PendingWrite`: ``size_bytes``, ``weight_bytes``, ``changes_accounts`` and
+    ``reports_leases``; and whether its results may have records.
     """
-    size, parts, feature_level, reports_leases = 0, len(commands), 0, False
+    size, parts, changes_accounts, reports_leases, may_return_records = 0, len(commands), False, False, False
     for command in commands:
         inner = command[4] if command[0] == SESSION else command
         if inner[0] == PUT and inner[3] is not None:
             size += len(inner[2]) + len(inner[3])
-            if not inner[2].isascii():
-                feature_level = max(feature_level, level_of(inner))
-        elif command[0] != KEEPALIVE:  # which has no bytes, no arrays, and level 0
-            reports_leases = reports_leases or innermost(inner)[0] in (GRANT, KEEPALIVE, LOCK)
+        elif command[0] != KEEPALIVE:  # which has no bytes and no arrays
+            code = innermost(inner)[0]
+            changes_accounts = changes_accounts or code in _ACCOUNT_CHANGES
+            reports_leases = reports_leases or code in (GRANT, KEEPALIVE, LOCK)
+            may_return_records = may_return_records or code in _MAY_RETURN_RECORDS
             arrays = [inner]  # grows by the operations and comparisons of a transaction, at any depth
             for array in arrays:
                 for part in array:
@@ -149,8 +153,23 @@ def measure(commands: Sequence[Command]) -> tuple[int, int, int, bool]:
                     elif type(part) is tuple:
                         arrays.append(part)
             parts += len(arrays) - 1
-            feature_level = max(feature_level, level_of(inner))
-    return size, size + COMMAND_BYTES * parts, feature_level, reports_leases
+    return size, size + COMMAND_BYTES * parts, changes_accounts, reports_leases, may_return_records
+
+
+def level_raise() -> PendingWrite:
+    """Return the write with which a leader begins its entries until the cluster has the present format."""
+    commands = (set_feature_level(HIGHEST_LEVEL),)
+    return PendingWrite(
+        commands=commands,
+        proposed=commands,
+        callers=((NODE, 1),),
+        done=lambda outcome: None,
+        forwarded=True,  # it is not repeated if the entry is lost
+        size_bytes=0,
+        weight_bytes=0,
+        changes_accounts=False,
+        arrived=0.0,
+    )
 
 
 def without_idle_session(command: Command) -> Command:
@@ -195,7 +214,6 @@ def must_be_alone(commands: Sequence[Command]) -> bool:
     """Return whether a write must be forwarded alone.
 
     That is so if its response can fill a message, like that of a transaction with reads, and for a change of the
-    feature level or the accounts.
+    accounts.
     """
-    code = commands[0][0]
-    return code == SET_FEATURE_LEVEL or code in ACCOUNT_CODES or any(map(returns_records, commands))
+    return commands[0][0] in _ACCOUNT_CHANGES or any(map(returns_records, commands))

@@ -151,7 +151,8 @@ class EngineStateStore:
     def write(
         self, view: CommitView, meta: SnapshotMeta, revision: int, share: Callable[[], float]
     ) -> Deferred[SnapshotInfo]:
-        return ensureDeferred(self._commit(view, self.states.head(meta, revision), share))
+        head = self.states.head(meta, revision, is_without_users=view.is_without_users)
+        return ensureDeferred(self._commit(view, head, share))
 
     async def _commit(self, view: CommitView, head: SnapshotHead, share: Callable[[], float]) -> SnapshotInfo:
         self._is_committing = True

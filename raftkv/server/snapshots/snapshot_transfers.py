@@ -15,7 +15,6 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.errors import Conflict, CorruptData, KeyUnavailable, NoRoom, StorageError
-from raftkv.kvstore.feature_levels import ENCRYPTION_LEVEL
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile, ISnapshotSink, ISnapshotSource
 from raftkv.raft.messages import SnapshotMeta
@@ -33,7 +32,6 @@ class OpenSnapshot:
         self.meta = reader.info.meta
         self.size = reader.info.size_bytes
         self.digest = reader.info.digest
-        self.feature_level = ENCRYPTION_LEVEL if reader.label else 0
         self._reader = reader
         self._calls = calls
 

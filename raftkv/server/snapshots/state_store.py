@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from raftkv.errors import CorruptData, InvariantViolation
 from raftkv.kvstore import Restorer, Store
+from raftkv.kvstore.snapshot_chunks import SnapshotView
 from raftkv.kvstore.store_restorer import StartRestorer
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import SnapshotMeta
@@ -175,13 +176,14 @@ class FileStateStore:
     async def stop(self) -> None:
         """Nothing to do."""
 
-    def capture(self, store: Store) -> ChunkSource:
+    def capture(self, store: Store) -> SnapshotView:
         return store.capture()
 
     def write(
-        self, view: ChunkSource, meta: SnapshotMeta, revision: int, share: Callable[[], float]
+        self, view: SnapshotView, meta: SnapshotMeta, revision: int, share: Callable[[], float]
     ) -> Deferred[SnapshotInfo]:
-        return self._taker.take(view, meta, revision, share).addCallback(self._note_newest)
+        taking = self._taker.take(view, meta, revision, share, is_without_users=view.is_without_users)
+        return taking.addCallback(self._note_newest)
 
     def _note_newest(self, info: SnapshotInfo) -> SnapshotInfo:
         self._newest = info

@@ -1,7 +1,7 @@
 """Raises an alarm if only some members encrypt their files, or if their keys differ.
 
-The members with keys ask, so a cluster without encryption sends nothing, and an unencrypted member of an older release
-is found too. Releases up to 0.4.0 report no check values, so their keys are not compared.
+The members with keys ask, so a cluster without encryption sends nothing. It also warns if the log or the engine cannot
+change to the active key.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ GRACE_SECONDS: Final = 60.0  #: for changing the key files node by node
 _NOTICE_SECONDS: Final = 2.5 * CHECK_SECONDS  # so long a notification counts
 _ALARM: Final = "unencrypted_member"
 _KEYS_ALARM: Final = "keys_differ"
-_UNSUPPORTED: Final = {"active": NO_KEY, "in_use": ()}  # for the status of a release without encryption
 
 
 def _is_encrypted(keys: Mapping[str, Any]) -> bool:
@@ -58,6 +57,7 @@ class EncryptionCheck:
         self._notice_end_seconds = seconds()
         self._lacking_since_seconds: dict[str, float] = {}  # by peer, if it or this node lacks the other's active key
         self._with_other_keys: set[str] = set()
+        self._is_delayed = False
 
     def alarms(self) -> list[str]:
         """Return the active alarms."""
@@ -71,6 +71,7 @@ class EncryptionCheck:
 
     def tick(self) -> None:
         """Ask the peers if that is due."""
+        self._report_delay()
         if self._seconds() < self._next_check_seconds:
             return
         self._next_check_seconds = self._seconds() + CHECK_SECONDS
@@ -82,7 +83,16 @@ class EncryptionCheck:
         for name, address in peers.items():
             asked = self._call(address, "status", {})
             asked.addCallbacks(self._answered, self._not_answered, callbackArgs=(name, address), errbackArgs=(name,))
-            asked.addErrback(Failure.trap, RaftKVError)  # the peer is down, or its release lacks the notification
+            asked.addErrback(Failure.trap, RaftKVError)  # the peer is down
+
+    def _report_delay(self) -> None:
+        was_delayed, self._is_delayed = self._is_delayed, self._keyring.is_delayed
+        if self._is_delayed and not was_delayed:
+            self._log.warn(
+                "files keep their old encryption key, or stay unencrypted, until the disk has space for {what}",
+                what="two segments of the log" if self._keyring.postponed_key else "a copy of the engine's records",
+                alarm="encryption_delayed",
+            )
 
     def _not_answered(self, failure: Failure, name: str) -> Failure:
         """An unencrypted peer stays so while it is down. But its key file may be replaced before it starts."""
@@ -95,7 +105,7 @@ class EncryptionCheck:
             self._forget_keys(name)
             return None
         self._compare_keys(status, name)
-        keys, now = status.get("encryption", _UNSUPPORTED), self._seconds()
+        keys, now = status["encryption"], self._seconds()
         if keys is None:  # it has not read its files yet
             return None
         if _is_encrypted(keys) or not _is_encrypted(self._keyring.status()):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from twisted.logger import Logger
 
-from raftkv.errors import ConfigurationError, LevelNotSupported, NoLeader, RaftKVError
+from raftkv.errors import ConfigurationError, NoLeader, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE
@@ -70,9 +70,7 @@ class InitialAccounts:
 
     def _answered(self, outcome: Sequence[Result] | RaftKVError) -> None:
         self._under_way = False
-        if isinstance(outcome, LevelNotSupported):
-            self._report(f"all members must run and support accounts; waiting for {', '.join(outcome.members)}")
-        elif isinstance(outcome, RaftKVError):
+        if isinstance(outcome, RaftKVError):
             self._report(str(outcome))
         else:
             self._log.info("created the accounts of {setting}", setting="auth.initial")

@@ -21,7 +21,6 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import free_namespace
 from raftkv.kvstore.commands import OK, compact, expire, expire_sessions, forget_answers
-from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
 from raftkv.kvstore.history import WrongHistory
 from raftkv.kvstore.leases import FEW_KEYS
 from raftkv.kvstore.overlay import BaseUnreadable
@@ -145,13 +144,12 @@ class SessionExpiry(LeaderTask):
 
 
 class AnswerCleanup(LeaderTask):
-    """Bounds the large answers of all sessions, from feature level 7 on.
+    """Bounds the large answers of all sessions.
 
     The namespace with the most of them loses some. Repeats come within seconds, so the first to go are the older
     answers of sessions that are large or idle.
 
     :param memory_limit_bytes: returns the limit of this node; 0 for none.
-    :param may_forget: returns whether the cluster has that level, or may raise it for this.
     """
 
     POSTPONED = "large answers are forgotten later: {reason}"
@@ -163,29 +161,16 @@ class AnswerCleanup(LeaderTask):
         store: Callable[[], Store],
         submit: Callable[..., None],
         memory_limit_bytes: Callable[[], int],
-        may_forget: Callable[[], bool],
     ) -> None:
         super().__init__(node=node, store=store, submit=submit)
         self._memory_limit_bytes = memory_limit_bytes
-        self._may_forget = may_forget
-
-    def status(self) -> dict[str, int]:
-        """Return the size of the large answers if they exceed their bound, and only an operator can raise the level."""
-        large_bytes = self._store().sessions.large_bytes
-        is_waiting = large_bytes > self._bound_bytes() and not self._may_forget()
-        return {"memory_forgettable_bytes": large_bytes} if is_waiting else {}
 
     def tick(self) -> None:
         """Check the size of the answers."""
         store = self._store()
         if not (large_bytes := store.sessions.large_bytes) or not self._may_propose:
             return
-        if large_bytes > (bound_bytes := self._bound_bytes()) and self._may_forget():
-            if store.feature_level < BOUNDS_LEVEL:
-                self._log.info(
-                    "sessions keep {size_bytes} bytes of large answers; feature level 7 is raised to forget older ones",
-                    size_bytes=large_bytes,
-                )
+        if large_bytes > (bound_bytes := self._bound_bytes()):
             # Choosing visits all sessions, so it frees more than the excess.
             self._propose_all(self._choose(store, large_bytes - bound_bytes * 7 / 8), lambda result: self.tick())
 
@@ -317,8 +302,7 @@ class NamespaceCleanup(LeaderTask):
         if not (self._may_propose and self._store().accounts.removed_namespaces.rows):
             return
         if self._deletes is None or self._deletes.admits_cleanup(_ENDED_AT_ONCE * key_bytes(b"")):
-            with_sessions = self._store().feature_level >= BOUNDS_LEVEL
-            self._propose(free_namespace(_ENDED_AT_ONCE, with_sessions=with_sessions), lambda result: self.tick())
+            self._propose(free_namespace(_ENDED_AT_ONCE, with_sessions=True), lambda result: self.tick())
 
 
 class LastRevisionCleanup(LeaderTask):

@@ -36,13 +36,13 @@ from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterObserver
 
 _USERS: Final = ("u1", "u2")  # each has the role with its name
-_ETCD_USERS: Final = ("u1", "system:U2")  # raise the feature level to 5
+_ETCD_USERS: Final = ("u1", "system:U2")
 _NAMESPACES: Final = ("default", "a", "b")
 _READS: Final = ("kv/own/1", "kv?prefix=own/", "kv?prefix=own/&count_only=true", "locks/own/lock", "locks?prefix=own/")
 _MAX_KEYS: Final = 3
-_TENANT_SHARE: Final = 0.5  # of the runs; in the others, the cluster stays below feature level 4
-_ETCD_TENANT_SHARE: Final = 0.7  # of those runs; these close the cluster, and reach level 6
-_METERED_SHARE: Final = 0.4  # of those runs as well; these reach level 7
+_TENANT_SHARE: Final = 0.5  # of the runs
+_ETCD_TENANT_SHARE: Final = 0.7  # of those runs; these close the cluster
+_METERED_SHARE: Final = 0.4  # of those runs as well
 _CONTROL: Final = Caller(CONTROL_USER)
 
 

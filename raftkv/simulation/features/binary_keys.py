@@ -11,13 +11,12 @@ _KEYS: Final = (b"m/a/\xfd", b"m/\x80/0", b"m/a/\xff\xff", b"\xfe\xff")
 
 
 class BinaryKeys(Feature):
-    """Let clients use keys that are not UTF-8, which need feature level 4."""
+    """Let clients use keys that are not UTF-8."""
 
     SHARE = 0.2
 
     def prepare(self) -> None:
         self.simulation.workload.known.keys += _KEYS
-        self.simulation.is_downgraded = False
 
     def check(self) -> None:
         changed = self.cluster.replay.reference.order.values()

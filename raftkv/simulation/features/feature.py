@@ -25,7 +25,6 @@ class Run(Protocol):
     :ivar keyring: opens the files that the nodes write.
     :ivar others_keep_states: whether a node that loses its state can rely on those of the others.
     :ivar survivor: the role of the node that remains alone in the end; empty if all remain.
-    :ivar is_downgraded: whether the cluster is downgraded in the end.
     """
 
     seed: int
@@ -43,7 +42,6 @@ class Run(Protocol):
     logged: LoggedFailures
     others_keep_states: bool
     survivor: str
-    is_downgraded: bool
 
 
 class Feature:

@@ -1,4 +1,4 @@
-"""Clients whose answers have records and outgrow the memory, while feature level 7 is raised and lowered.
+"""Clients whose answers have records and outgrow the memory.
 
 The reference store checks that a repeat gets its answer, or the error for a forgotten one, and is never applied.
 """
@@ -12,12 +12,11 @@ from typing import Final
 from raftkv.errors import LimitReached, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
-from raftkv.kvstore.feature_levels import BOUNDS_LEVEL
 from raftkv.server.replica import Replica
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.features.memory_limits import SimulatedMemory
-from raftkv.simulation.program_changes import lower_feature_level, run_in
+from raftkv.simulation.program_changes import run_in
 
 _LIMIT_BYTES: Final = 1024 * 1024
 _OTHER_BYTES: Final = _LIMIT_BYTES * 3 // 8
@@ -58,7 +57,6 @@ class KeptAnswers(Feature):
 
     def start(self) -> None:
         self._write()
-        self._change_level()
 
     def end(self) -> None:
         self._has_ended = True
@@ -74,13 +72,6 @@ class KeptAnswers(Feature):
             return replica is None or replica.status()["machine"].get("memory_limit_bytes") != _LIMIT_BYTES
 
         self.simulation.liveness.require(lambda: all(map(has_room, self._memories)), "the nodes have more memory")
-
-    def _change_level(self) -> None:
-        if self._has_ended:
-            return
-        self.cluster.clock.callLater(self._rng.uniform(2.0, 10.0), self._change_level)
-        level = self._rng.choice((BOUNDS_LEVEL, BOUNDS_LEVEL - 1))
-        lower_feature_level(self.cluster, self._rng.choice(self.cluster.names), lambda outcome: None, level)
 
     def _write(self) -> None:
         """Send some new writes, and repeat an earlier one."""

@@ -191,7 +191,6 @@ class Encryption(Feature):
         simulation.keyring = Keyring(self._changes.keys)
 
     def prepare(self) -> None:
-        self.simulation.is_downgraded = False
         self.simulation.corruption.end()  # a snapshot may have the past of a corrupted state, and would not load
         self.cluster.allowed_failures.copies_may_vanish = True  # a rotation removes the segments with earlier keys
         self.simulation.logged.expected_alarms.add("unencrypted_member")

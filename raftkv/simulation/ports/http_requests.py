@@ -160,8 +160,7 @@ def write(command: Command, *, short: bool = False) -> Request:
             return (commands.LEASE_NOT_FOUND, int("".join(filter(str.isdigit, message))))
         if message in _RESULTS_BY_MESSAGE:
             return _RESULTS_BY_MESSAGE[message]
-        is_too_new = "feature level" in message
-        raise error_of(status, document, f"{route} {body!r}", code if is_too_new else "", *_foreign(command))
+        raise error_of(status, document, f"{route} {body!r}", *_foreign(command))
 
     return request
 

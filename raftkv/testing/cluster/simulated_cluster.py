@@ -204,7 +204,6 @@ class SimulatedCluster:
             step_seconds=settings.step_seconds,
             raft_bounds=settings.raft_bounds,
             unreadable=partial(self._snapshot_rejected, name),
-            feature_level=node.feature_level,
             watch=watch,
             keyring=life.keyring,
             engine=lambda name: EngineEnvironment(
@@ -220,9 +219,7 @@ class SimulatedCluster:
     def _find_cluster(self, node: SimulatedNode, life: Life) -> None:
         """Let a process without data look for its cluster. The node then runs in a new process."""
         config, services = self.config(node.name), OrderedServices()
-        identity = identity_of_new_node(
-            config, node.disk, make_id=lambda: f"{node.random.getrandbits(128):032x}", feature_level=node.feature_level
-        )
+        identity = identity_of_new_node(config, node.disk, make_id=lambda: f"{node.random.getrandbits(128):032x}")
         process = life.process = self.network.join(identity, life.clock)
 
         def restart() -> Services:

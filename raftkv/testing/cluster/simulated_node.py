@@ -9,7 +9,6 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from raftkv.kvstore.feature_levels import ANNOUNCED_LEVEL
 from raftkv.persistence.data_directory import META_FILE
 from raftkv.persistence.key_file import MasterKeys
 from raftkv.persistence.node_keyring import NodeKeyring
@@ -53,7 +52,6 @@ class SimulatedNode:
     :ivar is_founder: whether the node is one of the initial members.
     :ivar was_wiped: whether the machine has lost a disk.
     :ivar incarnation: of the node on the disk; ``None`` before its first start.
-    :ivar feature_level: the highest one that its program supports, from its next start on.
     :ivar keys: its key file, from its next start on.
     """
 
@@ -62,7 +60,6 @@ class SimulatedNode:
         self.is_founder = is_founder
         self.was_wiped = False
         self.incarnation: str | None = None
-        self.feature_level = ANNOUNCED_LEVEL
         self.keys = MasterKeys()
         self.disk = MemoryDisk(name)
         self.rate = 1.0 + random.uniform(-settings.drift, settings.drift)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.tools.mutants import (
+    account_conditions,
     admitted_requests,
     applied_files,
     authorized_writes,
@@ -24,7 +25,6 @@ from tests.tools.mutants import (
     key_value,
     leadership,
     leases,
-    lock_labels,
     locks,
     lost_disks,
     membership,
@@ -95,7 +95,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Transactions and counters": transactions.MUTANTS,
     "Feature levels": feature_levels.MUTANTS,
     "Leases, locks, elections": locks.MUTANTS,
-    "Labels of locks": lock_labels.MUTANTS,
+    "Conditions on accounts": account_conditions.MUTANTS,
     "Accounts and namespaces": authorized_writes.MUTANTS,
     "Logins through etcd's API": etcd_logins.MUTANTS,
     "Tenants of etcd's API": etcd_tenants.MUTANTS,

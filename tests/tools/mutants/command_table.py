@@ -62,13 +62,6 @@ MUTANTS = (
         hints=ACCOUNT_TESTS,
     ),
     Mutant(
-        name="optional-field-at-level-0",
-        rule="A field that older programs do not know needs its feature level.",
-        reference="our design, B90",
-        edits=(Edit(TABLE, "chosen_lease[1]", "chosen_lease"),),
-        hints=("tests.unit.kvstore.test_feature_level_1",),
-    ),
-    Mutant(
         name="lease-of-a-ttl-is-not-counted",
         rule="A write with a time to live counts against the limit of leases.",
         reference="our design, B90",

@@ -1,14 +1,12 @@
-"""Violations of the rules for feature levels, and of the commands that need level 1."""
+"""Violations of the rules for feature levels, and of the commands that give etcd's API its semantics."""
 
 from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-CHANGES = "raftkv/server/requests/level_changes.py"
-DIRECTORY = "raftkv/membership/member_directory.py"
 LEASES = "raftkv/kvstore/lease_commands.py"
-JOINING = "raftkv/membership/membership_service.py"
-PEERS = "raftkv/protocols/raft_port/known_peers.py"
+OLD_LEVELS = "raftkv/kvstore/old_levels.py"
+PROPOSALS = "raftkv/server/requests/proposals.py"
 RANGES = "raftkv/kvstore/ranges.py"
 STORE = "raftkv/kvstore/store.py"
 TRANSACTIONS = "raftkv/kvstore/transactions.py"
@@ -50,7 +48,7 @@ MUTANTS = (
         name="level-lowered-with-chosen-leases",
         rule="The feature level cannot be lowered while a lease has a number above the counter.",
         reference="our design",
-        edits=(Edit(STORE, "if level == 0 and (names := self._features_in_use()):", "if False and (names := ()):"),),
+        edits=(Edit(OLD_LEVELS, "    if level == 0:\n", "    if False:\n"),),
         hints=STORE_TESTS,
     ),
     Mutant(
@@ -135,82 +133,31 @@ MUTANTS = (
         hints=STORE_TESTS,
     ),
     Mutant(
-        name="level-raised-for-old-programs",
-        rule="The feature level rises only if every member supports it.",
+        name="level-not-raised-again",
+        rule="A leader raises the feature level in each entry until its state has the highest one.",
         reference="B106",
-        edits=(Edit(CHANGES, "LevelNotSupported(write.feature_level, members) if members else None", "None"),),
-        hints=LEVEL_TESTS,
-    ),
-    Mutant(
-        name="unknown-members-support-all",
-        rule="A member that has not connected to the leader counts as one that supports level 0.",
-        reference="B106",
-        edits=(Edit(DIRECTORY, "(self.feature_level(name) or 0) < level", "self.feature_level(name) == 0 < level"),),
-        hints=("tests.unit.membership.test_member_directory",),
-    ),
-    Mutant(
-        name="level-not-raised-first",
-        rule="The level is raised before the first command that needs it.",
-        reference="B106",
-        edits=(Edit(CHANGES, "                writes.append(_level_change(level))\n", ""),),
+        edits=(Edit(PROPOSALS, "self._store().feature_level >= HIGHEST_LEVEL", "self.proposed_entries"),),
         hints=LEVEL_TESTS,
     ),
     Mutant(
         name="new-leader-trusts-the-applied-level",
-        rule="A new leader does not rely on the applied level before it has applied the entries of former leaders.",
+        rule="A new leader does not rely on the applied level while its log has an entry that lowers it.",
         reference="B106",
-        edits=(
-            Edit(
-                CHANGES,
-                "store.feature_level if store.applied_index >= self._changed_index else self._changed_level",
-                "max(store.feature_level, self._changed_level)",
-            ),
-        ),
+        edits=(Edit("raftkv/kvstore/lease_forecast.py", " or code == SET_FEATURE_LEVEL:", ":"),),
         hints=LEVEL_TESTS,
     ),
     Mutant(
         name="old-program-connects",
-        rule="A node refuses peers that do not support the feature level in use.",
+        rule="A node refuses peers of release 0.7.2 or older.",
         reference="B106",
-        edits=(Edit(PEERS, "        if identity.feature_level < required_level:\n", "        if False:\n"),),
+        edits=(Edit("raftkv/protocols/handshake.py", "if theirs.max_version < VERSION:", "if False:"),),
         hints=("tests.unit.protocols.test_peer",),
     ),
     Mutant(
-        name="old-program-joins",
-        rule="A node that does not support the feature level in use cannot join.",
-        reference="B106",
-        edits=(Edit(JOINING, "        if type(level) is not int or level < required_level:\n", "        if False:\n"),),
-        hints=("tests.unit.membership.test_cluster",),
-    ),
-    Mutant(
-        name="binary-put-at-any-level",
-        rule="A put of a binary key needs level 4.",
-        reference="B106",
-        edits=(Edit("raftkv/server/requests/write_batches.py", "if not inner[2].isascii():", "if False:"),),
-        hints=("tests.unit.ports.test_binary_keys",),
-    ),
-    Mutant(
         name="level-lowered-with-past-binary-key",
-        rule="The level stays while a readable revision has a binary key.",
+        rule="An old entry does not lower the level while a readable revision has a binary key.",
         reference="B106",
-        edits=(
-            Edit(
-                "raftkv/kvstore/records.py",
-                'chain(self.keys(b"", None, reverse=False), changed)',
-                'self.keys(b"", None, reverse=False)',
-            ),
-        ),
-        hints=("tests.unit.ports.test_binary_keys",),
-    ),
-    Mutant(
-        name="binary-key-for-old-client",
-        rule="A native client below level 4 gets only UTF-8 keys.",
-        reference="B106",
-        edits=(
-            Edit(
-                "raftkv/protocols/rpc_port/rpc_connection.py", "hello.identity.feature_level < TENANCY_LEVEL", "False"
-            ),
-        ),
-        hints=("tests.unit.ports.test_binary_keys",),
+        edits=(Edit(OLD_LEVELS, "reverse=False), changed)", "reverse=False))"),),
+        hints=("tests.unit.kvstore.test_old_levels",),
     ),
 )

@@ -55,12 +55,7 @@ MUTANTS = (
     _mutant(
         "bound-without-an-entry-of-the-term",
         "A write is bound only if the follower's last entry is from the present leader.",
-        Edit(FORWARDING, "self._node.term_at(last_index) == term and ", ""),
-    ),
-    _mutant(
-        "bound-at-an-old-leader",
-        "A write is bound only if the leader checks its term.",
-        Edit(FORWARDING, " and self._forwarder.checks_terms(address)", ""),
+        Edit(FORWARDING, "self._node.term_at(last_index) == term", "True"),
     ),
     _mutant(
         "late-response-counts",
@@ -91,12 +86,6 @@ MUTANTS = (
         "term-lost-in-a-large-write",
         "Each request of a large write has its term.",
         Edit(FORWARDER, "each_caller[part], term)", "each_caller[part], 0)"),
-        CONNECTIONS,
-    ),
-    _mutant(
-        "term-for-protocol-version-4",
-        "No term is sent to a node that would close the connection.",
-        Edit(FORWARDER, " and connection.version >= TERM_VERSION", ""),
         CONNECTIONS,
     ),
 )

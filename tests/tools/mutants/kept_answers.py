@@ -47,16 +47,6 @@ MUTANTS = (
         Edit(ROOM, "_ALONE_SHARE if _is_alone(self._store()) else _SHARE", "_SHARE"),
     ),
     _mutant(
-        "upgrade-raises-level-7",
-        "Only a cluster that was founded with this rule raises level 7 by itself.",
-        Edit("raftkv/server/node.py", "BOUNDS_LEVEL, BOUNDS_FILE", "BOUNDS_LEVEL, NEW_FILE"),
-    ),
-    _mutant(
-        "answers-raise-a-lowered-level",
-        "After an operator has lowered any level, large answers raise none.",
-        Edit("raftkv/server/state/new_cluster.py", " or store.former_level(0)", ""),
-    ),
-    _mutant(
         "answers-of-one-stop-all",
         "A namespace can use its part of the bound, whatever the others keep.",
         Edit(ROOM, "return held_bytes < self._bound_bytes / store.accounts.namespace_count", "return False"),
@@ -112,11 +102,6 @@ MUTANTS = (
         "largest-namespace-keeps-its-answers",
         "Answers are forgotten in the namespace that has the most.",
         Edit(TASKS, "[holder for holder in holders if holder[1].group == largest]", "holders"),
-    ),
-    _mutant(
-        "cleanup-raises-the-level",
-        "A cleanup does not raise a feature level that was lowered meanwhile.",
-        Edit("raftkv/server/requests/level_changes.py", " and not self._bounds_answers()):", " and False):"),
     ),
     _mutant(
         "sessions-freed-at-any-level",

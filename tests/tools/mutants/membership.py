@@ -40,13 +40,6 @@ MUTANTS = (
         hints=CHOICE_TESTS,
     ),
     Mutant(
-        name="older-leader-delays-a-stop",
-        rule="A node stops at once if its leader does not know the question.",
-        reference="docs/decisions/automatic-steps.md",
-        edits=(Edit("raftkv/membership/vote_return.py", "return True  # a leader", "return False  # a leader"),),
-        hints=RETURN_TESTS,
-    ),
-    Mutant(
         name="ready-without-vote",
         rule="A future voter is ready when it votes.",
         reference="docs/decisions/automatic-steps.md",

@@ -448,17 +448,4 @@ MUTANTS = (
         edits=(Edit(PROGRESS, "self.commit_wanted = state is ProgressState.REPLICATE", "pass"),),
         hints=ANNOUNCEMENTS,
     ),
-    Mutant(
-        name="idle-report-to-older-leader",
-        rule="A leader with an earlier protocol gets no message that it cannot decode.",
-        reference="our design",
-        edits=(
-            Edit(
-                "raftkv/protocols/raft_port/peer_service.py",
-                "version < LISTENERS_VERSION",
-                "version < DUPLEX_VERSION",
-            ),
-        ),
-        hints=("tests.unit.protocols.test_silence",),
-    ),
 )

@@ -5,8 +5,6 @@ from __future__ import annotations
 from random import Random
 
 from raftkv.kvstore.account_commands import MAX_GRANT_BYTES, MAX_LIST_LENGTH
-from raftkv.persistence.data_directory import NEW_FILE
-from raftkv.persistence.file_access import write_note
 from tests.support.served_cluster import CONTROL, HASH_SECONDS, PASSWORD, ServedClusterTestCase
 
 ROLE, USER = "/v1/auth/roles/app", "/v1/auth/users/bob"
@@ -18,16 +16,13 @@ def with_grant(role, prefix):
     return {**rights, "grants": [*role["grants"], {"prefix": prefix, "rights": ["read"]}], "replaces": rights}
 
 
-class ConditionTestCase(ServedClusterTestCase):
+class ConditionTests(ServedClusterTestCase):
     is_closed = False
 
     def setUp(self):
         super().setUp()
         self.role = self.control(f"PUT {ROLE}", {"cluster": ["monitor"]})
         self.bob = self.control(f"PUT {USER}", {"roles": ["admin"]})
-
-    def level(self):
-        return max(node.replica.state().feature_level for node in self.nodes.values())
 
     def simultaneous_grants(self):
         """Add a grant through each node at once, and return the statuses."""
@@ -44,20 +39,14 @@ class ConditionTestCase(ServedClusterTestCase):
         self.wait_ready()
         self.leader = self.nodes[self.cluster.leader()]
 
-
-class NewClusterTests(ConditionTestCase):
-    """This program has bootstrapped the cluster."""
-
     def test_simultaneous(self):
-        """Of three changes that have read the same rights, one succeeds; the first condition raises the level."""
+        """Of three changes that have read the same rights, one succeeds."""
         self.restart_all()
-        self.assertEqual(self.level(), 2)
         self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
         self.assertEqual(len(self.control(f"GET {ROLE}")["grants"]), 1)
-        self.assertEqual(self.level(), 4)
 
     def test_other_values(self):
-        """A condition that does not hold changes nothing, not even the level."""
+        """A condition that does not hold changes nothing."""
         for path, replaces in (
             (USER, {"roles": []}),
             (ROLE, {"cluster": []}),
@@ -65,7 +54,6 @@ class NewClusterTests(ConditionTestCase):
         ):
             self.assertEqual(self.control(f"PUT {path}", {"replaces": replaces}, 409)["error"]["code"], "conflict")
         self.assertEqual(self.control(f"GET {ROLE}"), self.role)
-        self.assertEqual(self.level(), 2)
 
     def test_other_fields(self):
         """A change of a user's other fields is no conflict, and stays."""
@@ -102,15 +90,8 @@ class NewClusterTests(ConditionTestCase):
         role = self.control(f"PUT {ROLE}", {"grants": [*grants, {"prefix_base64": "/w8=", "rights": ["read"]}]})
         self.assertEqual(self.control(f"PUT {ROLE}", with_grant(role, "new/"))["grants"][:-1], role["grants"])
 
-    def test_lowered_level(self):
-        """After an operator has lowered the level, a condition does not raise it again."""
-        role = self.control(f"PUT {ROLE}", with_grant(self.role, "a"))
-        self.control("POST /v1/cluster/feature-level", {"level": 2})
-        self.control(f"PUT {ROLE}", with_grant(role, "b"))
-        self.assertEqual(self.level(), 2)
-
     def test_stopped_member(self):
-        """A change succeeds although the leader has not heard of a member's level since its start."""
+        """A change succeeds although the leader has not heard of a member since its start."""
         for name in [*self.nodes]:
             self.cluster.crash(name, power_loss=True)
         for name in ("n1", "n2"):
@@ -136,41 +117,8 @@ class NewClusterTests(ConditionTestCase):
         self.assertGreater(len(acknowledged), 3)
         self.assertLessEqual(acknowledged, {grant["prefix"] for grant in self.control(f"GET {ROLE}")["grants"]})
 
-
-class UpgradedClusterTests(ConditionTestCase):
-    """An earlier release has bootstrapped the cluster."""
-
-    def start_with_file(self, note):
-        """Restart all nodes with this content of the file ``new``; ``None``: without the file."""
-        for node in self.cluster.nodes.values():
-            node.disk.remove(NEW_FILE)
-            node.disk.sync_folder("")
-            if note is not None:
-                write_note(node.disk, NEW_FILE, note)
-        self.restart_all()
-
-    def test_file_without_field(self):
-        """With the file of 0.8.1, the first condition raises the level, and one of three changes succeeds."""
-        self.start_with_file({})
-        self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
-        self.assertEqual(self.level(), 4)
-
-    def test_file_with_field(self):
-        """The file of 0.9.0, which has a field, means the same."""
-        self.start_with_file({"account_conditions": True})
-        self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
-        self.assertEqual(self.level(), 4)
-
-    def test_level_stays(self):
-        """Without the file, a condition raises no level, and the receiving node still compares it."""
-        self.start_with_file(None)
-        self.control(f"PUT {ROLE}", with_grant(self.role, "a"))
-        self.control(f"PUT {ROLE}", with_grant(self.role, "b"), 409)
-        self.assertEqual(self.level(), 2)
-
     def test_lagging_node(self):
         """A node that misses a change while it hashes a password catches up before it compares."""
-        self.start_with_file(None)
         self.node = next(node for node in self.nodes.values() if node is not self.leader)
         body = {"password": PASSWORD, "roles": ["admin", "app"], "replaces": {"roles": ["admin"]}}
         sent = self.begin(f"PUT {USER}", body=body, peer=CONTROL)
@@ -181,9 +129,3 @@ class UpgradedClusterTests(ConditionTestCase):
         self.cluster.network.heal()
         self.assertEqual(self.finish(sent).status, 409)
         self.assertEqual(self.control(f"GET {USER}"), changed)
-
-    def test_at_level_4(self):
-        """Once another feature has raised the level, the store compares."""
-        self.start_with_file(None)
-        self.control("POST /v1/locks/a", {"label": "on"})
-        self.assertEqual(self.simultaneous_grants(), [200, 409, 409])

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
-from raftkv.kvstore.account_commands import add_token, remove_role, set_user
-from raftkv.kvstore.feature_levels import level_of
 from tests.support.served_cluster import PASSWORD, ServedClusterTestCase, basic, bearer, cheap_hash
 
 NAMES = ("Patroni", "system:apiserver", "app+ci@example.org", "*.example.org", "CN=etcd client", "n" * 128)
@@ -28,9 +26,7 @@ class NameTests(ServedClusterTestCase):
                 self.assertEqual(self.expect(200, "GET /v1/auth/self", header)["user"], name)
             self.assertEqual(self.control(f"GET /v1/auth/tokens?user={quote(name)}")["tokens"][0]["user"], name)
             for kind in ("users", "roles"):
-                self.assertIn(name, str(self.control("POST /v1/cluster/feature-level", {"level": 4}, 409)))
                 self.control(f"DELETE /v1/auth/{kind}/{quote(name)}")
-        self.control("POST /v1/cluster/feature-level", {"level": 4})
 
     def test_refused_names(self) -> None:
         """A name cannot be markup, a path, a line of a log, or that of the node. Namespaces keep their plain names."""
@@ -38,12 +34,6 @@ class NameTests(ServedClusterTestCase):
             self.etcd("role/add", 400, name=name)
             self.etcd("user/add", 400, name=name, options={"no_password": True})
         self.control("PUT /v1/namespaces/Team", {}, 400)
-
-    def test_levels(self) -> None:
-        """A command needs level 5 if it has such a name anywhere."""
-        for name, level in (("app", 2), ("App", 5)):
-            named = (set_user(name), set_user("a", roles=[name]), remove_role(name), add_token(bytes(32), 1, [name]))
-            self.assertEqual(set(map(level_of, named)), {level})
 
     def test_short_password(self) -> None:
         """A setting lowers the least length of a password in both APIs, and the refusal names it."""

@@ -271,13 +271,12 @@ class AdministrationTests(ServedClusterTestCase):
     is_closed = False
 
     def test_no_users(self) -> None:
-        """Without users, credentials are ignored, and nothing raises the feature level."""
+        """Without users, credentials are ignored."""
         plain = ConnectionFacts(host="192.0.2.1")
         session = self.expect(200, LOGIN, body=ROOT, peer=plain)
         for header in (basic("proxy"), bearer(session["token"]), "Authorization: ?"):
             self.expect(200, "PUT /v1/kv/k", header, peer=plain)
             self.assertEqual(self.expect(200, SELF, header)["user"], "anonymous")
-        self.assertEqual(self.expect(200, "GET /v1/status")["feature_level"], 0)
 
     def test_b91_first_administrator(self) -> None:
         """B91: only control sockets create the first administrators; two at once both succeed."""

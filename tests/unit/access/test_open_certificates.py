@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.commands import FEATURES_IN_USE, OK, pack_batch, put, set_feature_level
-from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.store import Store
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
@@ -52,13 +51,13 @@ class OpenClusterTests(ServedClusterTestCase):
         self.expect(401, "GET /v1/auth/self", peer=replace(REMOTE, user_names=("uri:raftkv:user:ann", "cn:ann")))
 
     def test_level_of_common_names(self):
-        """Only a common name needs level 4, which cannot be lowered while a user has one."""
+        """An old entry cannot lower the level below 4 while a user has a common name."""
         store, levels = Store(), []
         for index, names in enumerate((["cn:ann"], ["dns:cn"]), 1):
             change = set_user("ann", certificates=names)
             results = store.apply(index, pack_batch(0, 0, [set_feature_level(4), change, set_feature_level(3)]))
-            levels.append((level_of(change), results[2][0]))
-        self.assertEqual(levels, [(4, FEATURES_IN_USE), (2, OK)])
+            levels.append(results[2][0])
+        self.assertEqual(levels, [FEATURES_IN_USE, OK])
 
     def test_lagging_node(self):
         """A node that has missed the assignment of a certificate does not take its client for anonymous."""

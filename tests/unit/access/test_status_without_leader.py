@@ -8,7 +8,7 @@ DIAGNOSIS = ("/v1/status", "/metrics", "/v1/cluster", "/v1/cluster/status", "/v1
 
 
 class LoneNodeTests(ServedClusterTestCase):
-    """The label of a lock has raised the feature level, so all later entries have authors."""
+    """All entries have authors, whether or not there are users."""
 
     is_closed = False
 
@@ -30,9 +30,10 @@ class LoneNodeTests(ServedClusterTestCase):
 
     def assert_shown(self):
         self.restart_alone()
-        self.advance(1)
-        for path in DIAGNOSIS:
-            self.expect(200, f"GET {path}")
+        for _ in range(2):  # before and after a snapshot is loaded
+            for path in DIAGNOSIS:
+                self.expect(200, f"GET {path}")
+            self.advance(1)
         self.assertIn("no leader is known", self.expect(503, "GET /health/ready")["error"]["message"])
         self.expect(503, "GET /get?key=a&consistency=stale")
 
@@ -66,4 +67,3 @@ class LoneNodeTests(ServedClusterTestCase):
             self.control("POST /set", {"key": "a", "value": "x" * 2000})
         self.snapshot()
         self.assert_hidden()
-        self.assertFalse(self.node.replica._parts.log_changes_users)

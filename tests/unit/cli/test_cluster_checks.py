@@ -140,20 +140,6 @@ class ClusterChecksTests(SynchronousTestCase):
         self.assertEqual(found["versions"][:2], ("warning", "a runs 1.0, b runs 1.1"))
         self.assertEqual(found["disk space"][:2], ("warning", "b 1.0 GiB free of 100.0 GiB"))
 
-    def test_half_finished_upgrade(self) -> None:
-        """Programs with the same version are told apart by the feature levels that they support."""
-        new = status(feature_level=0)
-
-        def versions(*levels: int | None, b: dict[str, Any] = new) -> tuple[str, str]:
-            members = [{"id": name, "feature_level": level} for name, level in zip("ab", levels, strict=True)]
-            return self.found({**CLUSTER, "members": members}, a=new, b=b)["versions"][:2]
-
-        self.assertEqual(
-            versions(4, 3), ("warning", "a runs 1.0 with feature level 4, b runs 1.0 with feature level 3")
-        )
-        self.assertEqual(versions(None, None, b=status()), ("warning", "a runs 1.0, b runs 1.0 without feature levels"))
-        self.assertEqual({versions(4, 4), versions(4, None)}, {("ok", "all nodes run 1.0")})
-
     def test_silent_node(self) -> None:
         """A node that does not answer is reported once, not also by each node that cannot connect to it."""
         found = self.found(a=status(unreachable=["c cannot be reached at h:1"]), c=None)

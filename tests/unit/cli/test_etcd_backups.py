@@ -50,11 +50,11 @@ class EtcdBackupTests(SynchronousTestCase):
         return read_snapshot(StoredFile(disk=LocalDisk(path.parent), file=path.name), lambda *_: None)[1]
 
     def test_binary_key(self):
-        """A key that is not UTF-8 is restored, with the feature level that it needs."""
+        """A key that is not UTF-8 is restored."""
         self.database.put(b"a\xfd", b"v")
         self.restore()
         store = self.store()
-        self.assertEqual((store.get(b"a\xfd")[0], store.feature_level), (b"v", 4))
+        self.assertEqual(store.get(b"a\xfd")[0], b"v")
 
     def test_keys_and_leases(self):
         """Records and leases keep their numbers, and all nodes get the same cluster id."""
@@ -123,12 +123,12 @@ class EtcdBackupTests(SynchronousTestCase):
         self.assertEqual([reader.allows(right, "default", b"", b"") for right in ("read", "write")], [True, False])
 
     def test_names_of_etcd(self):
-        """Names that are usual in etcd are restored, with the feature level that they need."""
+        """Names that are usual in etcd are restored."""
         self.database.add_role(b"Readers", (0, b"one", b""))
         self.database.add_user(b"system:apiserver", b"Readers")
         self.restore()
         store = self.store()
-        self.assertEqual((store.accounts.user("system:apiserver").roles, store.feature_level), (("Readers",), 5))
+        self.assertEqual(store.accounts.user("system:apiserver").roles, ("Readers",))
 
     def test_built_in_names(self):
         """Roles and users with the names of built-in ones are unsupported, and skipping them grants nothing."""

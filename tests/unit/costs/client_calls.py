@@ -22,8 +22,6 @@ from twisted.internet.testing import MemoryReactorClock
 from raftkv.client import KVClient, NativeClient, aio, http_connections, sync
 from raftkv.client.sync import worker
 from raftkv.kvstore import commands
-from raftkv.kvstore.callers import NODE
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from tests.support.executed_lines import uncounted
 from tests.support.steady_cluster import SteadyClusterTestCase
 from tests.unit.client.fakes import Wire
@@ -52,7 +50,6 @@ class _ClientCalls(SteadyClusterTestCase):
 
     def measure(self):
         self.setUp()
-        self.write(commands.set_feature_level(HIGHEST_LEVEL), caller=NODE)
         self.write(commands.put(b"k", b"v"))
         http_connections._parse_head.cache_clear()
         http_connections._parse_header.cache_clear()

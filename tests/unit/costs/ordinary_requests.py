@@ -10,8 +10,6 @@ from collections import Counter
 from unittest.mock import patch
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.callers import NODE
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
 from raftkv.testing.disk import MemoryFile
 from tests.support.executed_lines import instructions_by_function
@@ -61,7 +59,6 @@ class IdleNodes(SteadyClusterTestCase):
 
     def measure(self):
         self.setUp()
-        self.write(commands.set_feature_level(HIGHEST_LEVEL), caller=NODE)
         self.advance(_IDLE_SECONDS)
         cost = _average_cost(self, lambda: self.advance(1), _IDLE_SECONDS)
         self.tearDown()
@@ -75,10 +72,8 @@ class OrdinaryRequests(SteadyClusterTestCase):
 
     def measure(self):
         self.setUp()
-        self.write(commands.set_feature_level(HIGHEST_LEVEL), caller=NODE)
         self.write(commands.grant(3_600_000, _LEASE))
         self.write(commands.put(b"k", b"v"))
-        self.assertEqual(self.leader.replica.state().feature_level, HIGHEST_LEVEL)
         costs = {}
         for port in (self._http, self._rpc, self._grpc):
             for name, send in port():

@@ -92,15 +92,6 @@ class EtcdTestCase(TrioTestCase):
             ).api.etcd
         return self._apis[replica]
 
-    def install(self, level: int, *names: str) -> None:
-        """Restart nodes, one by one, with a program of a feature level."""
-        for name in names:
-            self.cluster.crash(name, power_loss=False)
-            self.cluster.nodes[name].feature_level = level
-            self.cluster.start(name)
-            self.stabilize()
-            self.run_for(1)
-
     def wait(self, condition: Callable[[], Any]) -> None:
         """Let time pass until a condition holds."""
         self.assertTrue(self.cluster.clock.run_while(lambda: not condition(), limit_seconds=30), "waited in vain")

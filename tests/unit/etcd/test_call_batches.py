@@ -201,11 +201,10 @@ class SwapTests(BatchTestCase):
         self.check_variants()
 
     def test_one_winner(self) -> None:
-        """Swaps share a write. Those that lose get the record of the winner, and the feature level stays 0."""
+        """Swaps share a write. Those that lose get the record of the winner."""
         won, lost, created = self.together("Txn", swap(b"old", 2), swap(b"old", 2), swap(b"new", 0))
         self.assertEqual(([each["succeeded"] for each in (won, lost, created)], self.sizes), ([True, False, True], [3]))
         self.assertEqual(lost["responses"][0]["response_range"]["kvs"][0]["mod_revision"], won["header"]["revision"])
-        self.assertEqual(self.replica(self.node).state().feature_level, 0)
 
     def test_lagging_follower(self) -> None:
         """A failed swap returns the record that another node has acknowledged, although this one lacked it."""

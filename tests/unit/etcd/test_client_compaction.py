@@ -51,7 +51,7 @@ class ClientCompactionTests(EtcdTestCase):
         self.assertEqual((type(first[0]), second[0].code), (dict, 11))
 
     def test_regular_calls(self) -> None:
-        """After the second call, no leader compacts, even after all nodes have restarted. No level is raised."""
+        """After the second call, no leader compacts, even after all nodes have restarted."""
         self.call("Compact", revision=self.churn() + 1)
         self.assertGreater(revision := self.churn(), 30)
         self.call("Compact", revision=revision + 1)
@@ -61,7 +61,7 @@ class ClientCompactionTests(EtcdTestCase):
         for name in NAMES:
             self.cluster.start(name)
         self.stabilize()
-        self.assertEqual((self.churn(), self.replica(self.node).state().feature_level), (revision + 1, 0))
+        self.assertEqual(self.churn(), revision + 1)
 
     def test_no_session_left(self) -> None:
         """The history is compacted even if the call cannot be remembered."""

@@ -55,7 +55,7 @@ class SetupTests(AccountTestCase):
         """B91: a client without a certificate changes nothing, and learns what it needs."""
         for path in ("user/add", "user/list", "role/add", "enable", "disable"):
             self.assertIn("auth.etcdOpenAccounts", self.call(f"auth/{path}", name="root", password=PASSWORD))
-        self.assertEqual(self.leader.replica.state().feature_level, 0)
+        self.assertEqual(self.leader.replica.state().accounts.in_use(), ())
 
     def test_b91_certificate(self):
         """B91: a certificate suffices until there is an administrator, and then only to close the cluster."""

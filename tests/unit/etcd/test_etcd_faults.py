@@ -57,13 +57,13 @@ class FirstRevisionTests(FaultTestCase):
         return calls
 
     def test_one_revision(self) -> None:
-        """B103: simultaneous first calls take one revision, and leave no lock, lease or feature level."""
+        """B103: simultaneous first calls take one revision, and leave no lock or lease."""
         calls = self.first_calls()
         self.wait(lambda: all(calls))
         self.assertEqual({each[0]["header"]["revision"] for each in calls}, {1})
         self.assertEqual(self.call("Put", key=b"k").header.revision, 2)
         state = self.replica(self.node).state()
-        self.assertEqual((state.ticket_count, state.lease_count, state.feature_level), (0, 0, 0))
+        self.assertEqual((state.ticket_count, state.lease_count), (0, 0))
 
     def test_faults(self) -> None:
         """B103: beside faults and writes of raftkv's API, no client sees revision 0 or writes revision 1."""
@@ -163,20 +163,6 @@ class ModelTests(FaultTestCase):
         for _ in self.clusters():
             self.exercise(200)
             self.assertGreater(self.outcomes["Txn"], 40)
-
-    def test_upgrade(self) -> None:
-        """B104, B106: at level 0, a request has etcd's result, or changes nothing and names the old members."""
-        for _ in self.clusters():
-            self.install(0, *NAMES)
-            for upgraded, old in (("n1", "n2, n3"), ("n2", "n3")):
-                self.install(1, upgraded)
-                self.exercise(120)
-                self.assert_fails(14, f"feature level 1 is not supported by {old}", "LeaseGrant", TTL=5)
-            self.assertGreater(self.outcomes["Txn"], 30)
-            self.install(1, "n3")
-            self.outcomes.clear()
-            self.exercise(40)
-            self.assertEqual([each for each in self.outcomes if "feature level" in each], [])
 
 
 class LeaseAndLockTests(FaultTestCase):

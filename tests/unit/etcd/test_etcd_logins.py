@@ -7,7 +7,6 @@ from raftkv.etcd.etcd_calls import CallContext
 from raftkv.kvstore import account_commands
 from raftkv.kvstore.callers import Caller
 from raftkv.kvstore.commands import OK, UNAUTHENTICATED
-from raftkv.kvstore.feature_levels import ACCOUNTS_LEVEL
 from tests.support.served_cluster import PASSWORD, REMOTE, ServedClusterTestCase, bearer, cheap_hash
 from tests.unit.etcd.etcd_model import BY_NAME
 from tests.unit.etcd.simulated_etcd import ClientStream
@@ -54,7 +53,7 @@ class LoginTests(ServedClusterTestCase):
         return outcomes
 
     def test_lasts_while_used(self):
-        """Reads on all nodes keep the token with about four entries in each TTL, and without a new feature level."""
+        """Reads on all nodes keep the token with about four entries in each TTL."""
         (before,), entries = self.logins(), self.leader.replica.counters()["proposed_entries"]
         for _ in range(3 * TTL):
             for node in self.nodes.values():
@@ -62,7 +61,6 @@ class LoginTests(ServedClusterTestCase):
         self.assertLessEqual(self.leader.replica.counters()["proposed_entries"] - entries, 3 * 4 + 1)
         (after,) = self.logins()
         self.assertEqual((after.id, after.etcd_login_ms), (before.id, before.etcd_login_ms))
-        self.assertEqual(self.leader.replica.state().feature_level, ACCOUNTS_LEVEL)
         self.assertEqual(self.control("GET /v1/audit")["entries"][-1]["action"], "add_token")
 
     def test_ends_after_last_use(self):

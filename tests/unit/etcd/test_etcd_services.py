@@ -87,23 +87,6 @@ class KeyTests(EtcdTestCase):
         self.assert_fails(8, "read the range with a limit", "Txn", success=[{"request_range": ALL_KEYS}] * 3)
         self.assertEqual(self.replica(self.node).state().applied_index, index)
 
-    def test_long_range_at_level_0(self) -> None:
-        """A delete that cannot return all records at level 0 deletes nothing, even if its range grows meanwhile."""
-        self.install(0, self.node)
-        self.node = self.stabilize()
-        self.fill(1000)
-        write = self.replica(self.node).write
-
-        def overtaken(*arguments: Any, **options: Any) -> None:
-            write([commands.put(b"one more", b"")], lambda outcome: None)
-            write(*arguments, **options)
-
-        self.patch(self.replica(self.node), "write", overtaken)
-        outcomes = self.begin("DeleteRange", **ALL_KEYS, prev_kv=True)
-        self.wait(lambda: outcomes)
-        self.assertEqual((outcomes[0].code, len(self.keys())), (14, 1001))
-        self.assertEqual(len(self.call("DeleteRange", key=b"0", range_end=b"1", prev_kv=True).prev_kvs), 1000)
-
     def test_without_leader(self) -> None:
         """A node that is cut off serves only serializable reads, unless the client requires a leader."""
         self.native(commands.put(b"k", b""))

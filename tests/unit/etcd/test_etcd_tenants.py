@@ -223,22 +223,17 @@ class FieldTests(TenantTestCase):
     size = 1
 
     def test_stays_closed(self):
-        """While a user has the field, nothing opens the cluster or lowers its level."""
+        """While a user has the field, nothing opens the cluster."""
         self.change("a", roles=["admin"])
         self.assertIn("first remove the etcd_namespace of a, b", self.call("a", "AuthDisable"))
         self.control("POST /v1/auth/open", status=409)
         self.change("anonymous", 409, roles=["all"])
         self.control("DELETE /v1/auth/users/a")
-        self.assertIn(
-            "such as 'b'", self.control("POST /v1/cluster/feature-level", {"level": 5}, 409)["error"]["message"]
-        )
         self.change("b", etcd_namespace="default")
         self.control("POST /v1/auth/open")
-        self.control("POST /v1/cluster/feature-level", {"level": 5})
 
         self.assertIn("first close", self.change("b", 409, etcd_namespace="b")["error"]["message"])
         self.change("b", **self.control("GET /v1/auth/users/b"))
-        self.assertEqual(self.leader.replica.state().feature_level, 5)
         results = []
         self.leader.replica.write([account_commands.set_user("b", etcd_namespace="b")], results.extend)
         self.wait(lambda: results)

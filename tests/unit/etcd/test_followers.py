@@ -8,7 +8,6 @@ from raftkv.errors import NoLeader
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, UNAVAILABLE
 from raftkv.kvstore import commands
-from raftkv.kvstore.feature_levels import TENANCY_LEVEL
 from tests.unit.etcd.simulated_etcd import EtcdTestCase
 from tests.unit.server.trio import NAMES
 
@@ -99,21 +98,6 @@ class ReportedStateTests(FollowerTestCase):
         self.write(self.node, commands.put(b"k", b"new"), then=read)
         self.wait(lambda: found)
         self.assertEqual(found[0][0], b"new")
-
-    def test_older_leader(self) -> None:
-        """If the leader's program does not send its position, the follower asks it, also without a read."""
-        self.install(TENANCY_LEVEL, *self.others)
-        self.cluster.crash(self.node, power_loss=False)
-        self.stabilize()
-        self.cluster.start(self.node)
-        self.run_for(1)
-        self.put(b"1")
-        self.assertEqual(self.stale(), [b"1"])
-        self.run_for(15)
-        self.put(b"2")
-        self.run_for(0.5)
-        self.lose_leader()
-        self.assertEqual(self.stale(), [b"2"])
 
     def test_leader_lost_after_write(self) -> None:
         """The write is served although the leader's next message never comes."""

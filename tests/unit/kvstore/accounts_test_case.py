@@ -22,7 +22,7 @@ PASSWORD_HASH = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHQ$aGFzaGhhc2g"
 
 
 class AccountsTestCase(SynchronousTestCase):
-    """A store at feature level 2, whose writes are authorized as a leader does it."""
+    """A store whose writes are authorized as a leader does it."""
 
     def setUp(self) -> None:
         self.store = Store()
@@ -33,7 +33,7 @@ class AccountsTestCase(SynchronousTestCase):
             wall_ms=lambda: self.now_ms,
             last_index=lambda: self.store.applied_index,
         )
-        self.do(set_feature_level(2))
+        self.do(set_feature_level(7))
 
     def together(self, *requests: tuple[Command, Caller]) -> list[Result]:
         """Authorize commands against the same state, and apply the allowed ones as one entry."""
@@ -46,7 +46,7 @@ class AccountsTestCase(SynchronousTestCase):
             forwarded=True,
             size_bytes=0,
             weight_bytes=0,
-            feature_level=measure(batch)[2],
+            changes_accounts=measure(batch)[2],
             arrived=0,
         )
         self.authorization.decide([write])

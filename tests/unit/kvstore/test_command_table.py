@@ -12,7 +12,6 @@ from raftkv.kvstore import account_commands as a
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.authorization import required_rights
 from raftkv.kvstore.command_table import ROWS, Row, Table, Use, leases_of
-from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.namespaces import Namespace, stored_command
 from raftkv.protocols.rpc_port.command_rules import CommandRules
 from raftkv.server.requests.write_batches import must_be_alone, needs_room
@@ -51,7 +50,7 @@ def keys_in(part: Any, beginning: bytes) -> list[bytes]:
 def row(fields: str, **changes: Any) -> Row:
     """Return a row without any property but these."""
     nothing = dict.fromkeys(("cluster_right", "lease", "new_value", "makes_lease", "returns_records", "needs_space"))
-    return Row(fields, **{**nothing, "use": Use.CLIENTS, "level": 0, "keys": {}, **changes})
+    return Row(fields, **{**nothing, "use": Use.CLIENTS, "keys": {}, **changes})
 
 
 class CompletenessTests(SynchronousTestCase):
@@ -71,7 +70,7 @@ class CompletenessTests(SynchronousTestCase):
         """No reader of the table assumes anything about an unknown command, alone or inside another one."""
         unknown = (99, 0, b"k")
         for command in (unknown, c.fenced(b"k", 1, unknown), c.transaction([], [], [unknown])):
-            for reader in (required_rights, level_of, leases_of, Store().holdings.added_lease):
+            for reader in (required_rights, leases_of, Store().holdings.added_lease):
                 self.assertRaises(ValueError, reader, command)
             self.assertRaises(ValueError, stored_command, TEAM, 0, command)
             self.assertRaises(ValueError, needs_room, [command])
@@ -90,9 +89,9 @@ class ReaderTests(SynchronousTestCase):
     def test_senders(self) -> None:
         """The RPC port accepts a command from those who may send it, and only from them."""
         for command in LONGEST:
-            use = ROWS[command[0]].use
+            use, is_leaders = ROWS[command[0]].use, command[0] == c.SET_FEATURE_LEVEL
             for from_node in (False, True):
-                if use is Use.CLIENTS or (from_node and use is not Use.TRANSACTIONS):
+                if use is Use.CLIENTS or (from_node and use is not Use.TRANSACTIONS and not is_leaders):
                     CommandRules().check((command,), from_node=from_node)
                 else:
                     self.assertRaises(BadRequest, CommandRules().check, (command,), from_node=from_node)

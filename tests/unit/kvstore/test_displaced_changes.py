@@ -44,7 +44,6 @@ class FloodTests(AccountsTestCase):
             self.store = restore(snapshot(self.store))
             trail = self.trail()
             self.assertEqual((trail[: len(before)], len(trail)), (before, len(before) + 14))
-        self.assertEqual(self.store.feature_level, 2)
 
     def test_shares(self) -> None:
         """Users with many changes get equal shares, and the changes of administrators have a bound of their own."""

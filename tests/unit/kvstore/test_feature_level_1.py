@@ -54,7 +54,7 @@ from raftkv.kvstore.commands import (
     sorted_range,
     transaction,
 )
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL, level_of
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.work_steps import complete
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
@@ -100,24 +100,6 @@ class FeatureLevelTests(LevelTestCase):
     def test_unknown_level(self) -> None:
         """A node stops if it must apply a level that its program does not implement."""
         self.assertRaises(InvariantViolation, self.apply, set_feature_level(HIGHEST_LEVEL + 1))
-
-    def test_level_of(self) -> None:
-        """Each command has the lowest level that can apply it."""
-        at_0 = (
-            put(b"k", b""),
-            put(b"k", b"", lease=1),
-            grant(5),
-            increment(b"k", 1),
-            delete_range(b"", b""),
-            expire(1),
-        )
-        at_0 += (transaction([], [put(b"k", b""), range_of(b"", b"", 9), transaction([], [])]), lock(b"l", ttl_ms=1))
-        at_1 = (put(b"k", None, EXISTS), grant(5, 6), increment(b"k", 1, 5), delete_range(b"", b"", PREVIOUS))
-        at_1 += (set_feature_level(1), set_feature_level(0), set_alarm(1, 1, active=True))
-        operations = (increment(b"k", 1), put(b"k", b"", EXISTS), sorted_range(b"", b""), *at_1[:4:3])
-        at_1 += (transaction([], [], flags=ETCD_RULES), *(transaction([], [transaction([], [o])]) for o in operations))
-        self.assertEqual([(0, each) for each in at_0], [(level_of(each), each) for each in at_0])
-        self.assertEqual([(1, each) for each in at_1], [(level_of(each), each) for each in at_1])
 
 
 class ChosenLeaseTests(LevelTestCase):

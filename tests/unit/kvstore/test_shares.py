@@ -8,8 +8,7 @@ from raftkv.errors import BadRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.account_commands import remove_namespace, set_namespace
-from raftkv.kvstore.account_documents import namespace_command, namespace_document
-from raftkv.kvstore.feature_levels import level_of
+from raftkv.kvstore.account_documents import namespace_command
 from raftkv.kvstore.namespaces import stored_command
 from raftkv.kvstore.store_restorer import Restorer
 
@@ -100,8 +99,5 @@ class ShareTests(SynchronousTestCase):
             self.assertEqual(self.apply(removal, c.set_feature_level(3))[1], (c.OK, 3))
 
     def test_document(self):
-        """Writing back a document without these quotas needs no higher level than before; its values are checked."""
-        document = namespace_document(self.store, self.store.accounts.namespace("team"), 0)
-        self.assertEqual(level_of(namespace_command("team", document)), 2)
-        self.assertEqual(level_of(namespace_command("team", {**document, "max_locks": 1})), 4)
+        """The values of a document are checked."""
         self.assertRaises(BadRequest, namespace_command, "team", {"max_locks": ""})

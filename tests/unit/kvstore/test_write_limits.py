@@ -5,7 +5,6 @@ from __future__ import annotations
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.account_commands import remove_namespace, set_namespace
 from raftkv.kvstore.account_documents import namespace_command, namespace_document
-from raftkv.kvstore.feature_levels import level_of
 from raftkv.kvstore.store_restorer import Restorer
 from tests.unit.kvstore.accounts_test_case import CONTROL, AccountsTestCase
 
@@ -199,13 +198,11 @@ class StateTests(WriteLimitsTestCase):
             self.do(c.set_feature_level(6))
 
     def test_document(self):
-        """Writing back a document without them does not raise the level; at that level, it removes them."""
+        """Writing back a document without them removes them."""
         document = namespace_document(self.store, self.store.accounts.namespace("team"), 0)
-        self.assertEqual(level_of(namespace_command("team", document, may_have_shares=True)), 4)
         limited = namespace_command("team", {**document, "write_bytes_per_second": 1})
-        self.assertEqual(level_of(limited), 7)
         self.do(limited)
-        self.do(namespace_command("team", document, may_limit_writes=True))
+        self.do(namespace_command("team", document))
         self.assertEqual(self.store.accounts.write_limit_table.rows, {})
 
     def test_snapshot(self):

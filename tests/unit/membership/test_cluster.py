@@ -445,16 +445,6 @@ class JoinTests(MembershipTestCase):
         self.wait(lambda: len(answers) == 2)
         self.assertEqual(answers[0]["configuration"], answers[1]["configuration"])
 
-    def test_old_program(self) -> None:
-        """A node that does not support the feature level in use cannot join; early releases name no level."""
-        leader = self.leader()
-        self.patch(self.replica(leader)._parts.membership, "_required_level", lambda: 1)
-        request = join_request(self.cluster.config("n4"), "ab" * 16, feature_level=0)
-        for document in (request, {name: value for name, value in request.items() if name != "feature_level"}):
-            refusal = self.change(leader, document, "join")
-            self.assertEqual((type(refusal), "the cluster uses level 1" in str(refusal)), (Conflict, True))
-        self.assertEqual(self.change(leader, {**request, "feature_level": 1}, "join")["configuration_index"] > 0, True)
-
     def test_added_by_name_with_its_data(self) -> None:
         """A node that was removed and added again by name alone while it was down says who it is and is promoted."""
         self.join("n4", via=self.leader())

@@ -38,9 +38,6 @@ class Cluster:
     def write(self, rpc_addr: str, commands: Any, done: Any, callers: Any = (), term: int = 0) -> None:
         raise AssertionError("a node that joins writes nothing")
 
-    def checks_terms(self, rpc_addr: str) -> bool:
-        return False
-
     def prepare(self, rpc_addr: str) -> None:
         pass
 

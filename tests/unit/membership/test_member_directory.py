@@ -46,10 +46,10 @@ class DirectoryTests(SynchronousTestCase):
         self.assertEqual(self.directory.addresses("b").http_addr, "b:7")
 
     def test_feature_levels(self) -> None:
-        """A member that has not connected yet counts as one that supports no feature level."""
-        self.assertEqual((self.directory.feature_level("b"), self.directory.members_without(1)), (None, ("a", "b")))
+        """The feature level of a member is known once it has connected."""
+        self.assertIsNone(self.directory.feature_level("b"))
         self.met["b"] = dataclasses.replace(identity("b"), feature_level=1)
-        self.assertEqual((self.directory.feature_level("b"), self.directory.members_without(1)), (1, ("a",)))
+        self.assertEqual(self.directory.feature_level("b"), 1)
 
     def test_unknown_member(self) -> None:
         """``None`` and nodes that are not members have no address."""

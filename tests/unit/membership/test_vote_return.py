@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.errors import NotFound, ProposalDropped
+from raftkv.errors import ProposalDropped
 from raftkv.membership.vote_return import VoteReturn
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.ready import Role
@@ -90,12 +90,6 @@ class VoteReturnTests(SynchronousTestCase):
         last.callback(True)
         self.successResultOf(stopped)
         self.assertEqual((self.lines(), self.clock.getDelayedCalls()), ([], []))
-
-    def test_older_leader(self) -> None:
-        """A leader that does not know the question delays no stop."""
-        stopped = self.stop(SURPLUS)
-        self.questions.pop().errback(NotFound("no such call"))
-        self.successResultOf(stopped)
 
     def test_leader(self) -> None:
         """A leader asks its own promoter."""

@@ -93,9 +93,9 @@ class EtcdSnapshotTests(SynchronousTestCase):
             self.assertGreater(stages.count(stage), 10, stage)
 
     def test_empty(self):
-        """An etcd that was never used gives an open store without keys, at feature level 0."""
+        """An etcd that was never used gives an open store without keys."""
         store = self.read(EtcdDatabase().image())
-        self.assertEqual((store.key_count, store.feature_level, store.accounts.is_open), (0, 0, True))
+        self.assertEqual((store.key_count, store.accounts.is_open), (0, True))
 
     def test_cut(self):
         """A file that ends early is refused, also at the end of a page, or with the size of a file with a checksum."""

@@ -4,14 +4,9 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from dataclasses import replace
-from unittest.mock import patch
 
 from raftkv.kvstore import commands
-from raftkv.kvstore.feature_levels import level_of
-from raftkv.protocols.handshake import client_identity
 from raftkv.protocols.rpc_port.rpc_messages import GET, WRITE
-from tests.support import served_cluster
 from tests.support.served_cluster import RpcPeer, ServedClusterTestCase
 
 KEY = b"a/\xfd"
@@ -33,9 +28,6 @@ class BinaryKeyTests(ServedClusterTestCase):
 
     def put(self, path="/v1/kv/a/%FD"):
         return self.expect(200, f"PUT {path}", body=b"1")
-
-    def level(self):
-        return self.leader.replica.state().feature_level
 
     def test_single_keys(self):
         """Each route takes a binary key, and answers with its exact and its escaped form."""
@@ -105,55 +97,13 @@ class BinaryKeyTests(ServedClusterTestCase):
             self.expect(400, line, body=body)
         for command in (commands.put(b"\xffa", b""), commands.lock(KEY, ttl_ms=5000)):
             self.assertEqual(RpcPeer(self).ask(WRITE, (command,), 0), "bad_request")
-        self.assertEqual(self.level(), 0)
+        self.assertEqual(self.leader.replica.state().revision, 0)
 
     def test_rpc_clients(self):
-        """A client gets escaped keys in ranges, unless its hello has level 4."""
+        """A native client gets the exact keys."""
         self.put()
         nested = commands.transaction([], [commands.transaction([], [commands.range_of(b"a", b"b", 5)])])
-        for level, expected in ((0, b"a/\\xfd"), (4, KEY)):
-            identity = replace(client_identity(), feature_level=level)
-            with patch.object(served_cluster, "client_identity", return_value=identity):
-                peer = RpcPeer(self)
-            self.assertEqual(peer.ask(GET, (KEY,), 0)[0][0], b"1")
-            self.assertEqual(peer.call("range", prefix=b"")["items"][0][0], expected)
-            self.assertEqual(peer.ask(WRITE, (nested,), 0)[0][3][0][2][0][1][0][0], expected)
-
-    def test_level(self):
-        """The first binary key raises the level, which stays until no readable revision has one."""
-        self.put("/v1/kv/%C3%A9")
-        self.expect(200, "DELETE /v1/kv?prefix=%FD")
-        self.assertEqual(self.level(), 0)
-        self.control("PUT /v1/namespaces/n", {})
-        for base in ("", "/ns/n"):
-            self.put(f"{base}/v1/kv/%C3%A9")
-            self.assertEqual(self.level(), 2)
-            self.put(f"{base}/v1/kv/a/%FD")
-            self.assertEqual(self.level(), 4)
-            self.assertIn("binary keys", self.lower(409)["error"]["message"])
-            revision = self.expect(200, f"DELETE {base}/v1/kv/a/%FD")["revision"]
-            self.lower(409)
-            self.control("POST /v1/compact", {"revision": revision})
-            self.lower(200)
-
-    def test_lowering_in_steps(self):
-        """Lowering the level finds a binary key after more keys than one step visits."""
         peer = RpcPeer(self)
-        for first in (0, 1000):
-            peer.ask(WRITE, tuple(commands.put(b"%d" % (first + number), b"") for number in range(1000)), 0)
-        self.put()
-        self.lower(409)
-        self.control("POST /v1/compact", {"revision": self.expect(200, "DELETE /v1/kv/a/%FD")["revision"]})
-        self.lower(200)
-        self.assertEqual(self.expect(200, "GET /v1/kv?count_only=true")["count"], 2000)
-
-    def lower(self, status):
-        return self.control("POST /v1/cluster/feature-level", {"level": 2}, status)
-
-    def test_level_of_commands(self):
-        """Every command that names a binary key needs level 4, at any depth."""
-        compare = commands.compare(commands.TARGET_VERSION, commands.EQUAL, KEY, 0)
-        single = [commands.put(KEY, b""), commands.delete(KEY), commands.increment(KEY, 1), commands.get(KEY)]
-        inner = [*single, commands.transaction([compare], [])]
-        for command in (*inner, *(commands.transaction([], [], [each]) for each in inner)):
-            self.assertEqual(level_of(commands.in_session(b"c", 1, commands.fenced(b"l", 1, command))), 4, command)
+        self.assertEqual(peer.ask(GET, (KEY,), 0)[0][0], b"1")
+        self.assertEqual(peer.call("range", prefix=b"")["items"][0][0], KEY)
+        self.assertEqual(peer.ask(WRITE, (nested,), 0)[0][3][0][2][0][1][0][0], KEY)

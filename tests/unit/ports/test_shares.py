@@ -89,14 +89,13 @@ class UsageTests(PathsTestCase):
         self.watch("GET /v1/watch?key=app/a", self.header)
 
     def test_usage(self):
-        """The document and the metrics have the usage. Writing the document back does not raise the level."""
+        """The document and the metrics have the usage."""
         self.write([commands.in_session(b"c", 1, commands.lock(b"job", ttl_ms=HOUR_MS)), commands.grant(HOUR_MS)])
         self.watch("GET /v1/watch?key=app/a", self.header)
         document = self.control("GET /v1/namespaces/default")
         usage = {"keys": 3, "bytes": 18, "sessions": 1, "leases": 1, "locks": 1, "lock_bytes": 3, "watches": 1}
         self.assertEqual(document, {**document, **usage})
         self.control("PUT /v1/namespaces/default", document)
-        self.assertEqual(self.node.replica.state().feature_level, 2)
         self.control("PUT /v1/namespaces/default", {"max_locks": 5})
         metrics = self.ask("GET /metrics", peer=CONTROL).body.decode()
         for resource, number in usage.items():
@@ -118,13 +117,12 @@ class OpenClusterTests(PathsTestCase):
         self.write(commands.put(b"%d" % number, b"1", ttl_ms=HOUR_MS) for number in range(20))
 
     def test_locks_and_elections(self):
-        """Locks, elections and granted leases have a reserve, which needs no feature level."""
+        """Locks, elections and granted leases have a reserve."""
         self.expect(429, "PUT /v1/kv/new?ttl=60", body=b"v")
         self.expect(200, "POST /v1/locks/job", body={"ttl": 60})
         self.expect(200, "POST /v1/elections/boss", body={"ttl": 60, "value": "me"})
         self.expect(429, "POST /v1/locks/third", body={"ttl": 60})
         self.expect(200, "POST /v1/leases", body={"ttl": 60})
-        self.assertEqual(self.node.replica.state().feature_level, 0)
 
     def test_counter(self):
         """An existing counter can be incremented, also in a transaction; a new one cannot be created."""

@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
-from raftkv.errors import BadRequest, Forbidden, LevelNotSupported
+from raftkv.errors import BadRequest, Forbidden
 from raftkv.interfaces import Position
 from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.callers import NODE, Caller
-from raftkv.kvstore.commands import OK, SET_USER, put
+from raftkv.kvstore.commands import OK, SET_USER, put, set_feature_level
 from raftkv.protocols.handshake import Purpose
-from raftkv.protocols.rpc_port.rpc_messages import POSITION_LEVEL
 from tests.unit.protocols.rpc_test_case import RpcTestCase
-from tests.unit.protocols.support import identity
 
 APP = Caller(7, "0123", "192.0.2.1", "team", is_etcd=True)
 
 
 class CallerTestCase(RpcTestCase):
-    """A server that announces a feature level, and records the callers of each write."""
-
-    level = 6
-
-    def identity(self, name: str) -> Any:
-        return replace(identity(name), feature_level=self.level)
+    """A server that records the callers of each write."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -57,6 +49,11 @@ class CallerTests(CallerTestCase):
         self.assertIsInstance(self.answer(Purpose.CLIENT, set_user("root", roles=["admin"])), BadRequest)
         self.assertEqual(self.arrived, [])
 
+    def test_feature_level(self) -> None:
+        """A node of 0.10.0 cannot lower the feature level, as it asks to when it begins to encrypt."""
+        self.assertIn("never lowers", str(self.answer(Purpose.NODE, set_feature_level(3), forwarded=True)))
+        self.assertEqual(self.arrived, [])
+
     def test_malformed(self) -> None:
         """Malformed callers and account commands of a node do not reach the log."""
         for callers in ([(APP, 2)], [(APP, 2), (APP, -1)], [(APP[:2], 1)], [1]):
@@ -67,42 +64,12 @@ class CallerTests(CallerTestCase):
         self.assertEqual(self.arrived, [])
 
 
-class LeaderWithoutTenantsTests(CallerTestCase):
-    level = 5
-
-    def test_five_fields(self) -> None:
-        """Release 0.3.0 would refuse a caller that says which API it has used."""
-        self.answer(Purpose.NODE, put(b"k", b""), forwarded=True, callers=[(APP, 1)])
-        self.assertEqual(self.arrived, [[APP._replace(is_etcd=False)]])
-
-
-class OldLeaderTests(CallerTestCase):
-    level = 0
-
-    def test_without_callers(self) -> None:
-        """A leader without accounts gets no callers, and no write for a namespace."""
-        answers = [self.answer(Purpose.NODE, put(b"k", b""), forwarded=True, callers=[(c, 1)]) for c in (NODE, APP)]
-        self.assertEqual((answers[0], type(answers[1]), self.arrived), (((OK, 1),), LevelNotSupported, [[]]))
-
-
 class PositionTests(CallerTestCase):
-    """Both nodes know positions."""
-
-    level = POSITION_LEVEL
-    expected: Position | None = Position(7, 2, 5)
-
     def test_before_results(self) -> None:
-        """The forwarder reports the leader's position, or that there is none, before the results."""
+        """The forwarder reports the leader's position before the results."""
         self.patch(self.key_value, "position", lambda: Position(7, 2, 5))
         seen: list[Any] = []
         self.forwarder.on_position(seen.append)
         self.forwarder.write("a:rpc", [put(b"k", b"")], seen.append)
         self.network.flush()
-        self.assertEqual(seen, [self.expected, ((OK, 1),)])
-
-
-class NoPositionTests(PositionTests):
-    """Nodes of release 0.2.0 would take a position for a malformed response."""
-
-    level = POSITION_LEVEL - 1
-    expected = None
+        self.assertEqual(seen, [Position(7, 2, 5), ((OK, 1),)])

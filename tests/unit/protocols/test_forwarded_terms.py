@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from raftkv.errors import BadRequest
 from raftkv.kvstore.commands import OK, put
-from raftkv.protocols import handshake
-from raftkv.protocols.handshake import Hello, Purpose
+from raftkv.protocols.handshake import Purpose
 from tests.unit.protocols.rpc_test_case import RpcTestCase
 
 
@@ -35,24 +32,6 @@ class TermTests(RpcTestCase):
         self.forwarder.write("a:rpc", [put(b"k", b"")], lambda outcome: None)
         self.network.flush()
         self.assertEqual(self.terms, [7, 7, 8, 0])
-
-    def test_only_while_connected(self) -> None:
-        """Without a connection, it is not known which program would get a write."""
-        self.assertFalse(self.forwarder.checks_terms("a:rpc"))
-        self.forwarder.prepare("a:rpc")
-        self.assertFalse(self.forwarder.checks_terms("a:rpc"))
-        self.network.flush()
-        self.assertTrue(self.forwarder.checks_terms("a:rpc"))
-        self.server_connection().close()
-        self.network.flush()
-        self.assertFalse(self.forwarder.checks_terms("a:rpc"))
-
-    def test_older_version(self) -> None:
-        """A node with protocol version 4 does not know terms."""
-        self.patch(handshake, "Hello", partial(Hello, max_version=4))
-        self.connect_forwarder()
-        self.assertEqual(self.server_connection().version, 4)
-        self.assertFalse(self.forwarder.checks_terms("a:rpc"))
 
     def test_only_forwarded(self) -> None:
         """A term is refused from a client, and in a write that is not forwarded."""

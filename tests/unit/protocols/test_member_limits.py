@@ -152,13 +152,13 @@ class UnreadResultTests(MemberTestCase):
         """The results count in a large account too: with an engine, each has its own copy of the values."""
         self.totals.account.resize(2 * 2**30)
         self.block()
-        self.assertEqual(self.totals.account.responses.used_bytes(), 16_000)
+        self.assertEqual(self.totals.account.responses.used_bytes(), 16_024)  # with their position
 
     def test_little_memory(self):
         """If memory is short, the results count in the account, so that further ones wait. They are not discarded."""
         self.totals.account.resize(10_000)
         server = self.block()
-        self.assertEqual(self.totals.account.responses.used_bytes(), 16_000)
+        self.assertEqual(self.totals.account.responses.used_bytes(), 16_024)  # with their position
         server.resumeProducing()
         self.network.flush()
         self.assertEqual(self.done, [(RESULT,)] * 4)

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import random
-from functools import partial
 
 from twisted.internet.error import ConnectionDone, ConnectionLost, TCPTimedOutError
 from twisted.python.failure import Failure
 from zope.interface.verify import verifyObject
 
 from raftkv.interfaces import IPeerTransport, Standing
-from raftkv.protocols import handshake
-from raftkv.protocols.framing import FrameLimits, pack
+from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.handshake import HELLO, Hello, Purpose, encode_hello
 from raftkv.protocols.raft_port.raft_codec import MAX_ENTRIES, encode
 from raftkv.protocols.raft_port.state_probe import probe_state
@@ -404,23 +402,6 @@ class HandshakeTests(PeerTestCase):
         self.node("a")
         self.assertFalse(self.dial("a", (*hello("b"), "more")).lost)
 
-    def test_feature_level(self) -> None:
-        """A node whose program does not support the feature level in use gets the reason, whichever side dials."""
-        self.cluster("a", "b")
-        self.nodes["a"].require_level(lambda: 1)
-        self.assertIn(
-            "supports feature level 0, but the cluster uses level 1", self.dial("a", hello("c")).messages[0][1]
-        )
-        self.assertFalse(self.dial("a", hello("c", purpose=Purpose.PROBE)).messages[0][0])
-        newer = dataclasses.replace(identity("c"), feature_level=2)
-        self.assertFalse(self.dial("a", encode_hello(Hello(identity=newer, purpose=Purpose.RAFT))).lost)
-        self.assertEqual(self.nodes["a"].known_peers()["c"].feature_level, 2)
-        self.node("d").set_members(members("a", "d"))
-        self.nodes["a"].set_members(members("a", "d"))
-        self.network.advance(3)
-        self.assertIn("upgrade d", self.nodes["a"].problems()["d"])
-        self.assertIn("upgrade d", self.nodes["d"].problems()["a"])
-
     def test_foreign_cluster(self) -> None:
         """A node of another cluster gets the reason, and is logged once; its messages do not reach Raft."""
         self.node("a")
@@ -430,6 +411,14 @@ class HandshakeTests(PeerTestCase):
         self.assertIn("cluster", dialer.messages[0][1])
         self.assertEqual((self.receivers["a"].messages, len(self.lines["a"].events)), ([], 1))
         self.assertTrue(self.dial("a", hello("b", cluster_id="")).lost)
+
+    def test_old_release(self) -> None:
+        """B106: a node of 0.7.2 or older is refused with the cause, whichever side dials."""
+        self.node("a")
+        dialer = self.dial("a", hello("b", max_version=4))
+        self.assertTrue(dialer.lost)
+        self.assertIn("0.7.2 or older (protocol version 4) is not supported; stop all nodes", dialer.messages[0][1])
+        self.assertEqual(self.dial("a", hello("b")).messages[0][2:4], (1, 5), "or the old node would refuse first")
 
     def test_incompatible_version(self) -> None:
         """A node with unsupported protocol versions gets the reason before its connection is closed."""
@@ -530,13 +519,3 @@ class HostileMemberTests(PeerTestCase):
         self.network.advance(1)
         self.assertEqual(self.receivers["a"].snapshots, [("b", 0, False)])
         self.assertEqual(node.connected_peers(), {"c"})
-
-    def test_talk_on_our_connection(self) -> None:
-        """In protocol version 1, the other side of an outgoing connection may not send messages."""
-        self.patch(handshake, "Hello", partial(Hello, max_version=1))
-        self.cluster("a", "b")
-        (incoming,) = self.nodes["b"]._port.connections
-        incoming.send_packed([pack(encode(heartbeat("b", "a")))])
-        self.network.flush()
-        self.assertEqual(self.receivers["a"].messages, [])
-        self.assertEqual(self.receivers["a"].unreachable, ["b"])

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
-from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from raftkv.protocols import handshake, silence
+from raftkv.protocols import silence
 from raftkv.protocols.framing import pack_lines
 from raftkv.protocols.handshake import Hello, Purpose, encode_hello
 from raftkv.protocols.raft_port.raft_codec import encode
@@ -81,20 +80,9 @@ class RouteTests(TwoMembersTestCase):
         self.assertEqual((self.arrivals(HEARTBEAT), dialer.messages[1:]), ([HEARTBEAT], []))
 
     def test_listeners(self) -> None:
-        """Only a peer with protocol version 4 learns that a node has no listeners; others assume that it has some."""
+        """A peer learns that a node has no listeners."""
         idle = HeartbeatResponse(term=1, sender="a", to="b", priority=50, has_listeners=False)
         self.assertEqual(self.arrivals(idle), [idle])
-        self.patch(handshake, "Hello", partial(Hello, max_version=3))
-        self.network.cut("a:raft")
-        self.network.advance(5)
-        self.assertEqual(self.arrivals(idle), [dataclasses.replace(idle, has_listeners=True)])
-
-    def test_first_version(self) -> None:
-        """A connection with protocol version 1 gets nothing but the hello, and may be idle."""
-        self.network.aliases["a:raft"], self.network.aliases["a2:raft"] = "nowhere:raft", "a:raft"
-        dialer = self.dial("a2", hello("b", max_version=1))
-        self.network.advance(10)
-        self.assertEqual((self.arrivals(HEARTBEAT), dialer.messages[1:], dialer.lost), ([HEARTBEAT], [], False))
 
 
 class SilenceTests(TwoMembersTestCase):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -12,8 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
-from raftkv.protocols import handshake
-from raftkv.protocols.handshake import Hello, Purpose
+from raftkv.protocols.handshake import Purpose
 from raftkv.protocols.raft_port.peer_links import PeerSettings
 from raftkv.protocols.raft_port.peer_service import PeerService
 from raftkv.protocols.raft_port.raft_codec import encode_snapshot_meta
@@ -47,7 +45,6 @@ class MemoryFile:
         self.content = content
         self.size = len(content)
         self.digest = "ab12"
-        self.feature_level = 0
         self.closed = 0
         self.slow: list[Deferred[bytes]] | None = None
 
@@ -192,15 +189,6 @@ class TransferTests(SynchronousTestCase):
         assert self.source.file is not None
         self.assertEqual(self.source.file.closed, 1)
 
-    def test_older_member(self) -> None:
-        """A member is not offered a file whose format it does not know."""
-        assert self.source.file is not None
-        self.source.file.feature_level = 3
-        self.nodes["a"].send_snapshot("b")
-        self.network.flush()
-        self.network.advance(2)
-        self.assertEqual((self.sink.events, self.receivers["a"].snapshots), ([], [("b", 9, False)]))
-
     def test_resume(self) -> None:
         """An interrupted transfer is reported as failed after a delay, and the next one continues at the same
         offset."""
@@ -242,18 +230,6 @@ class TransferTests(SynchronousTestCase):
             self.sink.release()
             self.network.flush()
         self.assert_delivered()
-
-    def test_window_of_each_version(self) -> None:
-        """A member with protocol version 1 gets the 4 chunks that it accepts, and a newer one 32."""
-        for version, chunks in ((1, 4), (2, 32)):
-            self.stop()
-            self.sink = Sink()
-            self.sink.hold = {"write"}
-            self.patch(handshake, "Hello", partial(Hello, max_version=version))
-            self.start(TransferSettings(chunk_bytes=100))
-            self.nodes["a"].send_snapshot("b")
-            self.network.flush()
-            self.assertEqual(self.nodes["b"]._receiving[1]._received_offset, chunks * 100)
 
     def test_silent_connection(self) -> None:
         """A transfer whose connection dies without being closed is reported as failed within seconds."""

@@ -65,7 +65,6 @@ class FakeForwarder:
     def __init__(self) -> None:
         self.sent: list[tuple[str, Sequence[Command], Callable[[Sequence[Result] | RaftKVError], None]]] = []
         self.terms: list[int] = []
-        self.leader_checks_terms = True
 
     def write(
         self,
@@ -77,9 +76,6 @@ class FakeForwarder:
     ) -> None:
         self.sent.append((rpc_addr, commands, done))
         self.terms.append(term)
-
-    def checks_terms(self, rpc_addr: str) -> bool:
-        return self.leader_checks_terms
 
     def call(self, rpc_addr: str, name: str, arguments: Mapping[str, Any]) -> Deferred[Any]:
         return succeed(None)

@@ -8,9 +8,8 @@ from raftkv.kvstore import commands as c
 from raftkv.kvstore.account_commands import set_namespace
 from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import in_session
-from raftkv.persistence.file_access import write_note
-from raftkv.server import node_identity
 from raftkv.server.node import assemble
+from raftkv.server.state.leader_tasks import AnswerCleanup
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
@@ -20,24 +19,18 @@ LIMIT_BYTES = 4 * 1024 * 1024
 READING = c.transaction([], [c.get(b"config"), c.delete(b"job")])
 
 
-def write_note_of_release(disk, name, value):
-    """Found a data directory as version 0.5.0 does."""
-    if name != "bounds":
-        write_note(disk, name, value)
-
-
 class LimitedTestCase(TrioTestCase):
     """The namespaces ``blue`` and ``db``, each with a value of 15 kB, on nodes with a memory limit.
 
-    :cvar is_upgraded: whether version 0.5.0 has founded the cluster, so that only an operator raises level 7.
+    :cvar forgets_answers: if not, the leader's cleanup does not run, as if it could not keep up.
     """
 
     settings = ClusterSettings()
-    is_upgraded = True
+    forgets_answers = False
 
     def setUp(self):
-        if self.is_upgraded:
-            self.patch(node_identity, "write_note", write_note_of_release)
+        if not self.forgets_answers:
+            self.patch(AnswerCleanup, "tick", lambda cleanup: None)
         self.memories = {name: SimulatedMemory(size_bytes=LIMIT_BYTES) for name in NAMES}
         self.numbers = count()
         self.cluster = SimulatedCluster(
@@ -85,11 +78,6 @@ class LimitedTestCase(TrioTestCase):
             if isinstance(outcome := self.send([self.new(command) for _ in range(size)], namespace), Exception):
                 return outcome
         return None
-
-    def set_level(self, level):
-        answers, name = [], self.follower
-        self.run_in(name, lambda: self.replica(name).lower_feature_level(level).addBoth(answers.append))
-        return getattr(self.wait(answers), "value", answers[0])
 
     def use(self, share):
         for memory in self.memories.values():

@@ -12,6 +12,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.commands import (
     put,
 )
+from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.raft.messages import Entry
 from raftkv.server.requests.proposals import ClusterClock, Proposals
 from raftkv.transport.memory_account import MemoryAccount
@@ -38,6 +39,7 @@ class ProposalsTestCase(SynchronousTestCase):
         self.node = FakeNode()
         self.forwarder = FakeForwarder()
         self.store = Store()
+        self.store._state.feature_level = HIGHEST_LEVEL  # without an entry, so that the log begins empty
         self.wakes = 0
         self.answers: dict[str, Any] = {}
         self.leader_address = "host:1"

@@ -48,9 +48,6 @@ class Nobody:
     def suggest(self, addresses: Mapping[str, str]) -> None:
         pass
 
-    def require_level(self, level: Callable[[], int]) -> None:
-        pass
-
     def trust(self, later: Callable[[], Mapping[str, Member]]) -> None:
         pass
 

@@ -32,7 +32,7 @@ from tests.unit.kvstore.helpers import apply
 from tests.unit.server.fakes import FakeNode
 
 KB = 1000
-ROOM = DeleteRoom("b", 400 * KB, 200 * KB, 1000 * KB, 300 * KB, 0)
+ROOM = DeleteRoom("b", 400 * KB, 200 * KB, 1000 * KB, 300 * KB, 0, 0)
 SMALL, BULK, TOO_MANY = 100, 101, 801  # keys
 
 

@@ -89,11 +89,6 @@ class LeaderTests(RoomsTestCase):
         self.least(SMALL, SMALL._replace(node_id="c"), after=10)
         self.assertEqual((self.least(), self.rooms.is_down("b")), (OWN, False))
 
-    def test_earlier_release(self):
-        """A report of 0.6.0 lacks the last figure, and its room is taken to last."""
-        self.report(dict(zip(DeleteRoom._fields[:6], SMALL, strict=False)))
-        self.assertEqual(self.least(), SMALL._replace(lasting_bytes=SMALL.kept_bytes))
-
     def test_malformed(self):
         """A report needs a name, and sizes that are whole and not negative."""
         for wrong in ({"node_id": 1}, {"kept_bytes": -1}, {"most_bytes": 1.0}, {"unfreed_bytes": None}):

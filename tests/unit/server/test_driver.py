@@ -172,9 +172,6 @@ class NotedTransport:
     def suggest(self, addresses: Mapping[str, str]) -> None:
         pass
 
-    def require_level(self, level: Callable[[], int]) -> None:
-        pass
-
     def trust(self, later: Callable[[], Mapping[str, Member]]) -> None:
         pass
 

@@ -92,14 +92,6 @@ class FollowerTests(ProposalsTestCase):
         self.apply(4, 5)
         self.assert_stays_unknown()
 
-    def test_old_leader(self) -> None:
-        """A leader that does not know the term of a write gets none, and could propose the write in a later one."""
-        self.forwarder.leader_checks_terms = False
-        self.forward()
-        self.assertEqual(self.forwarder.terms, [0])
-        self.apply(4, 5)
-        self.assert_stays_unknown()
-
     def test_late_responses(self) -> None:
         """No response to the first request counts after the write was sent again."""
         self.forward()
@@ -125,6 +117,9 @@ class FollowerTests(ProposalsTestCase):
         self.forward()
         self.node.role, self.node.leader = Role.LEADER, "a"
         self.apply(4, 5)
+        self.store.skip(self.node.last_index)
+        self.proposals.tick()
+        self.proposals.gather()
         self.assertEqual(self.proposals.proposed_commands, 1)
 
     def test_earlier_attempt_stays_unknown(self) -> None:

@@ -1,4 +1,4 @@
-"""Nodes whose keys change while they run, and the feature level of encryption (B99)."""
+"""Nodes whose keys change while they run (B99)."""
 
 from __future__ import annotations
 
@@ -10,16 +10,17 @@ from twisted.logger import capturedLogs
 from raftkv.kvstore.commands import put
 from raftkv.persistence.data_directory import load_existing_meta
 from tests.unit.persistence.sample_keys import CANARY, WRONG, has_canary, keys
-from tests.unit.server.level_test_case import LevelTestCase
-from tests.unit.server.trio import NAMES
+from tests.unit.server.trio import NAMES, TrioTestCase
 
 
-class RotationTests(LevelTestCase):
-    levels = (3, 3, 3)
-
+class RotationTests(TrioTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.result("n1", put(CANARY, CANARY))
+
+    def result(self, name: str, command: Any) -> None:
+        answers = self.write(name, command)
+        self.assertTrue(self.cluster.clock.run_while(lambda: not answers, limit_seconds=10), "no answer to a write")
 
     def wait(self, deferred: Any) -> Any:
         answers: list[Any] = []
@@ -44,7 +45,7 @@ class RotationTests(LevelTestCase):
         self.rotate(("n1", "n2"), "k1")
 
     def test_idle_cluster(self) -> None:
-        """Keys change without a write in between, and the level can be lowered only after the last encrypted file."""
+        """Keys change without a write in between."""
         disks = [self.cluster.nodes[name].disk for name in NAMES]
         self.rotate(NAMES, "none")
         disks[0].replace(f"snapshots/{1:020}-{1:020}.snapshot.9.{0:032}.partial", CANARY)
@@ -53,12 +54,7 @@ class RotationTests(LevelTestCase):
         self.assertFalse(any(map(has_canary, disks)))
         self.rotate(NAMES, "k2", "k1")
         self.rotate(("n1", "n2"), "none", "k2")
-        self.assertEqual([3, 3, 3], self.used_levels())
         self.assertEqual([1, 1, 2], [load_existing_meta(disk).format_version for disk in disks])
-        self.assertIn("encryption on n3", str(self.lower("n1", 0)))
-        self.rotate(("n3",), "none", "k2")
-        self.lower("n1", 0)
-        self.assertEqual([0, 0, 0], self.used_levels())
 
     def test_no_space_for_the_new_key(self) -> None:
         """A log that cannot change its key is reported once, and raises an alarm until it has changed it."""
@@ -96,15 +92,3 @@ class RotationTests(LevelTestCase):
         self.run_for(3)
         self.assertEqual(self.read("n1", b"later"), self.replica("n3").get(b"later"))
         self.assertEqual([], self.replica("n3").status()["alarms"])
-
-    def test_older_member(self) -> None:
-        """It gets no encrypted snapshot, and the level rises after its upgrade."""
-        self.restart("n3", 2)
-        self.leave_behind()
-        self.cluster.start("n3")
-        self.run_for(3)
-        self.assertEqual(([], [0, 0, 0]), (self.cluster.nodes["n3"].disk.names("snapshots"), self.used_levels()))
-        self.cluster.nodes["n3"].keys = keys("k1")
-        self.restart("n3", 3)
-        self.run_for(3)
-        self.assertEqual([3, 3, 3], self.used_levels())

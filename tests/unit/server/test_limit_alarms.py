@@ -18,11 +18,11 @@ from raftkv.alarms import ALARMS
 from raftkv.config import LIMIT_KEYS
 from raftkv.kvstore import commands as c
 from raftkv.protocols.rpc_port.rpc_messages import GET
-from raftkv.server import node_identity
+from raftkv.server.state.leader_tasks import AnswerCleanup
 from raftkv.simulation.features.memory_limits import SimulatedMemory
 from tests.support.served_cluster import ServedClusterTestCase
 from tests.unit.ports.connections import GrpcClient, RpcClient
-from tests.unit.server.limited_test_case import READING, write_note_of_release
+from tests.unit.server.limited_test_case import READING
 from tests.unit.web.grpc_test_case import WATCH
 
 MEMORY_BYTES = 4 * 2**20
@@ -149,7 +149,7 @@ class LimitTestCase(ServedClusterTestCase):
     limit: Limit
 
     def setUp(self):
-        self.patch(node_identity, "write_note", write_note_of_release)
+        self.patch(AnswerCleanup, "tick", lambda cleanup: None)
         super().setUp()
         self.assertFalse(self.is_refused(c.put(b"config", bytes(15_000))))
 

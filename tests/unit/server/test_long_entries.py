@@ -113,7 +113,8 @@ class LeaseTests(TrioTestCase):
         self.result(commands.transaction([], [commands.put(b"%d/%d" % (n % 2, n), b"") for n in range(120)]))
 
     def result(self, command: Any) -> Any:
-        answers = self.write(self.leader, command)
+        answers: list[Any] = []
+        self.run_in(self.leader, lambda: self.replica(self.leader).write([command], answers.append, caller=ANONYMOUS))
         self.cluster.clock.run_while(lambda: not answers, limit_seconds=60)
         return answers[0][0]
 
@@ -226,7 +227,7 @@ class LeaseTests(TrioTestCase):
         lease = self.grant()
         self.renew(self.follower, commands.keepalive(lease))
         self.delete()
-        self.write(self.leader, commands.set_feature_level(1))
+        self.write(self.leader, commands.set_feature_level(6))
         self.run_for(1)
         self.cluster.transfer_leadership(self.third)
         self.assert_kept(lease, in_time=False)

@@ -417,16 +417,3 @@ class ReadsTests(SynchronousTestCase):
         self.reads.tick()
         self.reads.gather()
         self.assertEqual(self.node.contexts, [41])
-
-    def test_result_without_a_position(self) -> None:
-        """Only a read index that was requested after such a result lets stale reads go on."""
-        self.barrier("x")
-        self.reads.gather()
-        self.reads.reported(None)
-        self.reads.resolved((ReadState(context=40, index=0),))
-        self.barrier("y", "stale")
-        self.assertEqual(self.answers, {"x": None})
-        self.reads.gather()
-        self.reads.resolved((ReadState(context=41, index=0),))
-        self.barrier("z", "stale")
-        self.assertEqual(self.answers, {"x": None, "y": None, "z": None})

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from raftkv.cli.cluster_checks import check_cluster
-from raftkv.errors import BadRequest, Conflict, DiskFull, LevelNotSupported, LimitReached
+from raftkv.errors import DiskFull, LimitReached
 from raftkv.kvstore import commands as c
-from raftkv.kvstore.account_commands import free_namespace, remove_namespace
+from raftkv.kvstore.account_commands import remove_namespace
 from raftkv.kvstore.commands import ANSWER_NOT_KEPT, OK, PRECONDITION_FAILED, in_session
 from tests.unit.server.limited_test_case import LIMIT_BYTES, READING, LimitedTestCase
 from tests.unit.server.trio import NAMES
@@ -15,7 +15,7 @@ IDLE_DELETE = c.delete(b"none")
 
 
 class RefusalTests(LimitedTestCase):
-    """Below feature level 7, while memory is short."""
+    """Without the cleanup, while memory is short."""
 
     def prepare(self):
         super().prepare()
@@ -26,11 +26,9 @@ class RefusalTests(LimitedTestCase):
         refusal = self.flood(READING, 200)
         self.assertLess(self.snapshot_bytes(), LIMIT_BYTES / 4)
         self.assertIsInstance(refusal, LimitReached)
-        self.assertIn("raftkv feature-level 7", str(refusal))
         self.assertEqual(self.send([self.new(c.put(b"k", b""))])[0], OK)
         for name in NAMES:
             self.assertEqual(self.send([self.new(READING)], "db", name)[0], OK)
-        self.assertEqual(self.store.feature_level, 2)
 
     def test_burst(self):
         """Writes that arrive before any of them is applied do not exceed the bound, and leave no reservation."""
@@ -70,7 +68,6 @@ class RefusalTests(LimitedTestCase):
             outcome = self.send([self.new(c.delete(key)) for key in keys])
         self.assertIsInstance(outcome, LimitReached)
         self.assertIn("limits.sessionTTL", str(outcome))
-        self.assertNotIn("feature-level", str(outcome))
 
     def test_without_limit(self):
         """A node that refuses no writes for lack of memory, such as an embedded one, has no bound."""
@@ -90,7 +87,7 @@ class RefusalTests(LimitedTestCase):
 
 
 class PlentyTests(LimitedTestCase):
-    """Below feature level 7, before the first alarm."""
+    """Without the cleanup, before the first alarm."""
 
     def memory_finding(self):
         status = self.replica(self.leader).status()
@@ -102,7 +99,7 @@ class PlentyTests(LimitedTestCase):
         """Answers may take a third of the limit while memory is not short. Later, they stop no plain put."""
         self.use(0.1)
         self.assertIsNone(self.flood(READING, 100))
-        self.assertEqual((self.replica(self.leader).status()["alarms"], self.store.feature_level), ([], 2))
+        self.assertEqual(self.replica(self.leader).status()["alarms"], [])
         self.use(0.62)
         self.assertIsInstance(self.send([self.new(READING)]), LimitReached)
         self.assertEqual(self.send([self.new(c.put(b"k", b""))])[0], OK)
@@ -124,77 +121,17 @@ class PlentyTests(LimitedTestCase):
         self.assertIsInstance(self.flood(READING, 100), LimitReached)
 
     def test_doctor(self):
-        """``doctor`` says what holds the memory, and advises level 7 long before a refusal, until it is raised."""
-        self.use(0.1)
-        self.assertEqual(self.memory_finding().result, "ok")
+        """``doctor`` says what holds the memory."""
         self.flood(READING, 50)
-        for share in (0.1, 0.62):
-            self.use(share)
-            found = self.memory_finding()
-            self.assertRegex(found.message, r"on n\d: records 0, .*sessions 1, (buffers 0, )?other \d MiB")
-            self.assertIn("feature-level 7", found.advice)
-        self.set_level(7)
-        self.use(0.1)
-        self.assertEqual(self.memory_finding().result, "ok")
-
-
-class NewClusterTests(LimitedTestCase):
-    """This program has founded the cluster."""
-
-    is_upgraded = False
-
-    def level_after_large_answers(self):
-        self.assertIsNone(self.flood(READING, 30))
-        self.run_for(1)
-        return self.store.feature_level
-
-    def restart(self, name, level=7):
-        self.cluster.crash(name, power_loss=True)
-        self.cluster.nodes[name].feature_level = level
-        self.cluster.start(name)
-        self.run_for(2)
-
-    def test_raised_at_need(self):
-        """The cluster raises level 7 when answers grow, also after labels and restarts. Nothing is refused."""
         self.use(0.62)
-        self.send([c.put(b"\xfe", b"")])
-        self.flood(READING, 5)
-        for name in NAMES:
-            self.restart(name)
-        self.assertEqual(self.store.feature_level, 4)
-        self.assertIsNone(self.flood(READING, 150))
-        self.assertEqual(self.store.feature_level, 7)
-        self.assert_same_state()
-
-    def test_lowered(self):
-        """The level stays low after an operator has lowered it, even if it has never been 7."""
-        self.send([c.put(b"\xfe", b""), c.delete(b"\xfe"), c.put(b"k", b"")])
-        self.send([c.compact(self.store.revision)], "default")
-        self.assertEqual(self.set_level(2), {"feature_level": 2})
-        for name in NAMES:
-            self.restart(name)
-        self.assertEqual(self.level_after_large_answers(), 2)
-
-    def test_older_member(self):
-        """The level stays low once an older program has been a member."""
-        self.restart(self.follower, 6)
-        self.restart(self.follower)
-        self.assertEqual(self.level_after_large_answers(), 2)
+        self.assertRegex(self.memory_finding().message, r"on n\d: records 0, .*sessions 1, (buffers 0, )?other \d MiB")
 
 
 class OpenClusterTests(LimitedTestCase):
-    """A cluster at level 0."""
+    """A cluster without namespaces."""
 
     def prepare(self):
         self.send([c.put(b"config", bytes(15_000))], "default")
-
-    def test_disguised_ids(self):
-        """Ids that look like those of other namespaces count too, and the level stays."""
-        self.use(0.62)
-        for number in range(100):
-            outcome = self.send([in_session(b"\xffowner\xff%d," % (number + 1), 0, READING)], "default")
-        self.assertIsInstance(outcome, LimitReached)
-        self.assertEqual(self.store.feature_level, 0)
 
     def test_many_clients(self):
         """Ordinary clients may use half of a short memory, and can still read in their writes, and then delete."""
@@ -204,24 +141,6 @@ class OpenClusterTests(LimitedTestCase):
         self.assertIsInstance(self.flood(IDLE_DELETE, 60, size=50, namespace="default"), LimitReached)
         self.assertApproximates(self.store.sessions.size_bytes / LIMIT_BYTES, 0.5, 0.02)
         self.assertEqual(self.send([self.new(c.delete(b"config"))], "default")[::2], (OK, True))
-
-    def test_records_are_counted_late(self):
-        """The size of the records is reported once memory is short, since counting it slows down writes."""
-        self.assertNotIn("memory_record_bytes", self.replica(self.leader).status()["machine"])
-        self.use(0.62)
-        self.assertApproximates(self.replica(self.leader).status()["machine"]["memory_record_bytes"], 15_000, 500)
-
-    def test_raising(self):
-        """Only level 7 can be raised by hand, and only if all members support it."""
-        self.assertIsInstance(self.set_level(6), BadRequest)
-        old = next(name for name in NAMES if name not in (self.leader, self.follower))
-        for level, expected in ((6, LevelNotSupported), (7, dict)):
-            self.cluster.crash(old, power_loss=False)
-            self.cluster.nodes[old].feature_level = level
-            self.cluster.start(old)
-            self.run_for(2)
-            self.assertIsInstance(self.set_level(7), expected)
-        self.assertEqual(self.store.feature_level, 7)
 
 
 class FullClusterTests(LimitedTestCase):
@@ -284,11 +203,7 @@ class FullClusterTests(LimitedTestCase):
 
 
 class CleanupTests(LimitedTestCase):
-    """At feature level 7."""
-
-    def prepare(self):
-        super().prepare()
-        self.assertEqual(self.set_level(7), {"feature_level": 7})
+    forgets_answers = True
 
     def test_no_refusals(self):
         """Old answers of the largest namespace give way. Their repeats get the error, and are not applied."""
@@ -313,21 +228,13 @@ class CleanupTests(LimitedTestCase):
             self.assertIsNone(self.flood(READING, 1))
             self.run_for(0.3)
 
-    def test_cleanup_raises_no_level(self):
-        """A cleanup that was decided before the level was lowered does not raise it again."""
-        self.assertEqual(self.set_level(6), {"feature_level": 6})
-        for command in (c.forget_answers(b"c", 0), free_namespace(1, with_sessions=True)):
-            self.assertIsInstance(self.send([command], "default", self.follower), Conflict)
-        self.assertEqual(self.store.feature_level, 6)
-
     def test_removed_namespace(self):
-        """Sessions are freed with their namespace, but only at level 7."""
+        """Sessions are freed with their namespace."""
         for namespace in ("blue", "db"):
             self.flood(READING, 3, namespace=namespace)
-        for namespace, level in (("blue", 7), ("db", 6)):
-            self.set_level(level)
+        for namespace, left in (("blue", 3), ("db", 0)):
             self.send([remove_namespace(namespace, force=True)], "default")
             self.run_for(1)
             self.assertFalse(self.store.accounts.removed_namespaces.rows)
-            self.assertEqual((self.store.session_count, self.store.feature_level), (3, level))
+            self.assertEqual(self.store.session_count, left)
         self.assert_same_state()

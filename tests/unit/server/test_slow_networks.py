@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import Limits, NodeConfig
-from raftkv.errors import OutcomeUnknown, RaftKVError
+from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import OK, Command, in_session, put
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.server.environment import Environment
@@ -195,12 +195,6 @@ class ForwardingTests(NetworkTestCase):
         """Writes that a stalled leader has got succeed right after its replacement, also on the new leader."""
         for seed in range(2):
             self.assert_answered(seed, OK, within_seconds=0.1)
-
-    def test_stalled_old_leader(self) -> None:
-        """If it does not check terms, they are answered soon, and those without a session have an unknown outcome."""
-        self.patch(RpcForwarder, "checks_terms", lambda forwarder, address: False)
-        for seed in range(6):
-            self.assert_answered(seed, OutcomeUnknown, within_seconds=1.5)
 
     def assert_answered(self, seed: int, without_session: Any, *, within_seconds: float) -> None:
         self.begin(seed=seed, nodes=3 + seed % 2 * 2)

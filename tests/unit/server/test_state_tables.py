@@ -81,7 +81,7 @@ FIXED = {
         "Accounts.write_limit_table Accounts._namespaces_by_number Leases.foreign_keys"
     ),
     "it needs the right operate, and has at most MAX_ALARMS": "EntryExecution.alarms",
-    "one row for each counter or feature level": "Accounts.counters EntryExecution.lowered_at",
+    "one row for each counter": "Accounts.counters",
     "a cache with at most one row for each user and token, or a fixed number": (
         "Accounts._permissions EntryExecution._known_authors"
     ),
@@ -196,7 +196,6 @@ class TenantChecks:
 
     def test_removed_namespace(self):
         """Removing the namespace frees it, at the latest with the next compaction."""
-        self.set_level(7)
         empty, grown = self.sizes(*self.table, 1, writes=20)
         self.send([a.remove_namespace("blue", force=True)], "default")
         self.run_for(1)

@@ -34,6 +34,7 @@ from raftkv.reading.audit_trail import AuditQuery, audit_page
 from raftkv.server.node import assemble
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.state import token_cleanup
+from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
 from tests.unit.kvstore.accounts_test_case import (
@@ -130,29 +131,17 @@ class ClusterTestCase(TrioTestCase):
 
 
 class UpgradeTests(ClusterTestCase):
-    def test_level_stays(self) -> None:
-        """Anonymous writes keep the format of level 0, and anonymous cannot raise it by creating an account."""
+    def test_anonymous(self) -> None:
+        """Without accounts, anonymous may write all keys, but can neither create an account nor use a namespace."""
         for name in NAMES:
             self.assertEqual(self.status(name, delete_range(b"", b""), Caller(0, address="192.0.2.1")), OK)
             self.assertEqual(self.status(name, set_user("root", roles=["admin"]), ANONYMOUS), FORBIDDEN)
             self.assertEqual(self.status(name, put(b"k", b""), Caller(0, namespace="a")), commands.NAMESPACE_NOT_FOUND)
-        payloads = [
-            event[2] for event in self.trace if event[0] == "synced" and event[2][:2] in (b"\x94\x02", b"\x95\x03")
-        ]
-        self.assertEqual(
-            {commands.unpack_payload(each)[2:] for each in payloads} - {((), ())}, {((delete_range(b"", b""),), ())}
-        )
 
     def test_start(self) -> None:
         """A node without accounts does not wait for any when it starts."""
         self.status("n1", put(b"k", b""))
         self.assertEqual(self.replaying_after_restarts(), [False, False])
-
-    def test_old_member(self) -> None:
-        """Accounts are refused with the names of the members that do not support them."""
-        self.cluster.nodes["n3"].feature_level = 1
-        self.restart_all()
-        self.assertEqual(self.status("n1", set_user("app")).args, (2, ("n3",)))
 
 
 class ClosedTests(ClusterTestCase):
@@ -286,11 +275,10 @@ class InitialAccountsTests(ClusterTestCase):
     def setUp(self) -> None:
         self.file = Path(self.mktemp())
         self.file.write_text("users: {root: {roles: [admin]}, first: {}}")
-        self.levels = {"n3": 1}
+        self.delay = self.patch(InitialAccounts, "tick", lambda accounts: None)
         super().setUp()
 
     def _compose(self, config: Any, world: Any) -> Any:
-        world = replace(world, feature_level=self.levels.get(config.node_id, 2))
         return assemble(replace(config, auth_initial=str(self.file)), world)
 
     def test_founding(self) -> None:
@@ -300,7 +288,7 @@ class InitialAccountsTests(ClusterTestCase):
             self.assertIsInstance(self.status(name, put(b"k", b""), ANONYMOUS), NoLeader)
             self.assertIsInstance(self.read(name, b"k"), NoLeader)
             self.assertIn("auth.initial", self.replica(name).is_ready()[1])
-        self.levels = {}
+        self.delay.restore()
         self.restart_all()
         self.assertEqual({self.status(name, put(b"k", b""), ANONYMOUS) for name in NAMES}, {FORBIDDEN})
         self.assertEqual(self.status("n1", remove_user("first")), OK)

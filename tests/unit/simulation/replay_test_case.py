@@ -12,6 +12,7 @@ from raftkv.kvstore.commands import (
     pack_batch,
 )
 from raftkv.raft.messages import Entry, EntryKind
+from raftkv.simulation import log_replay
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.history import ClientOperation, OperationHistory
 from raftkv.simulation.log_replay import AppliedWrites, LogReplay
@@ -26,6 +27,7 @@ class ReplayTestCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.replay, self.witness, self.history = LogReplay(), AppliedWrites(), OperationHistory()
+        self.patch(log_replay, "_check_levels", lambda *_: None)  # these logs begin without a leader's first entry
         self.store = Store()
         self.now = 0.0
 

@@ -179,6 +179,7 @@ class BrokenDiskTests(ClusterTestCase):
         """B42: a leader that lost entries which no other node has gives up its vote, until the next leader has sent it
         the log."""
         name = self.leader()
+        self.wait(self.replica(name)._parts.proposals.is_settled)
         for other in self.followers():
             self.cluster.network.block(name, other)
         replica = self.replica(name)

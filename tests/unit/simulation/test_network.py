@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from raftkv.errors import NoLeader, OutcomeUnknown
-from raftkv.interfaces import Identity, IPeerReceiver
+from raftkv.interfaces import Identity, IPeerReceiver, Position
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import HeartbeatResponse, Message
 from raftkv.testing.clock import NodeClock, VirtualClock
@@ -50,6 +50,9 @@ class Store:
 
     def write(self, commands: Any, done: Any, *, forwarded: bool = False, **options: Any) -> None:
         self.waiting.append(done)
+
+    def position(self) -> Position:
+        return Position()
 
 
 class NetworkTestCase(SynchronousTestCase):

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.logger import capturedLogs, formatEvent
 
-from raftkv.kvstore.commands import put, set_alarm
+from raftkv.kvstore.commands import put
 from raftkv.membership import first_readiness, member_replacement
 from tests.unit.starts.machines import NAMES, Machines, config_of
 from tests.unit.starts.replacement_test_case import ReplacementTestCase
@@ -162,21 +162,20 @@ class ReplacementTests(ReplacementTestCase):
         self.assertEqual(self.leader().status()["alarms"], [])
 
     def test_former_member_holds_nothing_back(self) -> None:
-        """A leader that has never met a former member raises the feature level, and frees its log."""
+        """A leader that has never met a former member frees its log."""
         machines = self.begin(4, max_snapshots=1, log_cache_bytes=2**16)
         machines.stop("n1")
         self.wait_until_replaced()
         self.join("n5")
         machines.make_leader("n5")
         self.wait(lambda: self.members()["n1"] == "former")
-        machines.call("n5", lambda node: node.write([set_alarm(1, 1, active=False)], lambda outcome: None))
         first_index = self.leader().status()["last_index"]
         for _ in range(4):
             machines.call("n5", lambda node: node.write([put(b"k", bytes(10_000))], lambda outcome: None))
         self.assertEqual(len(self.leader().driver.node.committed_entries(first_index, 1)), 0, "still in memory")
         machines.call("n5", lambda node: node.backups.take("linearizable"))
         status = self.leader().status()
-        self.assertEqual((status["feature_level"], status["first_index"]), (1, status["last_index"] + 1))
+        self.assertEqual(status["first_index"], status["last_index"] + 1)
 
     def test_reused_address(self) -> None:
         """A new machine may have the address of the one that it replaces. That one stays a former member."""

@@ -263,11 +263,6 @@ class MembersTests(ApiTestCase):
         self.ask_json("POST", "/v1/cluster/transfer-leadership")
         self.assertEqual(self.asked(), [("transfer", {"to": "n2"}), ("transfer", {}), ("transfer", {})])
 
-    def test_feature_level(self) -> None:
-        """The feature level can be lowered."""
-        lowered = self.ask_json("POST", "/v1/cluster/feature-level", body=b'{"level":0}')
-        self.assertEqual((lowered, self.asked()), ({"feature_level": 0}, [("level", {"level": 0})]))
-
     def test_refusals(self) -> None:
         """An invalid request is refused before it reaches the node."""
         for method, target, body, status in (
@@ -275,9 +270,6 @@ class MembersTests(ApiTestCase):
             ("POST", "/v1/cluster/members", b"[]", 400),
             ("POST", "/v1/cluster/members", b'{"ad":[]}', 400),
             ("POST", "/v1/cluster/transfer-leadership", b'{"too":"n2"}', 400),
-            ("POST", "/v1/cluster/feature-level", b"{}", 400),
-            ("POST", "/v1/cluster/feature-level", b'{"level":true}', 400),
-            ("POST", "/v1/cluster/feature-level", b'{"level":-1}', 400),
             ("DELETE", "/v1/cluster/members/n4?force=perhaps", None, 400),
             ("DELETE", "/v1/cluster/members/%ff", None, 400),
             ("GET", "/v1/cluster/members", None, 405),
