@@ -1,16 +1,16 @@
 """Reads the files that users give to a command or a node, without filling the memory if one is the wrong file.
 
-A file is recognized by its beginning, so that a command that cannot read it names the one that can. The beginning also
-shows the encoding of a text. A wrong file may contain a secret, so an error quotes only a file of the expected kind.
+A file is recognized by its beginning, so that a command that cannot read it names the one that can. A wrong file may
+contain a secret, so an error quotes only a file of the expected kind.
 """
 
 from __future__ import annotations
 
 import errno
 import io
-import json
 import os
 import re
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import IO, Final, Literal
 
@@ -30,7 +30,7 @@ _LIKELY_CONTENT: Final = (
 )
 _MAX_SECRET_BYTES: Final = 8192
 _MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
-_YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")  # NUL is half of a character in UTF-16
+_YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")
 _ACCOUNTS_SECTION: Final = re.compile(rb"""(users|roles|namespaces)["']?\s*:(?!\s*(\[|-\s))""")  # a map, not a list
 #: Keys that a file of each kind still has if it is full of mistakes.
 _USUAL_KEYS: Final = {
@@ -127,17 +127,24 @@ def read_file(path: str | os.PathLike[str], expected: FileKind | None = None) ->
         return read_input(file, path, expected=expected)
 
 
-def text_encoding(beginning: bytes) -> str:
-    """Return the codec of a user's text: UTF-8, or UTF-16 or UTF-32 as Windows writes them. It drops a byte-order mark.
+class NotUtf8(OSError):
+    """A user's file has another encoding. Like any file that cannot be read, it has the cause in ``strerror``."""
 
-    The rule is that of JSON, which suits each text that begins with a mark or a character of ASCII.
+    def __init__(self, line: int) -> None:
+        super().__init__(errno.EILSEQ, f"line {line} is not UTF-8; save the file in UTF-8")
+
+
+def decode_text(data: bytes) -> str:
+    """Return the text in a user's file, without a byte order mark.
+
+    :raises NotUtf8: it has another encoding.
     """
-    return json.detect_encoding(beginning) if any(beginning[:4]) else "utf-8"
-
-
-def decode_text(data: bytes, errors: str = "replace") -> str:
-    """Return the text in a user's file."""
-    return data.decode(text_encoding(data), errors)
+    if b"\0" in data[:2]:  # ASCII in UTF-16 without a mark would be valid UTF-8
+        raise NotUtf8(1)
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise NotUtf8(error.object.count(b"\n", 0, error.start) + 1) from None
 
 
 def read_secret(path: str) -> str:
@@ -149,19 +156,23 @@ def read_secret(path: str) -> str:
         return decode_text(file.read(_MAX_SECRET_BYTES)).strip()
 
 
-def read_yaml_file(path: str | os.PathLike[str], expected: FileKind) -> tuple[bytes, str]:
-    """Return the content of a file of settings, and the reason if it is of another kind or too large to try."""
+def read_yaml_file(path: str | os.PathLike[str], expected: FileKind) -> tuple[str, str]:
+    """Return the text in a file of settings, or else the reason if it is of another kind or too large to try.
+
+    :raises OSError: it cannot be read.
+    """
     data = read_file(path, expected)
-    return data, other_kind(data, expected) or _reason_not_to_parse(data, expected)
+    reason = other_kind(data, expected) or _reason_not_to_parse(data, expected)
+    return "" if reason else decode_text(data), reason
 
 
-def may_quote(data: bytes, expected: Literal["configuration", "accounts"]) -> bool:
+def may_quote(text: str, expected: Literal["configuration", "accounts"]) -> bool:
     """Return whether a file with mistakes was meant to be of this kind, so that an error may show parts of it.
 
     Parsing cannot decide this: a password may be a mapping or a tag in YAML, and PyYAML's errors quote the text.
     """
     pattern = rf"""\b({_USUAL_KEYS[expected]})(["']\s*:|\s*:(\s|$))"""
-    return re.search(pattern, decode_text(data), re.IGNORECASE) is not None
+    return re.search(pattern, text, re.IGNORECASE) is not None
 
 
 def _reason_not_to_parse(data: bytes, expected: FileKind) -> str:
@@ -171,7 +182,7 @@ def _reason_not_to_parse(data: bytes, expected: FileKind) -> str:
         if not line[0].startswith(b"#"):
             content += line[0] + b"\n"
         if len(content) > _MAX_YAML_BYTES:
-            is_accounts = expected == "accounts" and _ACCOUNTS_SECTION.search(content[:400].replace(b"\0", b""))
+            is_accounts = expected == "accounts" and _ACCOUNTS_SECTION.search(content[:400])
             return (
                 ""
                 if is_accounts
@@ -182,6 +193,7 @@ def _reason_not_to_parse(data: bytes, expected: FileKind) -> str:
 
 def other_kind(beginning: bytes | bytearray, expected: FileKind | None) -> str:
     """Return what a file is and what to do with it; empty if it is unknown or of the expected kind."""
+    beginning = beginning.removeprefix(BOM_UTF8)
     for kind, start, text in _KINDS:
         if re.match(start, beginning[:BEGINNING_BYTES], re.DOTALL):
             if expected == "map" and kind in ("dump", *_USUAL_KEYS) and not re.match(_RECORD, beginning):

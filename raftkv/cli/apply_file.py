@@ -16,7 +16,7 @@ import yaml
 
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import one_line
-from raftkv.file_kinds import decode_text, other_kind
+from raftkv.file_kinds import NotUtf8, decode_text, other_kind
 
 MAX_ALIAS_BYTES: Final = 6 * 1024 * 1024  #: for all aliases together: the highest ``limits.maxTransactionBytes``
 MAX_DEPTH: Final = 64  #: of lists and maps
@@ -88,27 +88,21 @@ def values_in(data: bytes, file_name: str) -> dict[str, bytes]:
 
     :raises Failure: it cannot be applied.
     """
-    if kind := other_kind(data, "map") or other_kind(decode_text(data).encode(), "map"):
+    if kind := other_kind(data, "map"):
         raise Failure(f"{one_line(file_name)}: {kind}", "bad_request")
     try:
-        try:
-            text = _with_line_feeds(decode_text(data, "strict"))
-        except UnicodeDecodeError as error:
-            text = _with_line_feeds(error.object[: error.start].decode(error.encoding, "replace"))
-            raise _Mistake(len(text), f"invalid {error.encoding.upper()}; save the file in UTF-8") from None
+        text = decode_text(data).replace("\r\n", "\n").replace("\r", "\n").lstrip("\ufeff")
         if marker := _CONFLICT_MARKER.search(text):
             raise _Mistake(marker.start(), "a conflict marker of git; finish the merge")
         # JSON has its own parser: YAML would take a comment or a missing comma for a part of a value.
         is_json = _JSON_START.match(text) or (file_name.lower().endswith(".json") and text.strip())
         return _Reader(_json_events(text) if is_json else _yaml_events(text)).values()
+    except NotUtf8 as error:
+        raise Failure(f"{one_line(file_name)}: {error.strerror}", "bad_request") from None
     except _Mistake as mistake:
         position, cause = mistake.args
         line, column = text.count("\n", 0, position) + 1, position - text.rfind("\n", 0, position)
         raise Failure(f"{one_line(file_name)}, line {line}, column {column}: {cause}", "bad_request") from None
-
-
-def _with_line_feeds(text: str) -> str:
-    return text.replace("\r\n", "\n").replace("\r", "\n").lstrip("\ufeff")
 
 
 def _yaml_events(text: str) -> Iterator[Any]:

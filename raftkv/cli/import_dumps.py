@@ -22,7 +22,7 @@ from raftkv.cli.json_reader import JsonReader, MalformedJson
 from raftkv.cli.printing import counted, json_line
 from raftkv.client.programs.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
-from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind, pieces_of, text_encoding
+from raftkv.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind, pieces_of
 
 #: The last line of an export that failed, if it has no unfinished one. It is not a record, so every release refuses it.
 INCOMPLETE_MARK: Final = b'{"incomplete_export":true}\n'
@@ -34,6 +34,7 @@ _ETCD_FIELDS: Final = frozenset({"header", "kvs", "count", "more"})
 _DOCUMENT_START: Final = re.compile(rb'\s*(\[|\{[ \t]*\r?\n|\{\s*("(count|more)"[^,]*,\s*)*"(header|kvs)")')
 # The first of the records that jq prints without -c, also with sorted fields.
 _INDENTED_RECORD: Final = re.compile(rb'\s*\{[ \t]*\r?\n\s*"(key|value|create_revision)(_base64)?"\s*:')
+_NOT_UTF8: Final = "the input is not UTF-8; save the file in UTF-8"
 _PAGE: Final = "a page of the HTTP API; use raftkv export"
 _USE_APPLY: Final = "use 'raftkv apply FILE PREFIX'"
 # Up to the first name, since a .env file can also begin with comments.
@@ -62,7 +63,6 @@ class Dump:
         self._file = file
         self._start = file.tell()
         self.leased = 0
-        self._encoding = "utf-8"
         self._is_document = self._is_indented = False
 
     def check(self, progress: Progress, *, allow_empty: bool) -> None:
@@ -74,8 +74,9 @@ class Dump:
         beginning = self._file.read(BEGINNING_BYTES)
         if found := other_kind(beginning, "dump"):
             raise BadRequest(found)
-        self._encoding = text_encoding(beginning)
-        beginning = next(self._pieces(progress), b"").removeprefix(codecs.BOM_UTF8)
+        if 0 < beginning.count(0, 0, 4) < 4:  # as in UTF-16, whose lines would only be called malformed
+            raise BadRequest(_NOT_UTF8)
+        beginning = beginning.removeprefix(codecs.BOM_UTF8)
         if not beginning.strip():
             self.warnings.append("the input is empty; check whether the command that wrote it has failed")
         if _INDENTED_RECORD.match(beginning):
@@ -117,18 +118,15 @@ class Dump:
             yield bytes(begun)
 
     def _pieces(self, progress: Progress) -> Iterator[bytes]:
-        """Yield the input from the beginning, in UTF-8."""
+        """Yield the input from the beginning."""
         size_bytes = self._file.seek(0, io.SEEK_END)
         self._file.seek(self._start)
-        pieces: Iterable[bytes] = iter(partial(self._file.read, BEGINNING_BYTES), b"")
-        if not self._encoding.startswith("utf-8"):
-            pieces = map(str.encode, _decoded(pieces, self._encoding))
-        for piece in pieces:
+        for piece in iter(partial(self._file.read, BEGINNING_BYTES), b""):
             yield piece
             progress(self._file.tell(), size_bytes)
 
     def _document(self, progress: Progress, *, may_have_kvs: bool = False) -> _Document:
-        return _Document(JsonReader(_decoded(self._pieces(progress), "utf-8-sig")), may_have_kvs=may_have_kvs)
+        return _Document(JsonReader(_decoded(self._pieces(progress))), may_have_kvs=may_have_kvs)
 
     def _check_lines(self, lines: Iterable[bytes], *, may_be_encoded: bool, first_line: bytes = b"") -> None:
         keys_are_encoded = values_are_encoded = may_be_encoded
@@ -260,11 +258,11 @@ def _line_of(record: Any) -> bytes:
     return json_line(record)
 
 
-def _decoded(pieces: Iterable[bytes], encoding: str) -> Iterator[str]:
+def _decoded(pieces: Iterable[bytes]) -> Iterator[str]:
     try:
-        yield from codecs.iterdecode(pieces, encoding)
-    except UnicodeDecodeError as error:
-        raise BadRequest(f"the input is not valid {error.encoding.upper()}: {error.reason}") from None
+        yield from codecs.iterdecode(pieces, "utf-8-sig")
+    except UnicodeDecodeError:
+        raise BadRequest(_NOT_UTF8) from None
 
 
 def _is_base64_of_text(data: bytes) -> bool:

@@ -18,7 +18,7 @@ from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import json_option, node_urls
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, one_line
-from raftkv.file_kinds import decode_text, read_file
+from raftkv.file_kinds import NotUtf8, decode_text, read_file
 from raftkv.key_text import key_fields
 from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
 from raftkv.mirror.key_mirror import Mirror
@@ -95,7 +95,10 @@ def _login_reader(
 
 
 def _read_login(path: Path) -> tuple[str, str]:
-    user, _, password = decode_text(read_file(path)).strip("\r\n").partition(":")
+    try:
+        user, _, password = decode_text(read_file(path)).strip("\r\n").partition(":")
+    except NotUtf8 as error:
+        raise click.BadParameter(f"{path}: {error.strerror}") from None
     if not password or "\n" in user + password:
         raise click.BadParameter(f"expected one line with user:password in {path}")
     return user.strip().replace("%3A", ":"), password

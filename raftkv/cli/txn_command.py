@@ -20,7 +20,7 @@ from raftkv.client.answers import fields_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers, fence_name
 from raftkv.client.sync.runtime import run
 from raftkv.client.validation import checked_fence
-from raftkv.file_kinds import decode_text, read_input
+from raftkv.file_kinds import NotUtf8, decode_text, read_input
 
 _QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
 _WORD = rf"""(?:{_QUOTED}|[^\s"']\S*)"""
@@ -107,9 +107,9 @@ def parse_transaction(data: bytes) -> str:
     :raises click.ClickException: it is invalid.
     """
     try:
-        text = decode_text(data, "strict")
-    except UnicodeDecodeError as error:
-        raise click.UsageError(f"the transaction is not UTF-8 text at byte {error.start}") from None
+        text = decode_text(data)
+    except NotUtf8 as error:
+        raise click.UsageError(f"the transaction cannot be read: {error.strerror}") from None
     if text.lstrip().startswith("{"):
         if not re.search("compare|success|failure", text):  # it may be a secret, and a node quotes malformed JSON
             try:

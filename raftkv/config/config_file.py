@@ -11,7 +11,7 @@ from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
 from raftkv.config.yaml_document import FileMistake, YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import NOT_CONTENT, is_content, may_quote, read_yaml_file
+from raftkv.file_kinds import NOT_CONTENT, NotUtf8, decode_text, is_content, may_quote, read_yaml_file
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.
@@ -59,7 +59,11 @@ def parse_config(text: bytes | str, name: str) -> NodeConfig:
     :param name: of the file, for messages.
     :raises raftkv.errors.ConfigurationError: as for :func:`load_config`.
     """
-    return _without_mistakes(_check_text(text, name), name)
+    try:
+        decoded = decode_text(text) if isinstance(text, bytes) else text
+    except NotUtf8 as error:
+        raise ConfigurationError(f"{name}: {error.strerror}") from None
+    return _without_mistakes(_check_text(decoded, name), name)
 
 
 def check_file(path: str) -> CheckedFile:
@@ -90,7 +94,7 @@ def _without_mistakes(checked: CheckedFile, name: str) -> NodeConfig:
     raise ConfigurationError(f"{first} ({more}; to list all: raftkv config check {name})")
 
 
-def _check_text(text: bytes | str, name: str) -> CheckedFile:
+def _check_text(text: str, name: str) -> CheckedFile:
     try:
         document = YamlDocument.compose(text, name)
     except ConfigurationError as mistake:

@@ -1,7 +1,6 @@
 """Parses a YAML file with settings, and collects all mistakes with their lines.
 
-The text is first corrected for characters that editors and web pages insert, if their meaning is certain. The settings
-and their types come from :data:`~raftkv.config.SETTINGS`.
+The settings and their types come from :data:`~raftkv.config.SETTINGS`.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ import yaml
 from raftkv.config.setting_kinds import HIDDEN, InvalidValue, describe, is_empty
 from raftkv.config.settings_table import SETTINGS
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import NOT_CONTENT, decode_text, is_content
+from raftkv.file_kinds import NOT_CONTENT, is_content
 
 _BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 _SECTIONS: Final = frozenset(key.rpartition(".")[0] for key in _BY_KEY if "." in key)
@@ -36,13 +35,7 @@ _MISTAKES: Final = (
     (r"expected (.*), but (?:found|got) (.*)", r"\2", r"\1"),
     (r"(?:found )?(.*)", r"\1", "valid YAML"),
 )
-UNDECODABLE: Final = "\ufffd"  #: replaces bytes that are not UTF-8, which are allowed in comments
-# No setting contains any of these characters. PyYAML accepts only simple spaces between tokens, so these are replaced
-# there. Within a value and in the indentation of a key their meaning is uncertain, so they are left and refused.
-_SPACES: Final = "\t\u00a0\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u202f\u205f\u3000"
-_INVISIBLE: Final = "\u00ad\u200b\u200c\u200d\u200e\u200f\u2060\ufeff"
-_REMOVED: Final = str.maketrans("", "", _INVISIBLE)
-_SPACED: Final = re.compile(rf"[ {_SPACES}]+(?=[#:,\]}}]|$)|(?<=[:,\-\[{{])[ {_SPACES}]+", re.MULTILINE)
+_NO_BREAK_SPACE: Final = re.compile(r"(?m)^[^#\n]*:\xa0")
 
 
 class FileMistake(ConfigurationError):
@@ -80,13 +73,17 @@ class YamlDocument:
         self.lines: dict[str, int] = {}
 
     @classmethod
-    def compose(cls, text: bytes | str, name: str) -> YamlDocument:
+    def compose(cls, text: str, name: str) -> YamlDocument:
         """Parse the text of a file.
 
         :param name: of the file, for messages.
         :raises FileMistake: it is not valid YAML, or not a mapping.
         """
-        return cls(name, compose_mapping(text, name))
+        root = compose_yaml(text, name)
+        if not isinstance(root, yaml.MappingNode):
+            found = "text" if isinstance(root, yaml.ScalarNode) else describe(root)  # it may be a key or a token
+            raise FileMistake(name, 1, found=found, expected="a mapping of settings")
+        return cls(name, root)
 
     def values(self, *, paths: Collection[str], created: Collection[str]) -> dict[str, Any]:
         """Return all valid values of the file by key, converted to the types of their settings.
@@ -196,21 +193,23 @@ def _expanded_scalar(node: yaml.Node) -> yaml.Node:
         raise InvalidValue(node, str(expected)) from None
 
 
-def compose_mapping(data: bytes | str, name: str) -> yaml.MappingNode:
-    """Return the corrected content of a file.
+def compose_yaml(text: str, name: str) -> yaml.Node | None:
+    """Return the content of a file; ``None`` if it is empty.
 
-    :raises FileMistake: it is not valid YAML, or not a mapping.
+    :raises FileMistake: it is not valid YAML.
     """
-    text = decode(data)
+    if text.lstrip().startswith("{"):  # PyYAML refuses JSON that is indented with tabs
+        text = re.sub(r"(?m)^\t+", " ", text)
     try:
-        if UNDECODABLE in text:
-            _refuse_undecodable(text, name)
-        root = yaml.compose(text, Loader=yaml.SafeLoader)
+        root: yaml.Node | None = yaml.compose(text, Loader=yaml.SafeLoader)
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         found = f"the character U+{ord(text[error.position]):04X}"
         raise FileMistake(name, line, found=found, expected="text in UTF-8") from None
     except yaml.MarkedYAMLError as error:
+        if space := _NO_BREAK_SPACE.search(text):  # the parser fails only in a later line
+            line = text.count("\n", 0, space.end()) + 1
+            raise FileMistake(name, line, found="a no-break space after a colon", expected="an ordinary one") from None
         mark = error.problem_mark or error.context_mark
         found, expected = _in_words(error.problem or "a mistake")
         raise FileMistake(name, mark.line + 1 if mark else None, found=found, expected=expected) from None
@@ -218,18 +217,7 @@ def compose_mapping(data: bytes | str, name: str) -> yaml.MappingNode:
         raise FileMistake(name, None, found="too many nested values", expected="valid YAML") from None
     except (ValueError, OverflowError):  # PyYAML passes the number of an escape to chr() unchecked
         raise FileMistake(name, None, found="an escape beyond Unicode", expected=r"at most \U0010FFFF") from None
-    if not isinstance(root, yaml.MappingNode):
-        found = "text" if isinstance(root, yaml.ScalarNode) else describe(root)  # it may be a key or a token
-        raise FileMistake(name, 1, found=found, expected="a mapping of settings")
     return root
-
-
-def _refuse_undecodable(text: str, name: str) -> None:
-    """Refuse bytes that are not UTF-8, except in comments."""
-    for token in yaml.scan(text, Loader=yaml.SafeLoader):
-        if isinstance(token, yaml.ScalarToken) and UNDECODABLE in token.value:
-            found = f"{token.value[:60]!r}, which is not UTF-8"
-            raise FileMistake(name, token.start_mark.line + 1, found=found, expected="a file that is saved in UTF-8")
 
 
 def _in_words(problem: str) -> tuple[str, str]:
@@ -254,10 +242,3 @@ def _nearest(key: str) -> str:
         if close:
             return f"a known one; did you mean {table[close[0]]}?"
     return f"one of {', '.join(sorted({name.partition('.')[0] for name in _BY_KEY}))}"
-
-
-def decode(data: bytes | str) -> str:
-    """Return the corrected text of a file. Line numbers do not change."""
-    text = (decode_text(data) if isinstance(data, bytes) else data).translate(_REMOVED)
-    is_json = text.lstrip().startswith("{")  # indentation has no meaning in JSON
-    return text.replace("\t", " ") if is_json else _SPACED.sub(lambda spaces: " " * len(spaces[0]), text)

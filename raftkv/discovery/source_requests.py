@@ -46,7 +46,7 @@ def read_credentials(path: str, kind: str) -> str:
     except OSError as error:
         raise SourceFailed(f"the token file cannot be read: {error.strerror}") from None
     is_right, expected = (":" in text, "user:password") if kind == "etcd" else (text.isascii(), "an ACL token")
-    if not (text and text.isprintable() and is_right) or "\ufffd" in text:
+    if not (text and text.isprintable() and is_right):
         raise SourceFailed(f"{path}: expected one line with {expected}")
     return text
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 import yaml
 
 from raftkv.config.setting_kinds import Boolean, Fraction, Integer, InvalidValue, Kind, Size
-from raftkv.config.yaml_document import compose_mapping
+from raftkv.config.yaml_document import compose_yaml
 from raftkv.errors import BadRequest, ConfigurationError
 from raftkv.file_kinds import may_quote, read_yaml_file
 from raftkv.kvstore import Store
@@ -46,9 +46,9 @@ def read_accounts_file(
     def warn_at(node: yaml.Node, message: str) -> None:
         warn(f"{path}, line {node.start_mark.line + 1}: {where}{message}")
 
-    data = _read(path)
+    text = _read(path)
     try:
-        for section, line, objects in _entries(_root(data, str(path))):  # the message uses the last line
+        for section, line, objects in _entries(compose_yaml(text, str(path))):  # the message uses the last line
             where = f"{section!r:.80}: "
             if section not in _SECTIONS:
                 raise BadRequest(f"unknown section; expected any of {', '.join(_SECTIONS)}")
@@ -63,7 +63,7 @@ def read_accounts_file(
                 _SECTIONS[section](name, document)
                 found[section][name] = document
     except (BadRequest, ConfigurationError) as mistake:
-        if not may_quote(data, "accounts"):
+        if not may_quote(text, "accounts"):
             expected = f"a file of accounts with any of {', '.join(_SECTIONS)}"
             raise ConfigurationError(f"{path}: found no known section, expected {expected}") from None
         if isinstance(mistake, ConfigurationError):
@@ -100,23 +100,14 @@ def initial_commands(path: str | Path, warn: Callable[[str], object] = lambda _:
     return commands
 
 
-def _read(path: str | Path) -> bytes:
+def _read(path: str | Path) -> str:
     try:
-        data, found = read_yaml_file(path, "accounts")
+        text, found = read_yaml_file(path, "accounts")
     except OSError as error:
         raise ConfigurationError(f"{path}: the accounts file cannot be read: {error.strerror}") from None
     if found:
         raise ConfigurationError(f"{path}: {found}")
-    return data
-
-
-def _root(data: bytes, name: str) -> yaml.Node | None:
-    try:
-        root: yaml.Node | None = yaml.compose(data, Loader=yaml.SafeLoader)
-    except (yaml.YAMLError, RecursionError, ValueError, OverflowError):
-        # This corrects spaces or explains the mistake. It comes second, since a key may contain any character.
-        return compose_mapping(data, name)
-    return root
+    return text
 
 
 def _entries(node: yaml.Node | None) -> Iterator[tuple[str, int, yaml.Node]]:

@@ -50,10 +50,9 @@ class EtcdAccounts:
 def read_passwords(path: str) -> dict[str, str]:
     """Return the bcrypt hashes in a file of ``htpasswd`` by user."""
     try:
-        data = read_file(path)
+        lines = decode_text(read_file(path)).splitlines()
     except OSError as error:
         raise ConfigurationError(f"{path}: cannot be read: {error.strerror}") from None
-    lines = decode_text(data).splitlines()
     hashes = {}
     for number, line in enumerate(map(str.strip, lines), 1):
         if found := _PASSWORD_LINE.fullmatch(line):

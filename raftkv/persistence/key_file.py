@@ -73,11 +73,11 @@ def read_key_lines(path: str) -> list[str]:
     try:
         with open(path, "rb") as file:
             data = file.read(_MAX_FILE_BYTES + 1)
+        if len(data) > _MAX_FILE_BYTES:
+            raise ConfigurationError(f"{path} is not a key file: it is larger than 1 MiB")
+        return decode_text(data).splitlines()
     except OSError as error:
         raise ConfigurationError(f"cannot read the key file {path}: {error.strerror}") from None
-    if len(data) > _MAX_FILE_BYTES:
-        raise ConfigurationError(f"{path} is not a key file: it is larger than 1 MiB")
-    return decode_text(data).splitlines()
 
 
 def words_of(line: str) -> list[str]:

@@ -138,7 +138,7 @@ class KeyCommandTests(CommandTestCase):
         self.call(f"export -o {path} --revision 99", status=1)
         text = path.read_text()
         self.assertEqual((text, list(self.folder.glob("keys*"))), (self.call("export é/"), [path]))
-        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        for encoding in ("utf-8", "utf-8-sig"):
             self.call("delete é/ --prefix")
             path.write_text(text, encoding, newline="\r\n")
             self.assertEqual(self.call(f"import {path}"), "2 keys imported\n")

@@ -318,7 +318,7 @@ class MistakeTests(SynchronousTestCase):
         """A file that is not UTF-8 is refused in one line."""
         for data in (b"\xff\xfe\x00", b"raft: \x00", b"a: \xc3\x28"):
             message = str(self.assertRaises(ConfigurationError, parse_config, data, "f"))
-            self.assertRegex(message, r"\Af, line 1: found [^\n]*, expected [^\n]* in UTF-8\Z")
+            self.assertRegex(message, r"\Af[,:] line 1[^\n]* in UTF-8\Z")
 
     def test_deep_nesting(self) -> None:
         """A file that nests without end is refused like any other wrong file."""
@@ -410,25 +410,23 @@ class SpellingTests(SynchronousTestCase):
             self.assertIn(remedy, message)
             self.assertIn("f, line 2: raft.snapshot", message)
 
-    def test_white_space(self) -> None:
-        """Tabs, no-break spaces and invisible characters around a value mean nothing."""
-        for text in (
-            "raft:\n  nodeID: n\t# a comment\n  dataDir: d",
-            "raft:\t\n  nodeID\u00a0:\tn\u00a0\n\t\n\t# a comment\n  dataDir:\u3000d\u200b\n",
-            '{\n\t"raft": {\n\t\t"nodeID": "n",\n\t\t"dataDir": "d"\n\t}\n}',
-        ):
-            self.assertEqual(parse_config(text, "f"), NodeConfig(node_id="n", data_dir="d"))
+    def test_json_with_tabs(self) -> None:
+        """JSON may be indented with tabs."""
+        text = '{\n\t"raft": {\n\t\t"nodeID": "n",\n\t\t"dataDir": "d"\n\t}\n}'
+        self.assertEqual(parse_config(text, "f"), NodeConfig(node_id="n", data_dir="d"))
+
+    def test_invisible_characters(self) -> None:
+        """A path with an invisible character is refused, and does not become that of another directory."""
+        for path in ("a\u200cb", "'a-\u00a0b'", "d\u00a0# a comment", "d\u200b"):
+            error = self.assertRaises(ConfigurationError, parse_config, f"raft:\n  nodeID: n\n  dataDir: {path}", "f")
+            self.assertRegex(str(error), "line 3: raft.dataDir: .* without invisible characters or no-break spaces")
 
     def test_encodings(self) -> None:
-        """A file may be in UTF-16 with a mark, and its comments in any encoding, but not its values."""
-        text = "# caf\u00e9\r\nraft:\r\n  nodeID: n\r\n  dataDir: d\r\n"
-        for encoding in ("utf-8", "utf-8-sig", "utf-16", "cp1252", "latin-1"):
-            self.assertEqual(parse_config(text.encode(encoding), "f"), NodeConfig(node_id="n", data_dir="d"), encoding)
-        wrong = "raft:\n  nodeID: n\n  dataDir: caf\u00e9".encode("cp1252")
-        message = str(self.assertRaises(ConfigurationError, parse_config, wrong, "f"))
-        self.assertEqual(
-            message, "f, line 3: found 'caf\ufffd', which is not UTF-8, expected a file that is saved in UTF-8"
-        )
+        """Bytes are read as UTF-8, also in comments."""
+        text = "raft:\r\n  nodeID: n\r\n  dataDir: d  # caf\u00e9\r\n"
+        self.assertEqual(parse_config(text.encode("utf-8-sig"), "f"), NodeConfig(node_id="n", data_dir="d"))
+        error = self.assertRaises(ConfigurationError, parse_config, text.encode("cp1252"), "f")
+        self.assertEqual(str(error), "f: line 3 is not UTF-8; save the file in UTF-8")
 
     def test_messages(self) -> None:
         """A mistake of YAML is named with its line, character and remedy."""
@@ -449,6 +447,7 @@ class SpellingTests(SynchronousTestCase):
             (minimal(top=r'httpAddr: "\UFFFFFFFF"'), "f: found an escape beyond Unicode"),
             (minimal(top="httpAddr: \x07"), "f, line 5: found the character U+0007, expected text in UTF-8"),
             (minimal("  <<: {logLevel: info}"), "f, line 2: raft.<<: found an unknown key, expected each setting by"),
+            (minimal("  logLevel:\u00a0info"), "f, line 2: found a no-break space after a colon, expected an ordinary"),
             (minimal("\tlogLevel: info"), "f, line 2: found a tab, expected spaces"),
             (minimal("  \u00a0logLevel: info"), "'raft.\\xa0logLevel': found an unknown key"),
         ):

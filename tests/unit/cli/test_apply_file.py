@@ -69,9 +69,9 @@ class ValueTests(FileTestCase):
         self.assertEqual(read(f"a: {text}\nb: ['{text}']"), {"a": text, "b": f'["{text}"]'})
 
     def test_encodings(self):
-        """The encoding and the line ends make no difference."""
+        """A byte order mark and the line ends make no difference."""
         for text in ("a: |\n  ä\n  😀\n", '{\n\t"a":\t"ä\\n\\ud83d\\ude00\\n"\n}\n'):
-            for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"):
+            for encoding in ("utf-8", "utf-8-sig"):
                 for end in ("\n", "\r\n", "\r"):
                     self.assertEqual(read(text.replace("\n", end).encode(encoding)), {"a": "ä\n😀\n"})
 
@@ -138,8 +138,6 @@ class MistakeTests(FileTestCase):
             ("a: 1\nb: 'x\x85y'", 2, "control character"),
             ('a: 1\nb: "\\ud83d"', 2, "escape"),
             ('a: 1\nb: "\\UFFFFFFFF"', r"\d", "escape"),
-            ("a: 1\r\nb: ä".encode("latin-1"), 2, "invalid UTF-8"),
-            ("a: 1\nb: 2".encode("utf-16")[:-1], 2, "invalid UTF-16"),
         ):
             self.assert_refused(text, line, cause)
 
@@ -181,7 +179,7 @@ class MistakeTests(FileTestCase):
             INCOMPLETE_MARK.decode(),
             '[{"key": "a", "flags": 0, "value": "MQ=="}]',
         ):
-            for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            for encoding in ("utf-8", "utf-8-sig"):
                 self.assertIn("raftkv import", self.assertRaises(Failure, read, text.encode(encoding)).message)
 
 

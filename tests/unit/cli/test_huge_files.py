@@ -78,8 +78,8 @@ class HugeFileTests(SynchronousTestCase):
         lines = "".join(json.dumps({"key": "k", "value": each["value"]}) + "\n" for each in records)
         for text, encoding in (
             (json.dumps({"header": {}, "kvs": records}), "utf-8"),
-            (json.dumps(records), "utf-16"),
-            (lines, "utf-16"),
+            (json.dumps(records), "utf-8-sig"),
+            (lines, "utf-8"),
         ):
             self.path.write_text(text, encoding)
 

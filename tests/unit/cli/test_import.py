@@ -128,7 +128,7 @@ class ImportTests(SynchronousTestCase):
             json.dumps(json.loads(of_etcd(OF_ETCD)), indent=2),
             json.dumps([OF_CONSUL], indent="\t"),
         ):
-            for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            for encoding in ("utf-8", "utf-8-sig"):
                 self.client.delete("app/db")
                 done = self.run_import(text.replace("\n", "\r\n").encode(encoding))
                 self.assertEqual((done.stderr, self.content()), ("", {"app/db": "new"}), text)

@@ -24,7 +24,7 @@ class TransactionTextTests(SynchronousTestCase):
             k, v = (json.dumps(each, ensure_ascii=False) for each in (key, value))
             text = random.choice(("\n", "\r\n")).join([f"value({k}) != {v}", "", f" put {k} {v}", "", f"del {k}", ""])
             self.assertEqual(
-                json.loads(parse_transaction(text.encode(random.choice(("utf-8", "utf-8-sig", "utf-16"))))),
+                json.loads(parse_transaction(text.encode(random.choice(("utf-8", "utf-8-sig"))))),
                 {
                     "compare": [{"key": key, "target": "value", "op": "!=", "value": value}],
                     "success": [{"op": "put", "key": key, "value": value}],

@@ -126,7 +126,7 @@ class SecretFileTests(SynchronousTestCase):
             "raft:\n\tx: y": "found a tab",
             "\n": "found no section 'raft', expected the configuration of a node",
         }.items():
-            for encoding in ("utf-8", "utf-16"):
+            for encoding in ("utf-8", "utf-8-sig"):
                 Path("node.yaml").write_text(text, encoding)
                 self.assertIn(expected, str(self.assertRaises(ConfigurationError, load_config, "node.yaml")))
 

@@ -32,7 +32,7 @@ class AccountsFileTests(SynchronousTestCase):
             ("roles", {"no": {"grants": grants}}),
             ("users", {"007": user, "other": user, "empty": {}}),
         ]
-        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        for encoding in ("utf-8", "utf-8-sig"):
             self.assertEqual(list(read_accounts_file(self.file(text, encoding)).items()), expected)
         self.assertEqual(read_accounts_file(self.file('{\n\t"users": {"a": {}}\n}'))["users"], {"a": {}})
 

@@ -70,7 +70,7 @@ class KeyFileTests(SynchronousTestCase):
         """Comments, blank lines, tabs, any line ends, byte order marks, and keys in hex are accepted."""
         line, path = key_line("a", self.KEY), Path(self.mktemp())
         spellings = (line, line.replace("+", "-").replace("/", "_").rstrip("="), f" a\t{self.KEY.hex()}  # new")
-        for text, end, encoding in product(spellings, ("\n", "\r\n"), ("utf-8", "utf-8-sig", "utf-16", "latin-1")):
+        for text, end, encoding in product(spellings, ("\n", "\r\n"), ("utf-8", "utf-8-sig")):
             path.write_bytes(f"# clé{end}{end}{text}".encode(encoding))
             self.assertEqual(MasterKeys(active="a", by_id={"a": self.KEY}, path=str(path)), load_keys(str(path)))
 
