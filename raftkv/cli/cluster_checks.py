@@ -188,7 +188,7 @@ def _voters(cluster: Mapping[str, Any]) -> list[str]:
 
 
 def _surplus(cluster: Mapping[str, Any], answers: Statuses) -> Iterator[Finding]:
-    """Any node may lead, so the lowest ``discovery.voters`` counts. Nodes up to version 0.6.0 do not report it."""
+    """Any node may lead, so the lowest ``discovery.voters`` counts."""
     sizes = {name: status["discovery_voters"] for name, status in answers.items() if "discovery_voters" in status}
     standbys = (member["id"] for member in cluster.get("members", ()) if member.get("standby"))
     count = len(answers.keys() & {*_voters(cluster), *standbys})
@@ -250,7 +250,7 @@ def _majority(cluster: Mapping[str, Any], missing: list[str]) -> Iterator[Findin
 
 
 def _slow_requests(answers: Statuses) -> Iterator[Finding]:
-    """Yield the latest ones of all nodes, grouped by cause. Nodes before version 0.4.0 report none."""
+    """Yield the latest ones of all nodes, grouped by cause."""
     found = [{**each, "node": name} for name, status in answers.items() for each in status.get("slow_requests", ())]
     found = sorted(found, key=lambda each: each["age"])[:_SHOWN_SLOW_REQUESTS]
     for cause in dict.fromkeys(each["waited_for"] for each in found):
@@ -357,13 +357,11 @@ def _encryption(answers: Statuses) -> Iterator[Finding]:
         found = ", ".join(f"{name} uses {_and(keys)}" for name, keys in used.items())
         yield warning("encryption", found, "reload all nodes with the same key file, and take a snapshot on each")
     else:
-        older = [name for name in used if "key_checks" not in answers[name]]
-        note = f"; not compared, since its release reports only IDs: {_and(older)}" if older else ""
-        yield ok("encryption", f"the files of {_and(list(used))} have the key {first}{note}")
+        yield ok("encryption", f"the files of {_and(list(used))} have the key {first}")
 
 
 def _key_differences(answers: Statuses) -> Iterator[Finding]:
-    """Compare the check values of the keys. Nodes up to version 0.4.0 report none."""
+    """Compare the check values of the keys."""
     checks = {name: status["key_checks"] for name, status in answers.items() if "key_checks" in status}
     active = {answers[name]["encryption"]["active"] for name in checks} - {NO_KEY}
     for key_id in sorted(set().union(*checks.values())):
@@ -377,7 +375,7 @@ def _key_differences(answers: Statuses) -> Iterator[Finding]:
 
 
 def _machines(statuses: Statuses) -> Iterator[Finding]:
-    """Check the figures about the machines; older nodes do not report them."""
+    """Check the figures about the machines, of the nodes that report them."""
     machines = {
         name: {**status["machine"], "alarms": status["alarms"]}
         for name, status in statuses.items()
@@ -457,7 +455,7 @@ def _memory(check: str, name: str, machine: Mapping[str, Any]) -> Finding | None
 
 
 def _memory_holders(name: str, machine: Mapping[str, Any]) -> str:
-    """Return the end of a message that says what holds the memory of a node; nothing for an older node."""
+    """Return the end of a message that says what holds the memory of a node, if it reports that."""
     labels = {
         "record": "records",
         "history": "history",

@@ -99,10 +99,10 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
     given = compare_given_nodes(calls)
     yield from given
     try:
-        check, cluster, statuses = ToleranceCheck(), _get(calls, "/v1/cluster"), _statuses(calls)
+        check, cluster, statuses = ToleranceCheck(), _get(calls, "/v1/cluster"), _get(calls, "/v1/cluster/status")
         while (tolerance := check.answer(cluster, statuses, time.monotonic())) is None:
             time.sleep(PAUSE_SECONDS)
-            cluster, statuses = _get(calls, "/v1/cluster"), _statuses(calls)
+            cluster, statuses = _get(calls, "/v1/cluster"), _get(calls, "/v1/cluster/status")
     except (Failure, RaftKVError) as error:
         if is_alone and not given:
             raise
@@ -145,16 +145,6 @@ def _namespaces(metrics: str) -> dict[str, Counter[str]]:
             for sample in family.samples:
                 found[sample.labels["namespace"]][prefix + sample.labels["resource"]] = int(sample.value)
     return found
-
-
-def _statuses(calls: ClusterCalls) -> dict[str, Any]:
-    """Return the status of each member as the given node gets it, which also checks the ports between them."""
-    statuses = _get(calls, "/v1/cluster/status", with_errors=True)
-    if "code" not in (statuses.get("error") or {}):  # a member may be named "error"
-        return statuses
-    from raftkv.cli.member_statuses import member_statuses
-
-    return member_statuses(calls)[1]  # for a node of the first release; it raises any other error
 
 
 def _get(calls: ClusterCalls, path: str, *, with_errors: bool = False) -> dict[str, Any]:

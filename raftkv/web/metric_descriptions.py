@@ -14,13 +14,13 @@ class Metric:
     """One metric.
 
     :ivar name: as it is exported.
-    :ivar kind: its type in Prometheus. A metric with a misleading name of an earlier release is ``untyped``.
+    :ivar kind: its type in Prometheus.
     :ivar help: the HELP text.
     :ivar labels: names of its labels.
     """
 
     name: str
-    kind: Literal["gauge", "counter", "histogram", "untyped"]
+    kind: Literal["gauge", "counter", "histogram"]
     help: str
     labels: tuple[str, ...] = ()
 
@@ -90,7 +90,6 @@ _TABLE: Final = (
     Metric("raftkv_proposed_commands_total", "counter", "Writes in the log entries that this node proposed."),
     Metric("raftkv_forwarded_commands_total", "counter", "Writes that this node forwarded to the leader."),
     Metric("raftkv_pending_commands", "gauge", "Writes that have no response yet."),
-    Metric("raftkv_pending_commands_total", "untyped", "Deprecated: old name of raftkv_pending_commands."),
     Metric("raftkv_applied_entries_total", "counter", "Log entries applied to the store."),
     Metric("raftkv_applied_commands_total", "counter", "Writes applied to the store."),
     Metric("raftkv_messages_sent_total", "counter", "Raft messages sent to other nodes."),

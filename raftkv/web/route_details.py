@@ -51,7 +51,7 @@ DETAILS: Final[Mapping[str, str]] = {
 `count` is that of the whole range. A later page needs the same parameters, except `limit` and `consistency`. For a
 minute after each page, the history may grow to four times its limits to keep that revision, unless memory is short. If
 the revision is compacted during a large response, the connection is reset. Without `delimiter`, the header
-`X-Raft-Page-Bytes: N` ends a page after about N bytes, and at least one record; nodes before 0.10.0 ignore it.
+`X-Raft-Page-Bytes: N` ends a page after about N bytes, and at least one record.
 """,
     "DELETE /v1/kv": """\
 Needs `prefix`, `start` or `end`; an empty prefix means every key. Other writes and linearizable reads wait for it.

@@ -36,7 +36,7 @@ class MetricsTests(FunctionalTestCase):
             family.name + "_total" * (family.type == "counter"): (family.type, family.documentation)
             for family in text_string_to_metric_families(text.decode())
         }
-        described = {name: (metric.kind.replace("untyped", "unknown"), metric.help) for name, metric in METRICS.items()}
+        described = {name: (metric.kind, metric.help) for name, metric in METRICS.items()}
         self.assertEqual(exported, described)
         if PROMTOOL is None:
             self.skipTest("promtool is not installed")  # type: ignore[no-untyped-call]

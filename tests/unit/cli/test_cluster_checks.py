@@ -176,7 +176,7 @@ class ClusterChecksTests(SynchronousTestCase):
         for alarm in ("memory_nearly_full", "memory_full"):
             self.assertRegex(self.found(b=status(alarms=[alarm]))["alarms"][2], "and compact.*limits.maxMemoryBytes")
 
-    def test_older_nodes(self) -> None:
+    def test_without_machine(self) -> None:
         """Nodes that do not report figures about their machine are checked for the rest."""
         old = {"version": "0.1", "alarms": []}
         self.assertEqual(list(self.found(a=old, b=old)), ["members", "leader", "versions", "ports", "alarms"])

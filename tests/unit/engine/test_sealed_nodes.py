@@ -285,17 +285,6 @@ class KeyComparisonTests(SealedNodeTestCase):
                 self.rotate(*ids, name=name)
                 self.assertEqual(self.alarmed(4.5), [])
 
-    def test_release_without_check_values(self) -> None:
-        """The keys of a node that reports no check values count as not compared."""
-        older, status = self.replica("n3"), self.replica("n3").status
-        self.patch(older, "status", lambda: {name: value for name, value in status().items() if name != "key_checks"})
-        self.reload("n1", "k1", "k2")
-        self.reload("n3", "k1", k2=bytes(32))
-        self.advance(5)
-        self.assertEqual([self.alarms("n1"), self.alarms("n2")], [[], []])
-        [(result, message)] = self.doctor()
-        self.assertRegex(f"{result}: {message}", "ok: .*; not compared.*: n3$")
-
     def test_check_value(self) -> None:
         """The check value is BLAKE2b, keyed and personalized. Other releases compare it, so it must not change."""
         self.assertEqual(self.replica().status()["key_checks"], {"k1": "fee148013c09e4e0"})

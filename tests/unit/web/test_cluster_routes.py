@@ -182,16 +182,13 @@ class MetricsTests(ApiTestCase):
             self.assertEqual((name, samples[name]), (name, value))
 
     def test_pending_writes_are_a_gauge(self) -> None:
-        """A number that can decrease is a gauge, without the suffix of counters; the old name is kept."""
+        """A number that can decrease is a gauge, without the suffix of counters."""
         families = {
             family.name: (family.type, family.samples[0].value)
             for family in text_string_to_metric_families(self.ask("GET", "/metrics").body.decode())
             if family.name.startswith("raftkv_pending")
         }
-        self.assertEqual(
-            families,
-            {"raftkv_pending_commands": ("gauge", 2.0), "raftkv_pending_commands_total": ("unknown", 2.0)},
-        )
+        self.assertEqual(families, {"raftkv_pending_commands": ("gauge", 2.0)})
 
     def test_labels_are_bounded(self) -> None:
         """Whatever methods and paths clients make up, they make no new time series (B70)."""
