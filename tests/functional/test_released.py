@@ -104,7 +104,7 @@ class NewestReleaseTests(ReleasedTests):
     revision = STORED[-1]
 
     def test_upgrade(self) -> None:
-        """B101: nodes of the last release are replaced one by one, and each mixture takes writes through every node.
+        """Nodes of the last release are replaced one by one, and each mixture takes writes through every node.
 
         The newest data is also that of the newest release, which therefore runs on it.
         """

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from raftkv.kvstore.commands import OK, delete_range, put, set_feature_level, transaction
+from raftkv.kvstore.commands import OK, delete_range, lock, put, set_feature_level, transaction, with_label
 from tests.support.served_cluster import ServedClusterTestCase
+from tests.unit.persistence.sample_keys import keys
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 
@@ -28,6 +29,25 @@ class NewClusterTests(ServedClusterTestCase):
         self.expect(200, "POST /v3/lease/grant", body={"TTL": 60})
         self.expect(200, "PUT /v1/kv/%FD", body=b"v")
         self.control("PUT /v1/namespaces/first", {})
+
+
+class LaggingFollowerTests(TrioTestCase):
+    settings = replace(TrioTestCase.settings, step_keys=2, step_seconds=0.3)
+
+    def test_encryption(self):
+        """A follower that begins to encrypt while it catches up leaves the labels of locks alone."""
+        leader = self.stabilize()
+        follower = next(name for name in NAMES if name != leader)
+        self.write(leader, transaction([], [put(b"%d" % number, b"") for number in range(20)]))
+        self.run_for(10)
+        self.cluster.crash(follower, power_loss=False)
+        for command in (delete_range(b"", b""), with_label(lock(b"job", ttl_ms=600_000), b"me")):
+            self.write(leader, command)
+            self.run_for(10)
+        self.cluster.nodes[follower].keys = keys("k1")
+        self.cluster.start(follower)
+        self.run_for(20)
+        self.assertEqual(self.replica(follower).state().lock(b"job").label, b"me")
 
 
 class LoweredLevelTests(TrioTestCase):
