@@ -65,7 +65,7 @@ class CommitExport:
         )
 
     def _history(self) -> Iterator[tuple[int, Slot | None]]:
-        # A commit of revision ad3ab6f may divide a change between two chunks.
+        # Only for old data: a commit of 0.1.0 may divide a change between two chunks.
         parts = chain.from_iterable(reversed(_unpacked(self._reader.chunk_at(at))[1]) for at in reversed(self._past))
         backwards: Iterator[Any] = slots_in(parts)
         slots = ((key, new, old) for old, new, key in backwards if type(key) is bytes)

@@ -2,7 +2,7 @@
 
 A commit has the format of a snapshot file. Its chunks are the header of the state, ``(TABLE, name)``, ``(BLOCKS, first
 keys, sizes)``, ``(TABLE, first keys, largest records)``, and those of :mod:`raftkv.kvstore.commit_chunks` without the
-frozen layer. Revision ad3ab6f skips all but the first ``TABLE``.
+frozen layer.
 
 :func:`write_commit`, :func:`ingest_snapshot` and :func:`export_snapshot` are jobs. A job leaves a temporary file, and
 the node renames it. So a job that was cancelled, or that outlives its node, has no effect.

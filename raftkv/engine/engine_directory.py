@@ -116,7 +116,7 @@ class SavedStates:
         try:
             if decode_head(reader.head).is_without_users:
                 return False
-            restorer.feed(next(reader.chunks(), b""))  # a file of 0.10.0 or earlier shows it only by its level
+            restorer.feed(next(reader.chunks(), b""))  # for old data, only the level can show it
         except SnapshotError:
             return True  # the restore reports it
         finally:

@@ -27,7 +27,6 @@ from typing import IO, Any, Final, TypeVar
 import msgpack
 
 from raftkv.engine.commit_files import (
-    BLOCKS,
     EngineCommit,
     check_table,
     export_snapshot,
@@ -39,8 +38,6 @@ from raftkv.engine.commit_files import (
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.engine.sealed_engine import run_with_keys
 from raftkv.errors import CorruptData, InvariantViolation, NoRoom, SnapshotFailed, StorageError
-from raftkv.kvstore.commands import MAX_BIN_BYTES
-from raftkv.kvstore.commit_chunks import chunk_kind
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import MasterKeys
 from raftkv.raft.configuration import Configuration
@@ -60,17 +57,10 @@ def write_probes(names: list[str], engine: StorageEngine) -> None:
         engine.open(name).get(name.encode())
 
 
-def _write_commit_for_ad3ab6f(*arguments: Any) -> tuple[SnapshotInfo, list[bytes]]:
-    """Like :func:`write_commit`, for a node that sends its history with all values, and expects only blocks."""
-    arguments[-1].large_value_bytes = MAX_BIN_BYTES
-    info, chunks = write_commit(*arguments)
-    return info, [chunk for chunk in chunks if chunk_kind(chunk) == BLOCKS]
-
-
 # If the package is replaced, the running node starts children of another release. So only append, and give a job a new
 # place if its input or result changes: a child that lacks it stops the node before anything is written.
-_JOBS: Final[tuple[Callable[..., Any], ...]] = (
-    _write_commit_for_ad3ab6f,
+_JOBS: Final[tuple[Callable[..., Any] | None, ...]] = (
+    None,  # a job of 0.1.0
     ingest_snapshot,
     export_snapshot,
     check_table,

@@ -103,7 +103,7 @@ class PastValues:
         self.path = reader.path
         self.revision = reader.info.revision
         self._reader = reader
-        self._first_keys: dict[int, bytes] = {}  # by offset: a commit of ad3ab6f may divide a change between two chunks
+        self._first_keys: dict[int, bytes] = {}  # only for old data, by offset: 0.1.0 may divide a change
         self._recent: _Values = {}  # of the last chunk, since most readers follow the order of the file
         weakref.finalize(self, reader.close)
 

@@ -18,7 +18,7 @@ from raftkv.kvstore.digest import Record
 
 BLOCK_KEYS: Final = 128  #: keys in a new block; it is split at twice this size
 BLOCK_BYTES: Final = 256 * 1024  #: likewise for the number of its keys times the size of its largest record
-UNMEASURED: Final = 2**31  #: the largest record of a block in a commit of revision ad3ab6f
+UNMEASURED: Final = 2**31  #: only for old data: the largest record of a block in a commit of 0.1.0
 _MEASURED_BYTES: Final = 256 * 1024 * 1024  # of such blocks in each commit
 _KEY_BYTES: Final = 256  # reading a key takes as long as reading so many bytes
 _RUN_BYTES: Final = 256 * 1024

@@ -13,8 +13,7 @@ NODE_USER: Final = -2  #: the writes of a node itself, such as the end of a leas
 
 DEFAULT_NAMESPACE: Final = "default"
 
-# In place of a caller's password version: it is an administrator while the cluster is open. A further field of the
-# caller would not be understood by a leader of revision ad3ab6f, which refuses these values like an old password.
+# In place of a caller's password version: it is an administrator while the cluster is open.
 SETUP_WHILE_OPEN: Final = -2
 SETUP_FIRST_ADMINISTRATOR: Final = -3  #: and only while there is no administrator
 

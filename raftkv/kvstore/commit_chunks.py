@@ -71,7 +71,7 @@ class OverlayRecords(Records):
         self._by_key = self._keys = cast(Any, self.overlay)
         self._usage = NamespaceUsage()
 
-    def memory_bytes(self, *, may_count: bool) -> int:
+    def memory_bytes(self) -> int:
         return self.overlay.size_bytes
 
     def with_value(self, key: bytes, record: Record) -> Record:

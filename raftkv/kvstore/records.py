@@ -184,13 +184,8 @@ class Records:
             self._usage = NamespaceUsage(len(self._by_key), size_bytes)
         return self._usage
 
-    def memory_bytes(self, *, may_count: bool) -> int | None:
-        """Return the approximate memory of the current records; ``None`` if their usage is not counted.
-
-        :param may_count: whether to make the first call of :meth:`count_usage`.
-        """
-        if self._usage is None and not may_count:
-            return None
+    def memory_bytes(self) -> int:
+        """Return the approximate memory of the current records."""
         return sum(RECORD_BYTES * keys + size_bytes for _, keys, size_bytes in self.count_usage().rows())
 
     # -- commands ------------------------------------------------------------------------------------------------

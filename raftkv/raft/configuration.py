@@ -43,7 +43,7 @@ class Configuration:
     :ivar promoting: learners that the leader makes voters when they have caught up.
     :ivar standbys: those of ``promoting`` that have been replaced, and are promoted only in place of another voter.
     :ivar arrivals: members in the order in which they joined; the others are older. Like ``standbys``, it only advises
-        the leader. Releases up to 0.5.0 drop both, so a comparison ignores them.
+        the leader. A comparison ignores both.
     """
 
     members: Mapping[str, Member] = field(default_factory=dict)

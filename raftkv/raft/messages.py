@@ -156,7 +156,7 @@ class Heartbeat(Message):
     :ivar lease: whether the leader requests a promise for its lease (thesis 6.4.1).
     :ivar sent_at: the leader's own clock in seconds; the receiver only returns it.
     :ivar turn: how many voters should campaign before the receiver if the leader fails; ``None`` if unknown.
-    :ivar is_outranked: ignored; release 0.3.0 sends it, and expects its place in the message.
+    :ivar is_outranked: ignored; 0.10.0 expects its place in the message.
     """
 
     commit_index: int

@@ -178,8 +178,7 @@ class MemoryMonitor:
         if not counters:
             return {}
         holders = {
-            # Counting the records adds work to each later write, so an open cluster begins it only if memory is short.
-            "memory_record_bytes": store.records.memory_bytes(may_count=self._is_nearly_full),
+            "memory_record_bytes": store.records.memory_bytes(),
             "memory_history_bytes": store.history_bytes if self._has_engine else store.retained_bytes,
             "memory_deleted_bytes": self.deleted.size_bytes + self._unfreed_bytes() if self._has_engine else None,
             "memory_session_bytes": store.sessions.size_bytes,
@@ -214,7 +213,7 @@ class MemoryMonitor:
             return None
         limit = min(self._limit_bytes, self._lowest_limit_bytes)
         slack_bytes = int(_DELETE_SLACK_SHARE * limit)
-        changed_bytes = self._state_machine.store.records.memory_bytes(may_count=False) or 0
+        changed_bytes = self._state_machine.store.records.memory_bytes()
         # What exceeds the overlay's limit counts twice, since the room for a commit's process does not cover it.
         passing_bytes = 2 * max(changed_bytes - self.overlay_bytes(), 0)
         below_alarm_bytes = int(_ALARM_SHARE * limit) - self.overlay_bytes() - self._other_bytes
@@ -267,7 +266,7 @@ class MemoryMonitor:
         """Measure what no compaction frees. Compacted records may or may not be gone, so they only give a bound."""
         store, unfreed_bytes = self._state_machine.store, self._unfreed_bytes()
         if not (store.is_applying or self._state_machine.is_restoring):
-            held_bytes = self.deleted.size_bytes + unfreed_bytes + (store.records.memory_bytes(may_count=False) or 0)
+            held_bytes = self.deleted.size_bytes + unfreed_bytes + store.records.memory_bytes()
             self._other_bytes = max(self._used_bytes - held_bytes, self._other_bytes if unfreed_bytes else 0)
 
     def paused(self, entry: Entry, results: Sequence[Result]) -> None:

@@ -1,16 +1,10 @@
-"""Real nodes that grow, meet other clusters, and get the id of their history beside a release."""
+"""A real node meets a second history of its cluster, before and after its upgrade."""
 
 from __future__ import annotations
 
 import shutil
 
-from tests.functional.processes import Node
 from tests.support.released.programs import MixedClusterTestCase, released_program
-
-
-def history_of(node: Node) -> str | None:
-    """Return the id that a client without credentials sees."""
-    return node.request("GET", "/health/live").headers.get("x-raft-history")
 
 
 class HistoryTests(MixedClusterTestCase):
@@ -34,5 +28,5 @@ class HistoryTests(MixedClusterTestCase):
             kept.start(first_path=program)
             for node in (kept, later):
                 self.wait_until(lambda node=node: "other_history" in (node.status() or {}).get("alarms", ()), "alarms")
-            self.assertEqual((kept.status()["leader"], history_of(kept)), (None, None))
+            self.assertIsNone(kept.status()["leader"])
             kept.stop()

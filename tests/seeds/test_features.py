@@ -108,10 +108,6 @@ class RunTests(SynchronousTestCase):
         self.patch(member_changes, "_refuse_taken_address", refuse)
         self.assertIn("JoinRefused", run_seed(2701042027).failure)
 
-    def test_level_after_removal(self) -> None:
-        """The level may rise as soon as the last older member is removed, although that node still gets entries."""
-        self.assertFalse(run_seed(2701035160).failure)
-
     def test_renewal_in_long_entry(self) -> None:
         """A token works after its renewal, also before any node has applied the rest of that entry."""
         self.assertFalse(run_seed(2701041180).failure)

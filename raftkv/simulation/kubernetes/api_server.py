@@ -35,7 +35,7 @@ class ControlPlane:
     """What the API servers of a run share.
 
     :ivar connect: returns a new connection to a node; ``None`` if the node is down.
-    :ivar uses_leases: whether events have leases, which need feature level 1.
+    :ivar uses_leases: whether events have leases.
     :ivar is_calm: whether the faults are over; the servers then only list and watch.
     :ivar requests_progress: false while the run waits for the periodic notifications.
     :ivar swaps: those that put a value, by that value.

@@ -241,7 +241,7 @@ class WaysTests(DeleteTestCase):
         self.assertEqual(self.call(delete_range(b"", key(2850)))[2], 150)
         self.run_for(6)
         self.assertEqual(self.store.get(key(0), revision - 1)[0], VALUE)
-        self.assertLess(self.store.records.memory_bytes(may_count=False), MIB // 2)
+        self.assertLess(self.store.records.memory_bytes(), MIB // 2)
         self.memories["n2"].buffer_bytes += 2 * MIB + MIB // 4
         self.wait(lambda: self.store.compact_revision > revision, seconds=3)
         self.assertEqual(self.replica("n1").counters()["early_compactions"], 1)
@@ -438,7 +438,7 @@ class SlowCommitTests(DeleteTestCase):
         self.assertEqual(self.store.compact_revision, 0)
         self.fill(range(2000, 3000))
         self.run_for(3)
-        self.memories["n2"].buffer_bytes += self.replica("n2").state().records.memory_bytes(may_count=False)
+        self.memories["n2"].buffer_bytes += self.replica("n2").state().records.memory_bytes()
         self.run_for(3)
         self.assertEqual((self.replica("n2").status()["alarms"], self.store.compact_revision), ([], 0))
         self.memories["n2"].buffer_bytes += int(0.6 * LIMIT_BYTES) + 1 - self.memories["n2"].own_bytes()
