@@ -229,6 +229,8 @@ class Replica(Service):
             await self._hand_over()  # the node may have been elected again
         self._parts.proposals.abandon()
         self._parts.lock_waiters.interrupt("the node stopped")
+        if self.driver.failure is None and self.archiver is not None:
+            await self._archive_rest(self.archiver)
         if self.driver.failure is None:
             await self.snapshotter.take_last()
         # The order matters: stop receiving first, since a leader may send a snapshot at any moment; then cancel a
@@ -239,6 +241,14 @@ class Replica(Service):
             await self.archiver.stopService()
         await self.snapshotter.stopService()
         await self.driver.stopService()
+
+    async def _archive_rest(self, archiver: Archiver) -> None:
+        """Archive all acknowledged writes. A follower learns of the last commit with the next heartbeat."""
+        node, last_index = self._node, self._node.last_index
+        await self._until(
+            lambda: min(node.commit_index, node.stable_index) >= last_index, self._config.election_timeout_seconds
+        )
+        await archiver.finish(self._config.limits.request_timeout_seconds)
 
     def _give_up(self) -> None:
         """Fail all pending requests: the node has failed, so nothing will complete and its state must not be read."""

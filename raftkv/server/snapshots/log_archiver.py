@@ -25,7 +25,7 @@ from typing import Any, Final, TypeVar
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall
+from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -41,6 +41,7 @@ MIB: Final = 1024 * 1024
 _PORTION_BYTES: Final = MIB  # size of the entries that are read and written at a time
 _RETRY_SECONDS: Final = 10.0
 _MAX_CHECK_SECONDS: Final = 1.0
+_FINISH_CHECK_SECONDS: Final = 0.01
 _STALL_SECONDS: Final = 10.0  # without progress, after which an archive counts as hanging
 
 T = TypeVar("T")
@@ -152,6 +153,7 @@ class Archiver(Service):
         self._began = 0.0  # start of the last attempt
         self._complete_since = 0.0  # entries that were committed at this time are archived
         self._not_before = 0.0
+        self._progress_at = 0.0
         self._run: Deferred[Any] | None = None
         self._waiting: list[tuple[int, Deferred[dict[str, Any]]]] = []
         self._loop = LoopingCall(self.check)
@@ -165,6 +167,21 @@ class Archiver(Service):
         self._not_before = self._clock.seconds()
         self._complete_since = self._clock.seconds() - self._settings.interval_seconds
         self._loop.start(min(self._settings.interval_seconds / 4, _MAX_CHECK_SECONDS), now=False)
+
+    async def finish(self, patience_seconds: float) -> None:
+        """Archive all committed entries before a stop, unless that fails or makes no progress for some time."""
+        self._progress_at = self._clock.seconds()
+        errors: list[str] = []
+        done = self.archive_now().addErrback(lambda failure: errors.append(failure.getErrorMessage()))
+        while not done.called and self._clock.seconds() < self._progress_at + patience_seconds:
+            await deferLater(self._clock, _FINISH_CHECK_SECONDS)
+        if errors or not done.called:
+            self._log.warn(
+                "{node_id} stops, although its log may be archived only up to {last_index}: {reason}",
+                node_id=self._node.node_id,
+                last_index=self.position or 0,
+                reason=errors[0] if errors else "the archive hangs",
+            )
 
     def stopService(self) -> Deferred[None]:
         """Cancel the current attempt; fires when it has ended."""
@@ -245,6 +262,7 @@ class Archiver(Service):
         return attempt.has_failed or self._clock.seconds() >= attempt.deadline or self.lag_bytes > attempt.max_lag_bytes
 
     def _note_progress(self) -> None:
+        self._progress_at = self._clock.seconds()
         if self._last_attempt is not None:
             self._last_attempt.deadline = self._clock.seconds() + _STALL_SECONDS
 

@@ -177,13 +177,21 @@ class TimingTests(ArchivingTestCase):
         self.assertNotIn(".tmp", " ".join(self.names()))
         self.assert_no_alarm()
 
+    def test_stop(self) -> None:
+        """A stop archives all acknowledged writes."""
+        self.write_some(3)
+        store = self.replica.state_machine.store
+        self.successResultOf(self.stop())
+        self.assertEqual(self.rebuilt().store.digest(), store.digest())
+
     def test_stopped_in_between(self) -> None:
-        """A stop does not wait for the current file, and leaves no timers; pending requests fail."""
+        """A stop gives up an archive that hangs, and leaves no timers; pending requests fail."""
         self.write_some(10)
         self.archive_worker.stall()
         asked = self.replica.backups.archive()
         self.run_for(0.1)
         stopping = self.stop()
+        self.run_for(11)
         self.failureResultOf(asked, ShuttingDown)
         self.archive_worker.resume()
         self.run_for(0.1)
