@@ -17,7 +17,7 @@ from raftkv.cli.argument_parsing import GivenPath, check_text
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
-from raftkv.cli.precautions import BEFORE_START, after_start, authentication
+from raftkv.cli.precautions import AFTER_START, BEFORE_START, authentication
 from raftkv.cli.printing import counted, progress_stages
 from raftkv.errors import ConfigurationError, StorageError
 from raftkv.offline.backup_restore import REVISION_MARGIN
@@ -31,10 +31,10 @@ _directory = click.argument("data_dir", type=GivenPath(file_okay=False))
 bump_revision_option = click.option(
     "--bump-revision",
     "margin",
-    type=click.IntRange(1, 2**40),  # revisions must stay within the integers of every JSON parser
+    type=click.IntRange(1, 2**50),  # revisions must stay within the integers of every JSON parser
     default=REVISION_MARGIN,
     show_default=True,
-    help="Amount added to revisions and lease ids; must exceed the number that any cluster has used after this data.",
+    help="Least amount added to revisions and lease ids. The clock usually adds more; raise it if that may be wrong.",
 )
 _SEGMENTS = "{:<28}{:>17}{:>10}{:>9}{:>9}{:>12}{:>12}"
 _DUMP = "{:<28}{:>10}{:>8}  {:<9}{:>9}{:>7}  {:<14}{:>9}  {}"
@@ -245,13 +245,13 @@ def _recovered_text(new: RecoveredCluster) -> str:
     return (
         f"{new.meta.node_id} is the only member of the new cluster {new.meta.cluster_id}.\n"
         f"  {counted(new.keys, 'key')} as of revision {new.old_revision}\n"
-        f"  it continues at revision {new.revision}; earlier revisions are compacted\n"
+        f"  it continues at revision {new.revision} or above; earlier revisions are compacted\n"
         f"  all fencing tokens are invalid; {counted(new.blocked_locks, 'lock')} blocked for one time to live\n"
         f"  {authentication(is_open=new.is_open)}\n"
         f"{BEFORE_START}\n"
         "Start it as before, and keep it running. Then start the other nodes with empty data directories.\n"
         "If its raft.peers does not name them, give them raft.join with its RPC address in place of raft.peers.\n"
-        f"{after_start(new.revision - new.old_revision)}"
+        f"{AFTER_START}"
     )
 
 

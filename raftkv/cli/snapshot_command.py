@@ -20,7 +20,7 @@ from raftkv.cli.data_dir_commands import bump_revision_option
 from raftkv.cli.etcd_backups import etcd_facts, export_to_etcd, import_warnings, imported
 from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
-from raftkv.cli.precautions import BEFORE_START, after_start, authentication
+from raftkv.cli.precautions import AFTER_START, BEFORE_START, BEFORE_START_OF_ETCD, authentication
 from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress_stages
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
@@ -223,7 +223,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
     "--token",
     callback=check_text,
     default="",
-    help="Any text, the same for all nodes. Use a new one to restore a backup again for the same peers.",
+    help="Any text, the same for all nodes. It changes the id of the new cluster.",
 )
 @click.option(
     "--skip-unsupported",
@@ -333,9 +333,9 @@ def _restored_text(facts: dict[str, Any]) -> str:
         f"{facts['data_dir']} is the data directory of {facts['node_id']} in the new cluster {facts['cluster_id']} "
         f"({', '.join(facts['members'])}).\n"
         f"  {counted(facts['keys'], 'key')} as of revision {facts['restored_revision']}{replayed}\n"
-        f"  it continues at revision {facts['revision']}; earlier revisions are compacted\n"
+        f"  it continues at revision {facts['revision']} or above; earlier revisions are compacted\n"
         f"  {authentication(is_open=not facts['closed'])}\n"
-        f"{BEFORE_START}\n{next_step}\n{after_start(facts['revision'] - facts['restored_revision'])}"
+        f"{BEFORE_START}\n{next_step}\n{AFTER_START}"
     )
 
 
@@ -378,7 +378,7 @@ def to_etcd(file: str, output: str, keys_path: str | None, as_json: bool, **choi
     else:
         content = ", ".join(counted(facts[f"{kind}s"], kind) for kind in ("key", "lease", "user"))
         click.echo(f"{output}: revision {facts['revision']}, {content}, {facts['bytes']} bytes")
-        click.echo(f"  {authentication(is_open=not facts['closed'])}\n{BEFORE_START}")
+        click.echo(f"  {authentication(is_open=not facts['closed'])}\n{BEFORE_START_OF_ETCD}")
 
 
 # -- shared --------------------------------------------------------------------------------------------------------

@@ -71,6 +71,7 @@ FENCED: Final = _code(17)  # (FENCED, ns, name, token, command)       -> the res
 SET_FEATURE_LEVEL: Final = _code(22)  # (SET_FEATURE_LEVEL, level) -> (OK, level)
 SET_ALARM: Final = _code(23)  # (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
 FORGET_ANSWERS: Final = _code(28)  # (FORGET_ANSWERS, client_id, keep_bytes) -> (OK, number of answers)
+BEGIN_HISTORY: Final = _code(29)  # (BEGIN_HISTORY, history_id)   -> (OK, revision)
 
 # See :mod:`raftkv.kvstore.account_commands`. ``None`` removes the object; fields are pairs of name and value.
 SET_ROLE: Final = _code(18)  # (SET_ROLE, name, (grants, cluster rights) or None)
@@ -116,6 +117,7 @@ TARGET_VERSION: Final = 3
 TARGET_LEASE: Final = 4
 
 ELECTION_PREFIX: Final = b"elections/"  #: of an election's lock and key
+DEFAULT_LOCK_TTL_MS: Final = 10_000  #: also the time for which a restored cluster grants no lock
 
 BY_KEY: Final = -1  # ``sort_by`` of a RANGE: the key, or one of the targets above
 
@@ -397,6 +399,14 @@ def set_feature_level(level: int) -> Command:
     A leader proposes only the highest one; see :mod:`raftkv.kvstore.feature_levels`.
     """
     return (SET_FEATURE_LEVEL, level)
+
+
+def begin_history(history_id: str) -> Command:
+    """Return the first command of a restored or recovered cluster, see :mod:`raftkv.kvstore.origin`.
+
+    A repeat has no effect.
+    """
+    return (BEGIN_HISTORY, history_id)
 
 
 def set_alarm(member: int, alarm: int, *, active: bool) -> Command:

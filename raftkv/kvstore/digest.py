@@ -6,7 +6,7 @@ does not depend on the order of writes, Python's hash seed, the platform or the 
 - A record adds ``token * weight``. The token depends on its key, the weight on its fields. The weight is linear in the
   revisions, so that an overwrite only needs the difference of two weights.
 - A lease or ticket adds its number times a checksum of its fields.
-- The feature level and the alarms add a product each, which is 0 at level 0.
+- The feature level, the alarms and the origin of a restored cluster add a product each, which is 0 without them.
 - A row of the accounts, or the owner of a lease, adds a checksum of its fields times the number of its table.
 - A result of a session adds ``(sequence + SEQUENCE_OFFSET) * crc``. A session adds the sum of its results and of its
   last write time, times the token of its client.
@@ -47,6 +47,7 @@ LAST_NUMBER: Final = 0x629A292A367CD507
 FEATURE_LEVEL: Final = 0x9159015A3070DD17
 ALARMS: Final = 0x152FECD8F70E5939
 TABLES: Final = 0x67332667FFC00B31
+ORIGIN: Final = 0x8EB44A8768581511
 
 TOKEN_OFFSET: Final = 2**32  # so that no token is 0
 SEQUENCE_OFFSET: Final = 2**33  # so that no factor of a sequence number is 0
@@ -175,6 +176,7 @@ def combine(
     feature_level: int,
     alarms: tuple[tuple[int, int], ...],
     tables_sum: int = 0,
+    origin: tuple[Any, ...] | None = None,
 ) -> str:
     """Return the digest as 16 hex digits."""
     total = records_sum + SESSIONS * sessions_sum + REVISION * revision + COMPACT_REVISION * compact_revision
@@ -182,4 +184,6 @@ def combine(
     total += TABLES * tables_sum
     if alarms:
         total += ALARMS * (extend(0, msgpack.packb(alarms)) + TOKEN_OFFSET)
+    if origin:
+        total += ORIGIN * token(msgpack.packb(origin))
     return f"{total % MODULUS:016x}"

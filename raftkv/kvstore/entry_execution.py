@@ -22,6 +22,7 @@ from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import NODE_AUTHOR, Author, AuthorRuns, RevisionAuthors, Signature
 from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
+    BEGIN_HISTORY,
     COMPACT,
     COMPACTED,
     DELETE,
@@ -62,6 +63,7 @@ from raftkv.kvstore.feature_levels import (
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
+from raftkv.kvstore.origin import Origin, clock_of, first_number
 from raftkv.kvstore.quotas import Quota
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Session, Sessions, recall
@@ -72,7 +74,7 @@ _FREED_AT_ONCE: Final = 64  # compacted changes that each entry frees, in additi
 _CHANGE_BYTES: Final = 32  # of a small change in a transaction
 _CACHED_AUTHORS: Final = 4096
 _MALFORMED: Final = (ValueError, TypeError, LookupError, OverflowError)
-_SETTING_CODES: Final = ACCOUNT_CODES | {SET_FEATURE_LEVEL, SET_ALARM, FORGET_ANSWERS}
+_SETTING_CODES: Final = ACCOUNT_CODES | {SET_FEATURE_LEVEL, SET_ALARM, FORGET_ANSWERS, BEGIN_HISTORY}
 
 _Sums = tuple[int, int, int, int, int, int, int]
 
@@ -130,6 +132,7 @@ class EntryExecution:
         self.applied_index = 0
         self.feature_level = 0
         self.alarms: tuple[tuple[int, int], ...] = ()  # sorted
+        self.origin: Origin | None = None
         self.accounts = Accounts()
         self.authors = RevisionAuthors()
         # Not part of the state: the current entry with its index, size and results, and the digest before it.
@@ -374,6 +377,7 @@ class EntryExecution:
             compact_revision=compact_revision,
             feature_level=self.feature_level,
             alarms=self.alarms,
+            origin=self.origin,
         )
 
     # -- commands ------------------------------------------------------------------------------------------------
@@ -397,6 +401,8 @@ class EntryExecution:
             return _first_step(self._set_feature_level(command))
         if code == FORGET_ANSWERS:
             return self._forget_answers(command)
+        if code == BEGIN_HISTORY:
+            return self._begin_history(command)
         return self._set_alarm(command) if code == SET_ALARM else self._change_accounts(command)
 
     def _write(self, command: Command) -> Result:
@@ -537,6 +543,27 @@ class EntryExecution:
             sessions = self._sessions if with_sessions else None
             return _first_step(execution.free_namespace(limit, sessions, now_ms=self.cluster_time_ms))
         return execution.carry_out(command)
+
+    def _begin_history(self, command: Command) -> Result:
+        _, history_id = command
+        if type(history_id) is not str or not history_id:
+            raise ValueError(f"not the id of a history: {history_id!r}")
+        if (origin := self.origin) is not None and not origin.history_id:
+            clock = clock_of(self._wall_ms)
+            self.continue_at(
+                revision=first_number(self._records.revision, clock=clock, former_clock=origin.clock),
+                last_number=first_number(self._leases_and_locks.last_number, clock=clock, former_clock=origin.clock),
+            )
+            self.origin = origin._replace(history_id=history_id, clock=clock)
+        return (OK, self._records.revision)
+
+    def continue_at(self, *, revision: int, last_number: int) -> None:
+        """Skip revisions and numbers, and compact all earlier revisions."""
+        self._records.begin_anew(revision)
+        self._leases_and_locks.last_number = last_number
+        self.compact_revision = revision
+        self.revision_times = RevisionTimes()
+        self.authors.clear()
 
     def _set_alarm(self, command: Command) -> Result:
         _, member, alarm, active = command

@@ -3,7 +3,8 @@
 A snapshot is a sequence of chunks. Each one is a msgpack array whose first element is its kind:
 
 - ``(HEADER, format version, revision, applied index, cluster time, compact revision, last number, keys, leases,
-  tickets, sessions, digest)``, and from feature level 1 on also ``feature level, ((member, alarm), ...)``;
+  tickets, sessions, digest)``, and from feature level 1 on also ``feature level, ((member, alarm), ...)``.
+  In a restored or recovered cluster, these are followed by the :class:`~raftkv.kvstore.origin.Origin`;
 - ``(RECORDS, namespace, keys, records)``, sorted by key across all chunks;
 - ``(HISTORY, namespace, ((revision, key, previous, whether it was deleted), ...))``, from the current revision back to
   the compact one. A revision without changes has only its number. ``previous`` is the previous record, the revision
@@ -41,11 +42,13 @@ from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.history import Mark
 from raftkv.kvstore.leases import Leases, PackedLease
 from raftkv.kvstore.locks import PackedTicket
+from raftkv.kvstore.origin import Origin
 from raftkv.kvstore.revision_slots import Slot
 from raftkv.kvstore.sessions import PackedSession
 
 SNAPSHOT_VERSION: Final = 2  #: at feature level 0
 LEVEL_SNAPSHOT_VERSION: Final = 3  #: from feature level 1 on
+ORIGIN_SNAPSHOT_VERSION: Final = 4  #: of a restored or recovered cluster
 
 # Kinds of chunks: part of the format.
 HEADER: Final = 0
@@ -93,7 +96,7 @@ class SnapshotHeader:
     :ivar last_number: the last number of a lease or ticket.
     :ivar keys: number of records in the snapshot; likewise ``leases``, ``tickets`` and ``sessions``.
     :ivar digest: of the state, see :meth:`raftkv.kvstore.store.Store.digest`.
-    :ivar feature_level: in use; likewise ``alarms``.
+    :ivar feature_level: in use; likewise ``alarms`` and ``origin``.
     """
 
     revision: int
@@ -108,14 +111,19 @@ class SnapshotHeader:
     digest: str
     feature_level: int = 0
     alarms: tuple[tuple[int, int], ...] = ()
+    origin: Origin | None = None
 
     def pack(self) -> bytes:
         """Return the first chunk."""
-        has_level = self.feature_level > 0
+        version, more = SNAPSHOT_VERSION, list[Any]()
+        if self.origin:
+            version, more = ORIGIN_SNAPSHOT_VERSION, [self.feature_level, self.alarms, self.origin]
+        elif self.feature_level:
+            version, more = LEVEL_SNAPSHOT_VERSION, [self.feature_level, self.alarms]
         packed: bytes = msgpack.packb(
             (
                 HEADER,
-                LEVEL_SNAPSHOT_VERSION if has_level else SNAPSHOT_VERSION,
+                version,
                 self.revision,
                 self.applied_index,
                 self.cluster_time_ms,
@@ -126,7 +134,7 @@ class SnapshotHeader:
                 self.tickets,
                 self.sessions,
                 self.digest,
-                *((self.feature_level, self.alarms) if has_level else ()),
+                *more,
             )
         )
         return packed
@@ -140,10 +148,11 @@ class SnapshotHeader:
         """
         if chunk[0] != HEADER:
             raise SnapshotError("a snapshot must begin with its header")
-        length = {SNAPSHOT_VERSION: 12, LEVEL_SNAPSHOT_VERSION: 14}.get(chunk[1])
+        length = {SNAPSHOT_VERSION: 12, LEVEL_SNAPSHOT_VERSION: 14, ORIGIN_SNAPSHOT_VERSION: 15}.get(chunk[1])
         if length is None:
             raise LaterFormat(f"the snapshot has the unknown format version {chunk[1]!r}")
-        feature_level, alarms = chunk[12:] if length == 14 else (0, ())
+        feature_level, alarms = chunk[12:14] if length >= 14 else (0, ())
+        origin = Origin(*chunk[14]) if length == 15 else None
         numbers = (*chunk[2:11], feature_level, *chain.from_iterable(alarms))
         if len(chunk) != length or not all(type(n) is int and n >= 0 for n in numbers) or type(chunk[11]) is not str:
             raise SnapshotError("the header of the snapshot is malformed")
@@ -162,6 +171,7 @@ class SnapshotHeader:
             digest=chunk[11],
             feature_level=feature_level,
             alarms=alarms,
+            origin=origin,
         )
 
 

@@ -13,7 +13,7 @@ from raftkv.errors import Compacted, FutureRevision, InvariantViolation, NoLeade
 from raftkv.kvstore import ranges
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
-from raftkv.kvstore.commands import MAX_RANGE_BYTES, Command, Result
+from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS, MAX_RANGE_BYTES, Command, Result
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.entry_execution import AppliedWork, EntryExecution
 from raftkv.kvstore.history import RevisionTimes
@@ -22,6 +22,7 @@ from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.locks import Locks, Ticket
 from raftkv.kvstore.namespaces import Namespace
+from raftkv.kvstore.origin import Origin
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.page_cache import EncodedPage, Encoding, PageCache
 from raftkv.kvstore.read_results import Change, LeaseView, LockView, RangePage, TicketView
@@ -162,6 +163,18 @@ class Store:
     feature_level: int = _read_only("_state.feature_level")
     #: Users, roles, tokens and namespaces; only for reading.
     accounts: Accounts = _read_only("_state.accounts")
+    #: ``None`` unless the cluster was restored or recovered.
+    origin: Origin | None = _read_only("_state.origin")
+
+    @property
+    def awaits_history(self) -> bool:
+        """Whether this is the state of a restored or recovered cluster before its first entry; no client may see it."""
+        return self.origin is not None and not self.origin.history_id
+
+    @property
+    def delays_locks(self) -> bool:
+        """Whether clients of the former cluster may still hold locks with the default time to live."""
+        return self.origin is not None and self.cluster_time_ms < self.origin.locks_from_ms
 
     @property
     def alarms(self) -> tuple[tuple[int, int], ...]:
@@ -646,6 +659,7 @@ class Store:
             digest=self.digest(),
             feature_level=self._state.feature_level,
             alarms=self._state.alarms,
+            origin=self._state.origin,
         )
         self._capture = SnapshotView(
             header=header,
@@ -717,6 +731,7 @@ class Store:
         store._state.applied_index = header.applied_index
         store._state.feature_level = header.feature_level
         store._state.alarms = header.alarms
+        store._state.origin = header.origin
         store._state.accounts, store._state.authors = accounts, authors
         return store
 
@@ -728,26 +743,25 @@ class Store:
         The revision increases by ``margin``, and all earlier ones are compacted. So a client that watches from a
         revision of the old cluster gets an error, rather than other changes than it expects (B61). The numbers of
         leases and tickets increase, too, so that clients of the old cluster cannot end those of others. Keys, leases,
-        locks, sessions and accounts are kept.
+        locks, sessions and accounts are kept. The first entry raises both further, see :mod:`raftkv.kvstore.origin`.
 
         :param margin: more than the revisions and numbers that the old cluster has used since this state; at least 1.
         :raises InvariantViolation: it is smaller, or a snapshot is being taken.
         """
         if margin < 1 or self._capture is not None:
             raise InvariantViolation(f"cannot begin a new cluster: margin {margin}, or a snapshot is being taken")
-        records = self._records
-        records.begin_anew(records.revision + margin)
-        self._leases_and_locks.last_number += margin
-        self._state.compact_revision = records.revision
-        self._state.revision_times = RevisionTimes()
-        self.authors.clear()
+        state, former_clock = self._state, self.origin.clock if self.origin else 0
+        state.continue_at(revision=self.revision + margin, last_number=self.last_number + margin)
+        state.origin = Origin("", former_clock, self.cluster_time_ms + DEFAULT_LOCK_TTL_MS)
 
     def depose_holders(self, is_contender: Callable[[bytes, int], bool]) -> None:
         """Take all locks from their clients, directly after :meth:`begin_anew`: lost entries may have passed them on.
 
-        Each lock stays blocked for the longest time to live of its holder and its waiters, since any of them may
-        believe that it holds the lock. Their leases cannot be renewed, but the keys remain for one time to live. Other
-        leases that clients were granted get their full time, since their last keepalives may be lost.
+        Each lock stays blocked for the longest time to live of its holder and its waiters, and at least for the default
+        one, since any of them or an unknown client may believe that it holds the lock.
+
+        Their leases cannot be renewed, but the keys remain for one time to live. Other leases that clients were granted
+        get their full time, since their last keepalives may be lost.
 
         :param is_contender: returns whether a key of a lease stands for a lock, too.
         """

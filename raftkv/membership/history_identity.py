@@ -75,6 +75,10 @@ class HistoryIdentity:
         """Return the connected nodes that share this history, and whose programs keep its id."""
         return [peer for peer in self._peers if peer.history_id is not None and self._is_proven(peer)]
 
+    def proposed_id(self, term: int) -> str:
+        """Return the present id, or else the one that this node creates as the leader of a term."""
+        return self.history_id or f"{term:08x}{hashlib.sha256(self.incarnation.encode()).hexdigest()[:24]}"
+
     def adopt(self, history_id: str) -> None:
         """Use an id of this history, unless the present one is from a later term."""
         if history_id > self.history_id:
@@ -129,8 +133,7 @@ class HistoryKeeper:
         # This node would have adopted an id of any of them. So none exists that has reached a majority.
         without_id = {node.node_id, *(peer.node_id for peer in history.proven_peers())}
         if has_quorum(node.configuration.voters, node.configuration.outgoing_voters, without_id):
-            unique = hashlib.sha256(history.incarnation.encode()).hexdigest()[:24]
-            history.adopt(f"{node.current_term:08x}{unique}")
+            history.adopt(history.proposed_id(node.current_term))
 
     def _write(self) -> None:
         try:

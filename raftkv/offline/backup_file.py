@@ -26,6 +26,7 @@ from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.private_files import private_file, sync_file
+from raftkv.snapshot.log_archive import cluster_folder
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_format import TAIL, decode_tail, new_digest
 
@@ -138,6 +139,7 @@ def backup_facts(place: StoredFile, progress: Progress) -> dict[str, Any]:
     return {
         "cluster_id": info.cluster_id,
         **({"history_id": info.history_id} if info.history_id else {}),
+        "archive_folder": cluster_folder(info.cluster_id, store.origin.history_id if store.origin else ""),
         "index": info.meta.index,
         "term": info.meta.term,
         "revision": info.revision,

@@ -8,7 +8,8 @@ without incarnations, which the first leader adds. ``meta`` is written last, and
 snapshots but without ``meta``.
 
 **Revisions** (B61). The new cluster begins at a later revision than the old one can have reached, and all earlier ones
-are compacted: :meth:`raftkv.kvstore.store.Store.begin_anew`.
+are compacted: :meth:`raftkv.kvstore.store.Store.begin_anew`. No client keeps a lock, since it may have ended after the
+backup.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from raftkv.config import NodeConfig
 from raftkv.engine.engine_directory import load_engine
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError
+from raftkv.etcd.lock_service import is_contender
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import chunk_kind
@@ -68,7 +70,7 @@ class RestoredDirectory:
 
     :ivar meta: identity of the directory.
     :ivar snapshot: its snapshot.
-    :ivar old_revision: of the backup; the snapshot has the new revision.
+    :ivar old_revision: of the backup; the snapshot has the lowest one at which the new cluster may begin.
     """
 
     meta: Meta
@@ -92,7 +94,7 @@ def restore(
     :param rebuilt: the state, which must not be used afterwards.
     :param config: of the node.
     :param margin: how much to add to the revision.
-    :param token: equal on all nodes of the new cluster, and different each time that a backup is restored.
+    :param token: equal on all nodes of the new cluster; part of its id.
     :param make_id: returns a new random id, in hex.
     :raises raftkv.errors.ConfigurationError: the directory is not empty, or there is nothing to restore.
     :raises raftkv.errors.StorageError: the directory cannot be written; it is then empty.
@@ -111,6 +113,7 @@ def restore(
     if store.applied_index == 0:
         raise ConfigurationError("the backup contains no entries")
     store.begin_anew(margin)
+    store.depose_holders(is_contender)
     peers = config.initial_peers()
     meta = Meta(
         cluster_id=make_id() if config.is_alone else _cluster_id(rebuilt, config, token),

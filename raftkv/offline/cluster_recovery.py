@@ -83,7 +83,7 @@ class SurvivorState:
 class RecoveredCluster:
     """The result of a recovery.
 
-    :ivar old_revision: after the survivor's last entry; the new cluster continues at ``revision``.
+    :ivar old_revision: after the survivor's last entry; the new cluster continues at ``revision`` or later.
     :ivar blocked_locks: number of locks that were held, and are granted again after their time to live.
     :ivar is_open: whether clients need no credentials.
     """

@@ -118,19 +118,30 @@ class ArchiveInfo:
         return self.tail.last_index
 
 
+def cluster_folder(cluster_id: str, origin_id: str) -> str:
+    """Return the name of the folder with the archives of a cluster's nodes.
+
+    :param origin_id: the history id in the state of a restored cluster, since two restores can have one cluster id.
+    """
+    return f"{cluster_id}-{origin_id}" if origin_id else cluster_id
+
+
 class ArchiveFolder:
     """The files of one node. The path contains cluster and node, so several nodes can share an archive.
 
     :param disk: the archive.
+    :param origin_id: see :func:`cluster_folder`.
     :ivar path: of the folder.
     """
 
-    def __init__(self, disk: IDisk, *, cluster_id: str, node_id: str, keyring: Keyring = NO_KEYS) -> None:
+    def __init__(
+        self, disk: IDisk, *, cluster_id: str, node_id: str, origin_id: str = "", keyring: Keyring = NO_KEYS
+    ) -> None:
         self.disk = disk
         self.keyring = keyring
         self._cluster_id = cluster_id
         self._node_id = node_id
-        self.path = f"{cluster_id}/{node_id}"
+        self.path = f"{cluster_folder(cluster_id, origin_id)}/{node_id}"
 
     def last(self) -> ArchiveInfo | None:
         """Return the valid file with the highest last index; create the folder if it is missing.
@@ -245,7 +256,7 @@ class ArchiveFolder:
             return
         with storage_errors("create", self._folder):
             self.disk.make_folder(self.path)
-            self.disk.sync_folder(self._cluster_id)
+            self.disk.sync_folder(self.path.partition("/")[0])
             self.disk.sync_folder("")
 
 

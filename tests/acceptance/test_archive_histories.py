@@ -11,7 +11,6 @@ from typing import Any
 
 from tests.functional.backup_test_case import BackupTestCase
 from tests.functional.commands import run_here
-from tests.functional.manual_commands import blocks
 from tests.functional.processes import RAFTKV, Node, environment, require_engine
 from tests.support.released.programs import MixedClusterTestCase, released_program
 
@@ -135,19 +134,18 @@ class FoundedAgainTests(ArchiveTestCase):
             self.assertIn("has backups of another cluster", self.rotate())
 
     def test_restored_twice(self) -> None:
-        """A restored cluster raises no alarm, but a second one from the same backup without a new token does."""
+        """Each cluster that is restored from one backup has its own archive."""
         backup = self.backup()
-        for is_again in (False, True):
+        for count in (70, 30):
             self.empty()
             for node in self.cluster:
                 self.facts(self.run_command("restore", backup, "--config", node.path.name, "--json"))
             self.start(self.cluster)
-            self.wait_until(lambda: all("history_id" in node.status() for node in self.cluster), "the id")
-            self.write(70)
-            if not is_again:
-                self.archive_all()
-                self.assert_restored(self.backup("of the restored cluster"))
-        self.wait_for_alarms(raised=True)
+            self.keys = 60
+            own = self.backup("of the restored cluster")
+            self.write(count)
+            self.archive_all()
+            self.assert_restored(own)
 
 
 class FoundedAgainWithEngineTests(FoundedAgainTests):
@@ -279,25 +277,19 @@ class RecentMistakeTests(ArchiveTestCase):
         time.sleep(0.01)
         self.assertEqual(self.cluster[0].request("DELETE", "/v1/kv/key1").status, 200)
 
-    def archive_and_stop(self, nodes: Sequence[Node]) -> None:
-        (command,) = blocks("backup.md", "Archive first, then stop", "sh")
-        for node in nodes:
-            script = command.replace("/var/lib/raftkv", ".")
-            subprocess.run(["sh", "-c", script], cwd=node.data_dir, capture_output=True, check=True, timeout=60)
-        self.stop(nodes)
-
-    def test_archive_first(self) -> None:
+    def test_stopped(self) -> None:
         """The restored cluster has every write before the mistake."""
-        self.archive_and_stop(self.cluster)
+        self.stop(self.cluster)
         nodes, _ = self.make_other_cluster(*self.options, "--archive", "archive")
         self.assertEqual([nodes[0].get(f"key{number}") for number in range(1, 101)], ["value"] * 100)
 
-    def test_stopped_already(self) -> None:
+    def test_crashed(self) -> None:
         """The restore is refused, and has every write after a majority has run again."""
-        self.stop(self.cluster)
+        for node in self.cluster:
+            node.kill()
         refused = self.restore(*self.options)
         self.assertEqual(refused.returncode, 1, refused.stdout)
         self.assertIn("omit --to-time to restore revision 80", refused.stderr)
         self.start(self.cluster[1:])
-        self.archive_and_stop(self.cluster[1:])
+        self.stop(self.cluster[1:])
         self.assert_restored(*self.options)

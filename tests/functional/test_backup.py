@@ -41,14 +41,15 @@ class BackupTests(BackupTestCase):
             (status["cluster_id"], facts["cluster_id"]), (told[0]["cluster_id"], nodes[0].status()["cluster_id"])
         )
         self.assertNotEqual(status["cluster_id"], facts["cluster_id"])
-        self.assertEqual((status["revision"], status["compact_revision"]), (saved["revision"] + MARGIN,) * 2)
+        self.assertEqual(status["revision"], status["compact_revision"])
+        self.assertGreater(status["revision"], saved["revision"] + MARGIN)
         self.assertGreater(status["compact_revision"], latest)
         self.assertEqual(status["keys"], facts["keys"])
 
         load.acknowledged = acknowledged
         for node in others:
             await self.verify(node, load)
-        self.assertEqual(others[1].set("after", "1").json["revision"], saved["revision"] + MARGIN + 1)
+        self.assertEqual(others[1].set("after", "1").json["revision"], status["revision"] + 1)
         self.assert_same_state(others)
         for node in others:
             self.assertEqual(node.stop(), 0)

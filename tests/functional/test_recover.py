@@ -35,7 +35,9 @@ class RecoverTests(ClusterTestCase):
         survivor.start()
         self.wait_ready(survivor)
         ask = survivor.request
-        new = ask("POST", "/v1/locks/job", {"ttl": 600}).json
+        new = self.wait_until(
+            lambda: (got := ask("POST", "/v1/locks/job", {"ttl": 600})).status == 200 and got.json, "it"
+        )
         self.assertGreater(new["token"], lost["token"])
         self.assertGreater(new["lease"], lost["lease"])
         self.assertGreater(ask("PUT", "/v1/kv/a", b"new").json["revision"], revision)

@@ -52,7 +52,8 @@ class RestoredWatchTests(BackupTestCase):
         last = old.status()["revision"]
         old.kill()
         nodes, _ = self.make_other_cluster("backup")
-        new_revision = saved["revision"] + MARGIN
+        new_revision = nodes[0].status()["revision"]
+        self.assertGreater(new_revision, saved["revision"] + MARGIN)
         for revision in (1, saved["revision"], last, last + 1):
             for node in nodes:
                 (event,) = first_events(node, f"/v1/watch?from_revision={revision}")

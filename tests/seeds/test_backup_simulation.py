@@ -11,7 +11,7 @@ from unittest import mock
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.kvstore import Store
+from raftkv.kvstore import Store, entry_execution
 from raftkv.raft.messages import Entry
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
@@ -137,6 +137,11 @@ class BrokenRuleTests(SynchronousTestCase):
         """B61: a restored cluster that continues at the old revision is detected."""
         self.patch(Store, "begin_anew", lambda store, margin: None)
         self.assert_caught("Violation", start=1)
+
+    def test_revisions_without_the_clock(self) -> None:
+        """A second restore that repeats the revisions of the first one is detected."""
+        self.patch(entry_execution, "clock_of", lambda wall_ms: 0)
+        self.assert_caught("revisions or leases repeat", start=1)
 
     def test_wrong_index(self) -> None:
         """A snapshot with a wrong index is detected."""

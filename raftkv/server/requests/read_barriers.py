@@ -219,6 +219,8 @@ class Reads:
         # Read the clock now, just before the read is served: after a pause of the process the lease has expired (B30).
         index = self._node.lease_index(self._state_age.now())
         state_machine = self._state_machine
+        if state_machine.awaits_history:
+            return False
         return index is not None and not state_machine.is_restoring and state_machine.store.applied_index >= index
 
     def _is_fresher_than(self, max_stale_seconds: float) -> bool:

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 
 from raftkv.errors import OutcomeUnknown, RaftKVError
 from raftkv.interfaces import Command, Result
+from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, NODE_AUTHOR, AuthorRuns, CallerRuns
 from raftkv.kvstore.command_table import ACCOUNT_CODES, READ_CODES, ROWS, returns_records
 from raftkv.kvstore.commands import (
@@ -24,6 +25,7 @@ from raftkv.kvstore.commands import (
     SESSION,
     SET_FEATURE_LEVEL,
     TXN,
+    begin_history,
     innermost,
     lock,
     set_feature_level,
@@ -156,13 +158,16 @@ def measure(commands: Sequence[Command]) -> tuple[int, int, bool, bool, bool]:
     return size, size + COMMAND_BYTES * parts, changes_accounts, reports_leases, may_return_records
 
 
-def level_raise() -> PendingWrite:
-    """Return the write with which a leader begins its entries until the cluster has the present format."""
-    commands = (set_feature_level(HIGHEST_LEVEL),)
+def first_write(store: Store, history_id: Callable[[], str]) -> PendingWrite:
+    """Return the write with which a leader begins its entries until the cluster has the present format and a history.
+
+    :param history_id: returns the id for a restored or recovered cluster.
+    """
+    commands = [set_feature_level(HIGHEST_LEVEL), *([begin_history(history_id())] if store.awaits_history else ())]
     return PendingWrite(
         commands=commands,
         proposed=commands,
-        callers=((NODE, 1),),
+        callers=((NODE, len(commands)),),
         done=lambda outcome: None,
         forwarded=True,  # it is not repeated if the entry is lost
         size_bytes=0,

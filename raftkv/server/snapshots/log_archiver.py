@@ -12,7 +12,7 @@ enabled after the first compaction. The entries after a gap are useful only with
 to the archive first.
 
 **Other histories.** A cluster that is founded again has the same folder. The node writes nothing there while the last
-file is from another history.
+file is from another history. Each restored cluster has its own folder.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from twisted.python.failure import Failure
 
 from raftkv.errors import Conflict, KeyUnavailable, RaftKVError, ShuttingDown, StorageError
 from raftkv.interfaces import IBatchWorker, Identity, IDisk, IStorage
+from raftkv.kvstore import Store
 from raftkv.persistence.worker import BlockingCalls
 from raftkv.raft.messages import Entry
 from raftkv.raft.node import RaftNode
@@ -99,6 +100,7 @@ class Archiver(Service):
 
     :param archive: the archive; its worker has no other user, and is started and stopped here.
     :param identity: returns that of the node, with what it knows about its history.
+    :param store: returns its state, which has a part of the folder's name.
     :param snapshot_calls: runs blocking operations on snapshots.
     :param may_copy: returns whether the node's snapshots can be trusted.
     :param export: provides a snapshot with at least this index, on a node with a storage engine.
@@ -116,6 +118,7 @@ class Archiver(Service):
         storage: IStorage,
         archive: ArchiveEnvironment,
         identity: Callable[[], Identity],
+        store: Callable[[], Store],
         directory: SnapshotDirectory,
         snapshot_calls: BlockingCalls,
         clock: IReactorTime,
@@ -133,9 +136,15 @@ class Archiver(Service):
         self._node = node
         self._identity = identity
         self._storage = storage
-        self._folder = ArchiveFolder(
-            archive.disk, cluster_id=identity().cluster_id, node_id=node.node_id, keyring=directory.keyring
+        self._store = store
+        self._open_folder = partial(
+            ArchiveFolder,
+            archive.disk,
+            cluster_id=identity().cluster_id,
+            node_id=node.node_id,
+            keyring=directory.keyring,
         )
+        self._folder = self._open_folder()  # replaced before the position is known
         self._file_bytes = archive.file_bytes
         self._directory = directory
         self._calls = BlockingCalls(archive.worker)
@@ -293,6 +302,9 @@ class Archiver(Service):
             self._release_log()
         if not self.running or self._run is not None or now < self._not_before:
             return
+        if self.position is None and not self._knows_folder():
+            self._answer(Failure(Conflict("the archive cannot be written: this node has no state of its cluster yet")))
+            return
         if self.position is not None and not self._needs_base:
             if self._target <= self.position:
                 self._completed(now)
@@ -304,6 +316,10 @@ class Archiver(Service):
         self._began = now
         run = self._run = ensureDeferred(self._archive())
         run.addCallbacks(self._succeeded, self._failed)
+
+    def _knows_folder(self) -> bool:
+        store = self._store()
+        return store.applied_index > 0 and not store.awaits_history
 
     def _succeeded(self, _: object) -> None:
         self._run = None
@@ -363,6 +379,8 @@ class Archiver(Service):
         """Write files until all entries that were committed at the start are archived."""
         target = self._target
         if self.position is None:
+            origin = self._store().origin
+            self._folder = self._open_folder(origin_id=origin.history_id if origin else "")
             self._find_position(await self._calls.run(self._folder.last))
         while True:
             self._notice_gap()

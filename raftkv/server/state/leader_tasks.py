@@ -203,7 +203,8 @@ class LeaseExpiry(LeaderTask):
     harm if leadership was lost or a lease was renewed in the meantime (B35).
 
     While there are leases, the command also writes the time to the log. A new leader continues from the time of the
-    last entry, so in an idle cluster with frequent elections no lease would ever expire otherwise (B36).
+    last entry, so in an idle cluster with frequent elections no lease would ever expire otherwise (B36). The same holds
+    while a restored cluster delays locks. There, the first such entry also begins the history.
 
     If a voter has an engine, the leases end in portions, and large ones wait for its memory. Locks and small leases
     pass them meanwhile.
@@ -245,7 +246,8 @@ class LeaseExpiry(LeaderTask):
             return
         store = self._store()
         now_ms = self._now_ms()
-        if store.needs_expiry(now_ms) or (store.lease_count and now_ms >= store.cluster_time_ms + _TIME_MARK_MS):
+        is_mark_due = (store.lease_count or store.delays_locks) and now_ms >= store.cluster_time_ms + _TIME_MARK_MS
+        if store.needs_expiry(now_ms) or is_mark_due or store.awaits_history:
             self._proposed_ms = now_ms
             self._expire()
 

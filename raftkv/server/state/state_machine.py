@@ -44,6 +44,7 @@ class StateMachine:
     :param step_keys: keys of ranges and leases that are read or deleted in one turn.
     :param step_seconds: time between two such turns; only simulations wait, so that faults can happen meanwhile.
     :ivar store: the current state; replaced as a whole when a snapshot is restored.
+    :ivar awaits_history: see :attr:`Store.awaits_history`. Reads wait meanwhile.
     :ivar throttle: if set, it returns for how many seconds further entries wait; asked after each slice and pause.
     """
 
@@ -62,6 +63,7 @@ class StateMachine:
         step_seconds: float = 0.0,
     ) -> None:
         self.store = store
+        self.awaits_history = False
         self.applied_entries = 0
         self.applied_commands = 0
         self.throttle: Callable[[], float] | None = None
@@ -82,6 +84,7 @@ class StateMachine:
         self._accounts_version = store.accounts.version
         self._restored: list[Callable[[int], None]] = []
         self._caught_up: Callable[[], None] = lambda: None
+        self._history_known: Callable[[str], None] = lambda history_id: None
         self._loading: Deferred[Store] | None = None
         self._backlog: deque[Entry] = deque()  # committed, and not applied yet
         self._next_slice: IDelayedCall | None = None
@@ -109,7 +112,9 @@ class StateMachine:
     @property
     def is_readable(self) -> bool:
         """Whether the store may be read at once. Otherwise it is being restored, or leases are half changed."""
-        return self._loading is None and not self._is_suspended and (not self._is_paused or self.store.is_readable)
+        if self._loading is not None or self._is_suspended or self.awaits_history:
+            return False
+        return not self._is_paused or self.store.is_readable
 
     @property
     def is_behind(self) -> bool:
@@ -140,6 +145,15 @@ class StateMachine:
         self._accounts_version = self.store.accounts.version
         for listener in self._account_listeners:
             listener()
+
+    def on_history(self, listener: Callable[[str], None]) -> None:
+        """Call ``listener`` with the history id of a restored or recovered cluster, before its state is used."""
+        self._history_known = listener
+
+    def _report_history(self) -> None:
+        self.awaits_history = self.store.awaits_history
+        if self.store.origin is not None and not self.awaits_history:
+            self._history_known(self.store.origin.history_id)
 
     def on_digest(self, listener: Callable[[int, str], None]) -> None:
         """Call ``listener`` with each index at which a digest is recorded, and the digest."""
@@ -179,7 +193,7 @@ class StateMachine:
             step_keys = 0
             if was_paused or self._is_paused:
                 break  # also at its end: reads and snapshots must get their turn between two long entries
-        if self._readers and self.store.is_readable:
+        if self._readers and self.store.is_readable and not self.awaits_history:
             self._serve_readers()
         if was_paused and not self._is_paused:
             self._long_entry_ended()
@@ -237,6 +251,8 @@ class StateMachine:
         else:
             self.store.skip(entry.index)
         self.applied_entries += 1
+        if self.awaits_history:
+            self._report_history()
         if is_recorded:
             # Before the results are reported: if the digest shows that the state is wrong, so are they.
             digest = self.store.digest()
@@ -262,6 +278,7 @@ class StateMachine:
         if (
             self._loading is None
             and self.store.applied_index >= index
+            and not self.awaits_history
             and (not self._is_paused or self.store.is_readable)
         ):
             ready()
@@ -309,6 +326,7 @@ class StateMachine:
             count=store.key_count,
             revision=store.revision,
         )
+        self._report_history()
         self._report_accounts()
         for listener in self._restored:
             listener(snapshot.index)

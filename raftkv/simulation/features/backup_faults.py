@@ -3,7 +3,7 @@
 Snapshots are fetched from random nodes, piece by piece, as a client does over HTTP. Each machine archives its log on a
 separate disk that fails, fills up, hangs and loses its power like any other. At the end, each complete backup must have
 the state of its index, and everything that was committed before the request. The archives together must produce the
-state of any revision, and a new cluster must start from the last backup. Each disk is also recovered as if it were the
+state of any revision, and the last backup is restored twice. Each disk is also recovered as if it were the
 only one left at the end of the faults.
 """
 
@@ -12,7 +12,7 @@ from __future__ import annotations
 import errno
 import random
 import re
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
@@ -23,13 +23,10 @@ from twisted.python.failure import Failure
 from raftkv.errors import ConfigurationError, CorruptData, RaftKVError
 from raftkv.interfaces import Consistency, IBackup, Result
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import pack_batch, put, unpack_payload
+from raftkv.kvstore.commands import pack_batch, unpack_payload
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, find, read_snapshot, rebuild_state
-from raftkv.offline.backup_restore import restore
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
-from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.server.replica import Replica
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.checkers import Violation
@@ -37,14 +34,13 @@ from raftkv.simulation.fault_schedule import WeightedFaultSchedule
 from raftkv.simulation.features.archive_histories import ArchiveHistories
 from raftkv.simulation.features.feature import Feature, Run
 from raftkv.simulation.lost_majority import check_recovery
+from raftkv.simulation.repeated_restore import check_restores
 from raftkv.snapshot.log_archive import is_archive_name, names_from
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import ClusterObserver, ClusterSettings
+from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.disk import MemoryDisk
-from raftkv.testing.network import NetworkSettings
 from raftkv.testing.worker import ClockWorker
 
-MARGIN: Final = 1000  #: number of revisions that a restored cluster skips
 _PIECE_BYTES: Final = 700
 _FILE_BYTES: Final = 2000
 _CONSISTENCIES: Final[tuple[Consistency | None, ...]] = (None, "stale", "linearizable", "linearizable", "lease")
@@ -217,7 +213,8 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         if self.entries:
             self._check_archives(rng)
         if self.fetched:
-            self._check_restored(self.fetched[-1], rng)
+            check_restores(_stored(self.fetched[-1].data, self.keyring), rng)
+            self._count("clusters restored")
 
     def _check_backup(self, backup: FetchedBackup) -> None:
         info, store = read_snapshot(_stored(backup.data, self.keyring), _no_progress)
@@ -294,49 +291,6 @@ class BackupFaultSchedule(WeightedFaultSchedule, ClusterObserver):
         return rebuild_state(
             base=None, archives=[*self.disks.values()], target=target, progress=_no_progress, keyring=self.keyring
         )
-
-    def _check_restored(self, backup: FetchedBackup, rng: random.Random) -> None:
-        """Start a new cluster from a backup: it must have the same data, at new revisions, and accept writes."""
-        cluster = CheckedCluster(
-            settings=ClusterSettings(),
-            starts_empty=False,
-            network_settings=NetworkSettings(),
-            seed=rng.getrandbits(64),
-        )
-        for name in cluster.names:
-            info, store = read_snapshot(_stored(backup.data, self.keyring), _no_progress)
-            restore(
-                cluster.nodes[name].disk,
-                RebuiltState(store=store, cluster_id=info.cluster_id, term=info.meta.term),
-                config=cluster.config(name),
-                margin=MARGIN,
-                token="",
-                make_id=lambda: f"{rng.getrandbits(128):032x}",
-                settings=LogSettings(segment_bytes=8192),
-            )
-        cluster.start_all()
-        _until(cluster, lambda: cluster.leader() is not None, "a restored cluster has a leader")
-        life = cluster.nodes[cluster.leader() or ""].life
-        if life is None or life.replica is None:
-            raise Violation("restore", "the leader is down")
-        replica, answers = life.replica, list[Any]()
-        life.clock.run(lambda: replica.write([put(b"new", b"1")], answers.append))
-        _until(cluster, lambda: bool(answers), "a restored cluster accepts a write")
-        expected = self._state_at(backup.facts["index"])
-        for name in cluster.names:
-            each = cluster.nodes[name].life
-            if each is None or each.replica is None:
-                raise Violation("restore", f"{name} is down")
-            own = each.replica
-            _until(cluster, partial(_is_beyond, own, expected.revision + MARGIN), "all nodes have the restored state")
-            state = own.state()
-            if state.compact_revision != expected.revision + MARGIN:
-                raise Violation("restore", f"compacted at {state.compact_revision}, not {expected.revision} + {MARGIN}")
-            held = {key: record for key, record in state.scan(b"", None, 1 << 30) if key != b"new"}
-            wanted = {key: record for key, record in expected.scan(b"", None, 1 << 30) if key != b"new"}
-            if held != wanted:
-                raise Violation("restore", f"{name} has {held}, but the backup had {wanted}")
-        self._count("clusters restored")
 
     def committed_state(self, index: int, term: int) -> Store | None:
         """Return the state after an entry; ``None`` if no entry with this index and term was applied."""
@@ -422,17 +376,8 @@ def _has_marks(place: StoredFile) -> bool:
         return bool(reader.head.get("history_id"))
 
 
-def _is_beyond(replica: Replica, revision: int) -> bool:
-    return replica.revision() > revision
-
-
 def _no_progress(what: str, done: int, of: int) -> None:
     """Ignore reports of progress."""
-
-
-def _until(cluster: CheckedCluster, condition: Callable[[], bool], what: str) -> None:
-    if not cluster.clock.run_while(lambda: not condition(), limit_seconds=20):
-        raise Violation("liveness", f"not within 20 seconds: {what}")
 
 
 class Backups(Feature):

@@ -14,6 +14,8 @@ ETCD_SNAPSHOT = "raftkv/offline/etcd_snapshot.py"
 EXPORT = "raftkv/cli/export_output.py"
 FILES = "raftkv/snapshot/snapshot_directory.py"
 MARKS = "raftkv/snapshot/history_marks.py"
+MIRROR = "raftkv/mirror/key_mirror.py"
+ORIGIN = "raftkv/kvstore/origin.py"
 REPLAY = "raftkv/offline/archive_replay.py"
 RESTORATION = "raftkv/offline/backup_restore.py"
 ROTA = "raftkv/server/snapshots/snapshot_schedule.py"
@@ -118,7 +120,7 @@ MUTANTS = (
         name="restored-revision-continues",
         rule="A restored cluster begins at a revision that the old one never had.",
         reference="B61",
-        edits=(Edit(STORE, "records.begin_anew(records.revision + margin)", "records.begin_anew(records.revision)"),),
+        edits=(Edit(STORE, "revision=self.revision + margin", "revision=self.revision"),),
         hints=ANEW_TESTS,
     ),
     Mutant(
@@ -127,9 +129,9 @@ MUTANTS = (
         reference="B61",
         edits=(
             Edit(
-                STORE,
-                "        self._state.compact_revision = records.revision\n        self._state.revision_times",
-                "        self._state.revision_times",
+                "raftkv/kvstore/entry_execution.py",
+                "        self.compact_revision = revision\n        self.revision_times = ",
+                "        self.revision_times = ",
             ),
         ),
         hints=ANEW_TESTS,
@@ -138,7 +140,9 @@ MUTANTS = (
         name="lease-numbers-used-again",
         rule="No lease of a restored cluster has the number of one that the old cluster gave out after the backup.",
         reference="our design",
-        edits=(Edit(STORE, "        self._leases_and_locks.last_number += margin\n", ""),),
+        edits=(
+            Edit("raftkv/kvstore/entry_execution.py", "        self._leases_and_locks.last_number = last_number\n", ""),
+        ),
         hints=ANEW_TESTS,
     ),
     Mutant(
@@ -527,5 +531,68 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(EXPORT, "self._held += INCOMPLETE_MARK", "pass"),),
         hints=IMPORT_TESTS,
+    ),
+    Mutant(
+        name="rotation-ignores-histories",
+        rule="A rotation keeps the last backups of each history.",
+        reference="our design",
+        edits=(Edit(BACKUP_FOLDER, "if _precedes(head, heads[each[-1]])", ""),),
+        hints=("tests.unit.cli.test_snapshot",),
+    ),
+    Mutant(
+        name="stop-archives-nothing",
+        rule="A clean stop archives all acknowledged writes.",
+        reference="our design",
+        edits=(Edit("raftkv/server/replica.py", "await self._archive_rest(self.archiver)", "pass"),),
+        hints=("tests.unit.server.test_archiver",),
+    ),
+    Mutant(
+        name="restore-ignores-the-clock",
+        rule="A later restore begins above an earlier one.",
+        reference="our design",
+        edits=(Edit(ORIGIN, "return max(clock, least + max(clock - former_clock, 0) // 2)", "return least"),),
+        hints=("tests.unit.kvstore.test_new_cluster",),
+    ),
+    Mutant(
+        name="restore-ahead-of-the-clock",
+        rule="Two restores of a backup that is ahead of the clock differ.",
+        reference="our design",
+        edits=(Edit(ORIGIN, "least + max(clock - former_clock, 0) // 2", "least"),),
+        hints=("tests.unit.kvstore.test_new_cluster",),
+    ),
+    Mutant(
+        name="restore-serves-before-its-entry",
+        rule="A restored cluster serves no read before its first entry.",
+        reference="our design",
+        edits=(Edit("raftkv/server/state/state_machine.py", "            and not self.awaits_history\n", ""),),
+        hints=("tests.seeds.test_backup_simulation",),
+    ),
+    Mutant(
+        name="restores-share-a-folder",
+        rule="Each restored cluster has its own archive.",
+        reference="our design",
+        edits=(Edit(ARCHIVE, 'f"{cluster_id}-{origin_id}" if origin_id else cluster_id', "cluster_id"),),
+        hints=("tests.functional.test_repeated_restore",),
+    ),
+    Mutant(
+        name="mirror-overwrites-programs",
+        rule="A mirror that resumes changes no key that a program has written.",
+        reference="our design",
+        edits=(Edit(MIRROR, "        self._refuse_foreign_keys(header.revision)\n", ""),),
+        hints=("tests.unit.mirror.test_key_mirror",),
+    ),
+    Mutant(
+        name="mirror-trusts-its-checkpoint",
+        rule="Without a history id, a mirror compares the keys when it resumes.",
+        reference="our design",
+        edits=(Edit(MIRROR, "self._range.verify(checkpoint, self._compared)", "True"),),
+        hints=("tests.unit.mirror.test_key_mirror",),
+    ),
+    Mutant(
+        name="mirror-ignores-the-history",
+        rule="A mirror refuses a source with another history.",
+        reference="our design",
+        edits=(Edit(MIRROR, 'history_id and checkpoint.history_id not in ("", history_id)', "False"),),
+        hints=("tests.unit.mirror.test_key_mirror",),
     ),
 )

@@ -67,6 +67,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "daemon": ("tests.unit.daemon",),
     "log_lines": ("tests.unit.log_lines", "tests.unit.daemon"),
     "client": ("tests.unit.client",),
+    "mirror": ("tests.unit.mirror",),
     "cli": ("tests.unit.cli",),
     "testing": ("tests.functional.test_pytest_fixtures",),
 }

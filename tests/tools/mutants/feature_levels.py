@@ -57,9 +57,9 @@ MUTANTS = (
         reference="B38",
         edits=(
             Edit(
-                STORE,
-                "alarms=self.alarms,\n        )\n\n    # -- commands",
-                "alarms=(),\n        )\n\n    # -- commands",
+                "raftkv/kvstore/entry_execution.py",
+                "alarms=self.alarms,\n            origin",
+                "alarms=(),\n            origin",
             ),
         ),
         hints=("tests.unit.kvstore.test_digest",),
@@ -136,7 +136,13 @@ MUTANTS = (
         name="level-not-raised-again",
         rule="A leader raises the feature level in each entry until its state has the highest one.",
         reference="B106",
-        edits=(Edit(PROPOSALS, "self._store().feature_level >= HIGHEST_LEVEL", "self.proposed_entries"),),
+        edits=(
+            Edit(
+                "raftkv/server/requests/proposals.py",
+                "store.feature_level < HIGHEST_LEVEL",
+                "not self.proposed_entries",
+            ),
+        ),
         hints=LEVEL_TESTS,
     ),
     Mutant(

@@ -127,13 +127,7 @@ MUTANTS = (
         name="idle-leader-stops-the-time",
         rule="While there is a lease, the leader advances the cluster time.",
         reference="B36",
-        edits=(
-            Edit(
-                HOUSEKEEPING,
-                " or (store.lease_count and now_ms >= store.cluster_time_ms + _TIME_MARK_MS):",
-                ":",
-            ),
-        ),
+        edits=(Edit("raftkv/server/state/leader_tasks.py", " or is_mark_due or ", " or "),),
         hints=("tests.unit.server.test_leader_tasks",),
     ),
     Mutant(

@@ -54,7 +54,7 @@ class RecoverTests(SynchronousTestCase):
         assert found is not None
         self.assertEqual((done.exit_code, found.former_cluster_id), (0, "c1"))
         self.assertIn(found.cluster_id, done.output)
-        self.assertRegex(done.output, "(?s)wait for their longest time to live.*Start it.*such as 2000000000")
+        self.assertRegex(done.output, "(?s)time to live above 10 s.*Start it.*save a backup")
 
     def test_json(self) -> None:
         """``--json`` prints one object, and requires ``--yes``."""

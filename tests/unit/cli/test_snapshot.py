@@ -201,7 +201,7 @@ class RestoreTests(SnapshotCommandTestCase):
     def test_in_words(self) -> None:
         """The output says what was restored and what to do next."""
         done = self.run_command("restore", str(self.file), "--config", self.config("n1"), "--bump-revision", "50")
-        for part in ("n1", "3 keys as of revision 3", "revision 53", "start all nodes", "use a larger --bump-revision"):
+        for part in ("n1", "3 keys as of revision 3", "revision 53", "start all nodes", "save a backup"):
             self.assertIn(part, done.output)
         self.assertIn("any backup that was saved before now", done.output)
         self.assertRegex(done.output, "(?s)wait for their longest time to live.*start all nodes")

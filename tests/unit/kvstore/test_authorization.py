@@ -67,7 +67,8 @@ class RequiredRightsTests(AccountsTestCase):
             apply(twin, transaction([], [put(key, b"5" if key in read else b"x") for key in {*read, *written}]))
             if not twin.revision:
                 apply(store, grant(1), revoke(1))  # both have used one revision and one number
-                twin.begin_anew(1)
+                twin.records.begin_anew(1)
+                apply(twin, grant(1), revoke(1))
             self.assertEqual(apply(store, command), apply(twin, command), command)
             self.assertLessEqual({each.key for _, changes in store.changes(2, 9) for each in changes}, written)
             self.assertLessEqual({each.name for each in store.locks(limit=9)}, locked)
@@ -108,6 +109,7 @@ class RequiredRightsTests(AccountsTestCase):
                 commands.set_alarm(1, 1, active=True),
             ),
             *(set_open(True), revoke_token("t"), expire_tokens(1), free_namespace(1), commands.forget_answers(b"c", 0)),
+            commands.begin_history("id"),
         ]
         self.assertEqual([command[0] for command in samples], list(range(1, len(samples) + 1)))
         for command in samples:

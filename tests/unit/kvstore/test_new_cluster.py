@@ -13,6 +13,7 @@ from raftkv.kvstore.commands import (
     LOCK_NOT_HELD,
     OK,
     Command,
+    begin_history,
     delete,
     expire,
     fenced,
@@ -28,6 +29,7 @@ from raftkv.kvstore.commands import (
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 MARGIN = 1000
+YEAR_2027_MS = 1_798_761_600_000
 
 
 def a_life(store: Store) -> None:
@@ -67,8 +69,8 @@ class DeposedHoldersTests(SynchronousTestCase):
 
     def test_election(self) -> None:
         """The next leader creates the election's key anew, since observers take its create_revision for the token."""
-        for end, at_ms in ((expire(9), 1000), (unlock(b"e"), 0)):
-            store, campaign = Store(), lock(b"e", ttl_ms=1000, wait_ms=9000, key=b"e", value=b"v")
+        for end, at_ms in ((expire(9), 10_000), (unlock(b"e"), 0)):
+            store, campaign = Store(), lock(b"e", ttl_ms=1000, wait_ms=99_000, key=b"e", value=b"v")
             apply(store, campaign)
             for _ in range(2):  # a second recovery finds the holder that the first one has made
                 store.begin_anew(MARGIN)
@@ -127,7 +129,9 @@ class BeginAnewTests(SynchronousTestCase):
         old = Store()
         a_life(old)
         ((_, granted), (_, taken, _, ticket)) = apply(old, grant(60_000), lock(b"m", ttl_ms=60_000), at_ms=9500)
-        ((_, fresh), (_, token, _, fresh_ticket)) = apply(self.store, grant(60_000), lock(b"m", ttl_ms=60_000))
+        ((_, fresh), (_, token, _, fresh_ticket)) = apply(
+            self.store, grant(60_000), lock(b"m", ttl_ms=60_000), at_ms=19_000
+        )
         self.assertTrue(fresh > granted + 900 and token > taken + 900 and fresh_ticket > ticket + 900)
         refused = apply(self.store, keepalive(granted), unlock(b"m", token=taken), fenced(b"m", taken, put(b"x", b"")))
         self.assertNotIn(OK, [status for status, *_ in refused])
@@ -148,6 +152,55 @@ class BeginAnewTests(SynchronousTestCase):
         view = self.store.capture()
         self.assertRaises(InvariantViolation, self.store.begin_anew, 1)
         view.close()
+
+
+class FirstEntryTests(SynchronousTestCase):
+    """The entry with which the first leader begins the history."""
+
+    def begun(self, backup: Store, wall_ms: int, margin: int = 10**9) -> Store:
+        store = restore(snapshot(backup))
+        store.begin_anew(margin)
+        store.depose_holders(is_contender)
+        store = restore(snapshot(store))
+        self.assertTrue(store.awaits_history)
+        store.apply(store.applied_index + 1, pack_batch(store.cluster_time_ms, wall_ms, [begin_history("id")]))
+        return restore(snapshot(store))
+
+    def setUp(self) -> None:
+        self.backup = Store()
+        a_life(self.backup)
+
+    def test_clock(self) -> None:
+        """Revisions and lease ids continue at the microseconds since 2026, and earlier revisions are compacted."""
+        store = self.begun(self.backup, YEAR_2027_MS)
+        self.assertEqual({store.revision, store.compact_revision, store.last_number}, {365 * 86_400 * 10**6})
+        self.assertEqual(store.get(b"a"), self.backup.get(b"a"))
+
+    def test_repeat(self) -> None:
+        """A second such command changes nothing, and neither does one in a cluster that was never restored."""
+        for store in (self.begun(self.backup, YEAR_2027_MS), self.backup):
+            before = store.digest()
+            store.apply(store.applied_index + 1, pack_batch(0, 2 * YEAR_2027_MS, [begin_history("other")]))
+            self.assertEqual(store.digest(), before)
+
+    def test_wrong_clock(self) -> None:
+        """With any clock, the margin is kept, and revisions stay far below the end of JavaScript's integers."""
+        for wall_ms in (0, YEAR_2027_MS, 2**60):
+            self.assertIn(self.begun(self.backup, wall_ms).revision, range(10**9 + self.backup.revision, 2**52 + 1))
+
+    def test_backup_ahead_of_the_clock(self) -> None:
+        """The attempts also differ if their backup is from a cluster that was restored a moment ago."""
+        backup = self.begun(self.backup, YEAR_2027_MS)
+        first, second = (self.begun(backup, YEAR_2027_MS + later_ms) for later_ms in (60_000, 61_000))
+        self.assertGreater(first.revision, backup.revision + 10**9)
+        self.assertEqual(second.revision - first.revision, 500_000)
+
+    def test_snapshot_in_progress(self) -> None:
+        """A snapshot that has begun before the entry has the state before it."""
+        self.backup.begin_anew(MARGIN)
+        before, view = snapshot(self.backup), self.backup.capture()
+        self.backup.apply(9, pack_batch(0, YEAR_2027_MS, [begin_history("id"), put(b"a", b"new"), delete(b"b")]))
+        self.assertEqual([*view], [*before])
 
 
 class UpToTests(SynchronousTestCase):

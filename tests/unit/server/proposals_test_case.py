@@ -56,6 +56,7 @@ class ProposalsTestCase(SynchronousTestCase):
             wake=self._wake,
             limits=self.limits,
             account=self.account,
+            history_id=lambda: "history",
         )
 
     def _wake(self) -> None:
