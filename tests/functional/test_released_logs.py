@@ -10,12 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Store, commands
 from raftkv.kvstore.account_changes import KEPT_CHANGES
-from raftkv.kvstore.account_commands import add_token, revoke_token, set_role, set_user
+from raftkv.kvstore.account_commands import add_token, remove_role, revoke_token, set_role, set_user
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import NODE_AUTHOR
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
-from tests.support.released.catalogue import releases_from
+from tests.support.released.catalogue import NEWEST_RELEASE, releases_from
 from tests.support.released.programs import released_program
 from tests.unit.kvstore.accounts_test_case import on_prefix
 from tests.unit.kvstore.helpers import restore, snapshot
@@ -59,6 +59,21 @@ class ReplayTests(SynchronousTestCase):
         ]
         store = self.replay("0.1.0-early", [commands.pack_batch(100 * n, n, batch) for n, batch in enumerate(log)])
         self.assertEqual((len(store), store.feature_level), (1, 0))
+
+    def test_lowered_level(self) -> None:
+        """An entry that lowers the level is refused, or discards labels and authors, as in the last release."""
+        labelled = commands.with_label(commands.lock(b"l", ttl_ms=9000), b"label")
+        log = [
+            [commands.set_feature_level(7)],
+            [labelled, set_role("prod"), commands.put(b"k", b"v")],
+            [commands.set_feature_level(0)],
+            [remove_role("prod"), commands.set_feature_level(0)],
+        ]
+        payloads = [commands.pack_batch(n, n, batch, [(NODE_AUTHOR, len(batch))]) for n, batch in enumerate(log)]
+        self.assertEqual(self.replay(NEWEST_RELEASE, payloads[:3]).feature_level, 7)
+        store = self.replay(NEWEST_RELEASE, payloads)
+        self.assertEqual(store.feature_level, 0)
+        self.assertEqual(store.lock(b"l").label, b"")
 
     def test_later_releases(self) -> None:
         """Entries that a leader would not propose keep their effect, and so does a flood of tokens."""

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import Limits
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.kvstore import Restorer
+from raftkv.kvstore.callers import ANONYMOUS_USER
 from raftkv.offline.archive_replay import StoredFile
 from raftkv.offline.etcd_import import import_state
 from raftkv.offline.etcd_snapshot import REVISION, open_etcd_snapshot
@@ -96,6 +97,13 @@ class EtcdSnapshotTests(SynchronousTestCase):
         """An etcd that was never used gives an open store without keys."""
         store = self.read(EtcdDatabase().image())
         self.assertEqual((store.key_count, store.accounts.is_open), (0, True))
+
+    def test_many_leases(self):
+        """All leases belong to anonymous, also those after the first entry, so that their clients can renew them."""
+        database = EtcdDatabase()
+        for lease in range(1, 1502):
+            database.grant(lease, 60)
+        self.assertEqual(self.read(database.image()).lease_owner(1501), (ANONYMOUS_USER, 0))
 
     def test_cut(self):
         """A file that ends early is refused, also at the end of a page, or with the size of a file with a checksum."""
