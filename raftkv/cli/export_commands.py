@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import sys
+from base64 import b64decode
 from contextlib import nullcontext
 from typing import IO
 
@@ -14,9 +16,10 @@ from raftkv.cli.completion_command import complete_key
 from raftkv.cli.export_output import ExportOutput
 from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.import_dumps import has_lease, opened_dump
-from raftkv.cli.printing import counted, progress_bar, replacing_file
+from raftkv.cli.printing import counted, json_line, progress_bar, replacing_file
 from raftkv.client import Fence
 from raftkv.errors import BadRequest, RaftKVError
+from raftkv.key_text import encode_key, key_fields
 
 _MIN_ATTEMPT_SECONDS = 4.0  # the default of the clients
 _ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults
@@ -38,9 +41,12 @@ _skip_leased = click.option(
     help="Write this file; it is replaced only by a complete export.",
 )
 @click.option("--revision", type=click.IntRange(1), metavar="N", help="Export the keys as of revision N.")
+@click.option("--dest-prefix", help="Replaces PREFIX in the exported keys, so that an import makes a copy.")
 @_skip_leased
 @cluster_command
-def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None, skip_leased: bool) -> None:
+def export(
+    calls: ClusterCalls, prefix: str, output: str, revision: int | None, dest_prefix: str | None, skip_leased: bool
+) -> None:
     """Print all keys that begin with PREFIX as of one revision, each as a line of JSON."""
     if output in ("/dev/stdout", "/dev/fd/1"):
         output = "-"  # a file that the shell has opened with >> must not be replaced
@@ -56,7 +62,7 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None, 
             if skip_leased and has_lease(data):
                 skipped += 1
             else:
-                lines.write(data)
+                lines.write(data if dest_prefix is None else _renamed(data, prefix, dest_prefix))
                 count += 1
     if output != "-":
         _show_count(calls, "exported", count, skipped)
@@ -64,6 +70,14 @@ def export(calls: ClusterCalls, prefix: str, output: str, revision: int | None, 
         calls.note(f"{counted(skipped, 'key')} with a lease left out.")
     elif prefix and not count:
         calls.note(f"No key begins with {prefix!r}. To write a file, use -o FILE.")
+
+
+def _renamed(line: bytes, prefix: str, dest_prefix: str) -> bytes:
+    """Return a line of an export with another prefix of its key, which may be binary."""
+    record = json.loads(line)
+    text, encoded = record.pop("key"), record.pop("key_base64", None)
+    key = text.encode() if encoded is None else b64decode(encoded)
+    return json_line({**key_fields(encode_key(dest_prefix) + key.removeprefix(encode_key(prefix))), **record})
 
 
 @click.command("import")
