@@ -192,6 +192,9 @@ class PermittedState:
         found = self._store.locks(namespace.prefix + after, limit=limit, start=start, end=end)
         return [self._shown(namespace, each) for each in found]
 
+    def waiter_labels(self, name: bytes, *, limit: int) -> list[bytes]:
+        return self._store.waiter_labels(self._rights.require_range(LOCK, name, name + b"\0").key(name), limit=limit)
+
     def _shown(self, namespace: Namespace, lock: LockView) -> LockView:
         self._holders.add(lock.lease)
         return lock._replace(name=namespace.strip(lock.name))

@@ -125,7 +125,7 @@ _wait = click.option(
 @_ttl
 @_wait
 @_label
-@click.option("--list", "lists", is_flag=True, help="Only list the locks and semaphores that are held.")
+@click.option("--list", "lists", is_flag=True, help="Only list the locks and semaphores that are held, and who waits.")
 @click.option("--release", is_flag=True, help="Only take the lock from its holder.")
 @cluster_command
 def lock(
@@ -153,7 +153,7 @@ def lock(
     with calls.client(all_members=not lists and not release) as client:
         if name is None:
             rows = _lock_documents(client) if calls.as_json else _lock_rows(client)
-            calls.show_rows(rows, ("name", "token", "lease", "remaining", "waiting", "label"))
+            calls.show_rows(rows, ("name", "token", "lease", "remaining", "waiting", "label", "waiters"))
         elif release:
             result = client.unlock(name)
             calls.show({"name": name, **asdict(result)}, "released" if result.released else "not held")
@@ -195,12 +195,22 @@ def _lock_rows(client: KVClient) -> Iterator[dict[str, Any]]:
     shown = set()
     for each, semaphore in _locks_with_semaphores(client):
         if semaphore is None:
-            yield asdict(each)
+            yield {**asdict(each), "waiters": _waiters_text(each)}
         elif semaphore.name not in shown:
             shown.add(semaphore.name)
             holders = ", ".join(f"{one.label or 'no label'} (lease {one.lease})" for one in semaphore.holders)
             label = f"semaphore, {len(semaphore.holders)} of {semaphore.limit} held: {holders}"
-            yield {"name": semaphore.name, "waiting": semaphore.waiting, "label": label}
+            yield {
+                "name": semaphore.name,
+                "waiting": semaphore.waiting,
+                "label": label,
+                "waiters": _waiters_text(semaphore),
+            }
+
+
+def _waiters_text(info: LockInfo | SemaphoreInfo) -> str:
+    labels = [label or "no label" for label in info.waiters]
+    return ", ".join([*labels, "…"] if 0 < len(labels) < info.waiting else labels)
 
 
 @click.command(cls=ProgramArguments)

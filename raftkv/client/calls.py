@@ -317,7 +317,7 @@ class Calls(KeyCalls):
         )
 
     async def lock_info(self, name: str | bytes, *, timeout: float | None = None) -> LockInfo:
-        """Read the holder of a lock, and the number of clients that wait for it.
+        """Read the holder of a lock, the number of clients that wait for it, and the labels of the first ten.
 
         A semaphore is independent of the lock with the same name; read it with :meth:`semaphore_info`.
         """

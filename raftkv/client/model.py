@@ -222,6 +222,7 @@ class LockInfo:
     :ivar token: the holder's token; ``None`` if the lock is free, like ``lease`` and ``remaining`` (seconds).
     :ivar waiting: the number of clients that wait for it.
     :ivar label: names the holder; ``None`` if it has none.
+    :ivar waiters: the labels of the first ten waiting clients, the next holder first; ``None`` for one without a label.
     """
 
     name: str
@@ -230,6 +231,7 @@ class LockInfo:
     remaining: float | None
     waiting: int
     label: str | None = field(default=None, compare=False)
+    waiters: tuple[str | None, ...] = field(default=(), compare=False)
 
     @property
     def is_held(self) -> bool:
@@ -247,12 +249,14 @@ class SemaphoreInfo:
     :ivar limit: the maximum number of holders; ``None`` if it has no holder.
     :ivar holders: the lock of each holder, oldest first. Releasing one frees its slot.
     :ivar waiting: the number of clients that wait for a slot.
+    :ivar waiters: the labels of the first ten of them, as in :class:`LockInfo`.
     """
 
     name: str
     limit: int | None
     holders: tuple[LockInfo, ...]
     waiting: int
+    waiters: tuple[str | None, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

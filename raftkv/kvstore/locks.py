@@ -104,6 +104,10 @@ class Locks:
         """Return the number of tickets for a lock."""
         return len(self._by_name.get(name, ()))
 
+    def waiter_labels(self, name: bytes, limit: int) -> list[bytes]:
+        """Return the labels of the first waiting tickets of a lock, in the order in which they will acquire it."""
+        return [self._by_number[number].label for number in self._by_name.get(name, ())[1 : 1 + limit]]
+
     @property
     def leases(self) -> Container[int]:
         """The leases that tickets use; always up to date."""

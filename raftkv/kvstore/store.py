@@ -620,6 +620,10 @@ class Store:
         names = islice(self._leases_and_locks.locks.names(max(start, after + b"\0"), end or None), limit)
         return [view for name in names if (view := self.lock(name)) is not None]
 
+    def waiter_labels(self, name: bytes, *, limit: int) -> list[bytes]:
+        """Return the labels of up to ``limit`` clients that wait for a lock, the next holder first."""
+        return self._leases_and_locks.locks.waiter_labels(name, limit)
+
     def ticket(self, ticket: int) -> TicketView | None:
         """Return a ticket of a holder or a waiting client, or ``None``."""
         found = self._leases_and_locks.locks.get(ticket)

@@ -268,7 +268,7 @@ def _key_responses() -> dict[str, Schema]:
         ),
         "Leases": _response({"leases": _list(reference("Lease")), "count": count, **page}),
         "RevokedLease": _response({"lease": lease, "deleted": count, "revision": revision}),
-        "Lock": _response({**lock, "waiting": count}, {"label": _TEXT}),
+        "Lock": _response({**lock, "waiting": count}, {"label": _TEXT, "waiters": _list(_either(_TEXT))}),
         "Locks": _response({"locks": _list(reference("Lock")), **page}),
         "Acquired": _response({"name": _TEXT, "token": _integer(1), "lease": lease}),
         "Released": _response({"name": _TEXT, "released": _FLAG, "revision": revision}),

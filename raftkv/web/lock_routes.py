@@ -48,6 +48,7 @@ ELECTIONS_PATH: Final = b"/v1/elections/"
 
 _LOCKS_PATH: Final = b"/v1/locks/"
 _DEFAULT_TTL_SECONDS: Final = 10.0
+_LISTED_WAITERS: Final = 10
 _LOCK_FIELDS: Final = frozenset({"ttl", "lease", "wait", "label"})
 _VALUE_FIELDS: Final = frozenset({"value", "value_base64"})
 
@@ -119,7 +120,12 @@ def _lock_document(text: str, lock: LockView | None, state: Store) -> dict[str, 
         "held": json_seconds(state.age_ms(holder[0].token)) if holder else None,
         "waiting": 0 if lock is None else lock.waiting,
         **(_label_field(holder[0]) if holder else {}),
+        **(_waiters_field(lock, state) if lock is not None and lock.waiting else {}),
     }
+
+
+def _waiters_field(lock: LockView, state: Store) -> dict[str, list[str | None]]:
+    return {"waiters": [label.decode() or None for label in state.waiter_labels(lock.name, limit=_LISTED_WAITERS)]}
 
 
 class ElectionRoutes:

@@ -30,9 +30,11 @@ class LockCommandTests(CommandTestCase):
         self.assertEqual(observer.stdout.readline(), "one\n")
         self.assertEqual(self.call("elect e --leader"), "one\n")
         self.assertEqual(self.documents("elect e --wait 0", status=3)[0]["error"]["code"], "lock_held")
-        second = self.spawn("elect", "e", "sh", "-c", f"{shlex.join(RAFTKV)} set k $RAFTKV_LOCK_TOKEN; exit 7")
+        script = f"{shlex.join(RAFTKV)} set k $RAFTKV_LOCK_TOKEN; exit 7"
+        second = self.spawn("elect", "e", "--label", "next\n", "sh", "-c", script)
         self.wait_until(lambda: self.documents("lock --list")[0]["waiting"], "the second candidate")
-        self.assertRegex(self.call("lock --list"), r"label\n.* web\\x1b\[2J\n")
+        self.assertRegex(self.call("lock --list"), r"label +waiters\n.* web\\x1b\[2J +next\\n\n")
+        self.assertEqual(self.documents("lock --list")[0]["waiters"], ["next\n"])
         self.assertEqual(self.documents("elect e --leader")[0]["leader"]["label"], "web\x1b[2J")
         self.call("get k", status=1)
         first.terminate()
@@ -53,7 +55,7 @@ class LockCommandTests(CommandTestCase):
             client.set(place, "1", lease=lease)
             client.set("stock", "5")
             (row,) = self.call("lock --list").splitlines()[1:]
-            self.assertRegex(row, rf"^s +- +- +- +1 +semaphore, 1 of 1 held: web-1 \(lease {slot.lease}\)$")
+            self.assertRegex(row, rf"^s +- +- +- +1 +semaphore, 1 of 1 held: web-1 \(lease {slot.lease}\) +no label$")
             found = [(each["name"], each["semaphore"]["is_holder"]) for each in self.documents("lock --list")]
             self.assertEqual(found, [(place, False), (slot.fence.name, True)])
             exported = self.raftkv("export", "--skip-leased")

@@ -310,6 +310,9 @@ def _read_unlocked(answer: Answer) -> Unlocked:
 
 
 def _read_lock_info(body: Fields) -> LockInfo:
+    waiters = body.raw.get("waiters", [])
+    if not isinstance(waiters, list) or not all(isinstance(label, str | None) for label in waiters):
+        raise body.wrong("waiters", "a list of strings and nulls")
     return LockInfo(
         name=body.text("name"),
         token=body.integer("token") if body.has("token") else None,
@@ -317,6 +320,7 @@ def _read_lock_info(body: Fields) -> LockInfo:
         remaining=body.number("remaining") if body.has("remaining") else None,
         waiting=body.integer("waiting"),
         label=body.text("label") if body.has("label") else None,
+        waiters=tuple(waiters),
     )
 
 

@@ -36,6 +36,7 @@ from raftkv.errors import Compacted, Conflict, FutureRevision, LeaseNotFound, Lo
 QUEUE_SUFFIX: Final = ".semaphore/"  #: after the name, so that the rights for a prefix cover its semaphores
 _PLACE: Final = re.compile(rf"(.+){re.escape(QUEUE_SUFFIX)}[0-9a-f]{{16}}", re.DOTALL)
 _LOCKS_PER_PAGE: Final = 500
+_LISTED_WAITERS: Final = 10  # as a node lists for a lock
 
 
 def semaphore_of(lock_name: str) -> str | None:
@@ -61,7 +62,9 @@ async def read_semaphore(engine: Engine, name: str, timeout: float | None) -> Se
     queue.sort(key=lambda each: each.create_revision)
     limit = int(queue[0].value) if queue else None
     holders = tuple(locks[each.key] for each in queue[:limit])
-    return SemaphoreInfo(name=name, limit=limit, holders=holders, waiting=len(queue) - len(holders))
+    waiting = queue[len(holders) :]
+    waiters = tuple(locks[each.key].label for each in waiting[:_LISTED_WAITERS])
+    return SemaphoreInfo(name=name, limit=limit, holders=holders, waiting=len(waiting), waiters=waiters)
 
 
 def _is_limit(value: bytes) -> bool:

@@ -62,7 +62,7 @@ class LockTests(LockTestCase):
         self.take(body='{"ttl":20}')
         self.behind(lambda store: store.apply(commands.lock(b"l", ttl_ms=5000, wait_ms=9000)))
         self.pass_time(5)
-        held = {"name": "l", "token": 1, "lease": 1, "remaining": 15, "held": 5, "waiting": 1}
+        held = {"name": "l", "token": 1, "lease": 1, "remaining": 15, "held": 5, "waiting": 1, "waiters": [None]}
         self.assertEqual(self.ask_json("GET", "/v1/locks/l?consistency=stale"), held)
         self.assertEqual(self.ask_json("GET", "/v1/locks"), {"locks": [held], "continue": None})
 
