@@ -126,7 +126,7 @@ systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated mach
 	@install="$(APT_INSTALL) debootstrap e2fsprogs qemu-system-x86"; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
 	@test -d .components/debian-12-systemd || \
-		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl
+		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl,iproute2,openssh-server,pipx,prometheus,python3-pip,systemd-container
 	@$(BIN)/python tests/run.py -j 2 --verbose tests.tools.systemd.scenarios
 
 conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")

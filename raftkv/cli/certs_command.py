@@ -28,6 +28,7 @@ from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFold
 from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
 
 _FOLDER: Final = Path("certs")
+INIT_FOLDER: Final = Path("raftkv-cluster")  #: of "raftkv init"
 _LOCAL_FOLDER: Final = Path("raftkv-data/certs")  # of "raftkv cluster --tls"
 _CONNECT_SECONDS: Final = 10.0
 _COPY: Final = "nodes load changed files within 10 seconds"
@@ -56,7 +57,7 @@ def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
 
     def call(folder: Path | None, as_json: bool, **arguments: Any) -> None:
         if folder is None:
-            folder = _LOCAL_FOLDER if not _FOLDER.exists() and _LOCAL_FOLDER.exists() else _FOLDER
+            folder = next(filter(Path.exists, (_FOLDER, INIT_FOLDER, _LOCAL_FOLDER)), _FOLDER)
         try:
             report = function(CertificateFolder(folder, now=datetime.now(UTC)), **arguments)
         except ConfigurationError as error:
@@ -79,9 +80,8 @@ def _folder_command(function: Callable[..., _Report]) -> Callable[..., None]:
             click.echo(f"warning: {report.warning}", err=True)
 
     kind = GivenPath(file_okay=False, path_type=Path)
-    option = click.option(
-        "--dir", "folder", type=kind, help=f"Folder of the files.  [default: {_FOLDER}, or an existing {_LOCAL_FOLDER}]"
-    )
+    default = f"{_FOLDER}, or an existing {INIT_FOLDER} or {_LOCAL_FOLDER}"
+    option = click.option("--dir", "folder", type=kind, help=f"Folder of the files.  [default: {default}]")
     return option(json_option(update_wrapper(call, function)))
 
 

@@ -44,7 +44,7 @@ class PackageTests(FunctionalTestCase):
             unwanted = shutil.ignore_patterns(
                 ".*", "_trial_temp*", "data", "*.egg-info", "build", "dist", "__pycache__"
             )
-            shutil.copytree(ROOT, self.home / "source", ignore=unwanted)
+            shutil.copytree(ROOT, self.home / "source", ignore=unwanted, symlinks=True)
             self.call(sys.executable, "-m", "build", "--outdir", str(self.home / "dist"), str(self.home / "source"))
             self.call(sys.executable, "-m", "venv", str(self.home / "venv"))
             self.call(self.installed("pip"), "install", "--quiet", str(next((self.home / "dist").glob("*.whl"))))
@@ -97,6 +97,13 @@ class PackageTests(FunctionalTestCase):
         self.assertEqual(LINK.findall(description), [])
         for target in LINK.findall((ROOT / "README.md").read_text()):
             self.assertTrue((ROOT / target.partition("#")[0]).exists(), target)
+
+    def test_init(self) -> None:
+        """``raftkv init`` has its files without a clone, including those that are links in the source."""
+        self.call(self.installed("raftkv"), "init", "a.example")
+        for written, source in (("a.example/raftkv.service", "systemd"), ("alerts.yml", "prometheus")):
+            path = self.folder / "raftkv-cluster" / written
+            self.assertEqual(path.read_text(), (ROOT / "deploy" / source / path.name).read_text())
 
     def test_one_node(self) -> None:
         """``raftkv run --data-dir`` runs a node, although the command ``twistd`` is not on the path."""

@@ -7,8 +7,6 @@ import json
 import re
 import shlex
 import shutil
-import subprocess
-import sys
 import tempfile
 from functools import cache
 from pathlib import Path
@@ -18,43 +16,47 @@ import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.acceptance.container_image import run_in_root
-from tests.functional.canaries import PASSWORD
 from tests.functional.manual_commands import blocks
 from tests.tools.systemd.virtual_machine import CLONE, VirtualMachine, make_root, pack
 
 PROGRAM = "/opt/raftkv/bin/raftkv"
 CONFIG = "/etc/raftkv/node.yaml"
 CURL = "curl -sS --unix-socket /var/lib/raftkv/control.sock"
+FOLDER = "raftkv-cluster/node1.example"
+ENABLE = "systemctl enable --now --no-block raftkv raftkv-backup.timer"
 SINGLE = {"raft": {"nodeID": "node1", "dataDir": "/var/lib/raftkv"}}
 
 
 def commands(page: str, heading: str) -> list[list[str]]:
-    """Return the commands of each block in a section."""
-    return [re.findall(r"(?m)^[#$] (.*)", block) for block in blocks(page, heading, "console")]
+    """Return the commands of each block in a section, with their continued lines."""
+    texts = (block.replace("\n> ", "\0") for block in blocks(page, heading, "console"))
+    return [[each.replace("\0", "\n") for each in re.findall(r"(?m)^[#$] (.*)", text)] for text in texts]
 
 
-(*INSTALLATION, ENABLE), (ALIAS, STATUS) = commands("deployment.md", "Installation")
-#: These run on the host with chroot, since the guest cannot download packages.
-PYTHON_STEPS = [command for command in INSTALLATION if "/opt/raftkv" in command]
+#: The first block runs on the host with chroot, since the guest cannot download packages.
+PREPARATION, (INSTALL_ALL,), (SOURCE, ADD_TOKEN, PROMETHEUS) = commands("deployment.md", "Installation")
+FIRST_USE, (ALIAS, STATUS) = commands("deployment.md", "Use the cluster")
+PRELUDE = "cd /root; export HOME=/root PATH=$PATH:/root/.local/bin"
 
 
 @cache
 def image() -> Path:
-    """Return the image of a machine with the program, and with the files that an operator has prepared."""
+    """Return the image of a machine with the cluster's files. It has raftkv's dependencies, to save emulated time."""
     folder = Path(tempfile.mkdtemp(prefix="raftkv-guest-"))
     atexit.register(shutil.rmtree, folder)
     make_root(root := folder / "root")
-    for wheels in re.findall(r"(\S+)/\*\.whl", " ".join(PYTHON_STEPS)):
-        build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", wheels, "."]
-        subprocess.run(build, cwd=root / CLONE[1:], check=True)
-    (create_certificates, hash_password), *_ = commands("production.md", "Example")
     steps = [
-        f"cd {CLONE}",
-        "export PIP_CONSTRAINT=$PWD/constraints.txt PATH=$PATH:/opt/raftkv/bin",
+        PRELUDE,
+        f"export PIP_CONSTRAINT={CLONE}/constraints.txt",
         "python3 -m compileall -q /usr/lib/python3.11",
-        *PYTHON_STEPS,
-        f"{create_certificates} && mv certs foreign-certs && {create_certificates} && cp -r certs/node1 .",
-        f"echo {shlex.quote(PASSWORD)} | {hash_password} > hash",
+        *PREPARATION,
+        f"{PREPARATION[-1]} --dir foreign-cluster",
+        "python3 -m pip wheel --quiet --wheel-dir /opt/wheels wheel/*.whl && rm /opt/wheels/raftkv-*",
+        r"printf '[global]\nno-index = true\nfind-links = /opt/wheels\n' > /etc/pip.conf",
+        "unset PIP_INDEX_URL",
+        "python3 -m venv /opt/raftkv",
+        "/opt/raftkv/bin/pip install --quiet wheel/*.whl && /opt/raftkv/bin/pip uninstall --yes raftkv",
+        "systemctl disable prometheus",
         "echo 127.0.0.1 localhost node1.example node2.example node3.example > /etc/hosts",
         ": > /etc/resolv.conf",
     ]
@@ -64,7 +66,12 @@ def image() -> Path:
 
 
 class MachineTestCase(SynchronousTestCase):
-    """A test with a new machine."""
+    """A test with a new machine.
+
+    :cvar prelude: precedes all commands.
+    """
+
+    prelude = f"{PRELUDE}\n{ALIAS}"
 
     def setUp(self) -> None:
         folder = Path(self.mktemp()).resolve()
@@ -74,8 +81,8 @@ class MachineTestCase(SynchronousTestCase):
         self.assertEqual(self.shell("systemctl is-system-running --wait; ls /sys/class/net"), "running\nlo")
 
     def shell(self, *lines: str, status: int = 0) -> str:
-        """Run commands with the manual's alias, check their status, and return their output."""
-        found, output = self.machine.run("\n".join([ALIAS, *lines]))
+        """Run commands, check their status, and return their output."""
+        found, output = self.machine.run("\n".join([self.prelude, *lines]))
         if found != status:
             self.fail(f"status {found} of {lines}\n{output}\n{self.machine.run('journalctl -n 60')[1]}")
         return output.strip()
@@ -85,8 +92,8 @@ class MachineTestCase(SynchronousTestCase):
 
     def install(self, config: dict[str, Any]) -> None:
         """Install the service, and do not start it."""
-        self.write("node.yaml", yaml.safe_dump(config))
-        self.shell(*(command for command in INSTALLATION if command not in PYTHON_STEPS))
+        self.write(f"{FOLDER}/node.yaml", yaml.safe_dump(config))
+        self.shell(f"sh {FOLDER}/install.sh --no-start wheel/*.whl")
 
     def edit_unit(self, *options: str) -> None:
         self.write("/etc/systemd/system/raftkv.service.d/override.conf", "\n".join(["[Service]", *options]))
@@ -108,19 +115,120 @@ class MachineTestCase(SynchronousTestCase):
         self.assertIn("not ready", self.unit("StatusText"))
 
 
-class ClusterTests(MachineTestCase):
-    """The example of ``docs/production.md``. The other two nodes run on the same machine, with other ports."""
+class SetupTests(MachineTestCase):
+    """The page's commands as printed. Each of the three machines is a container with its own systemd and network."""
+
+    prelude = PRELUDE
 
     def setUp(self) -> None:
         super().setUp()
-        accounts, text = blocks("production.md", "Example", "yaml")
-        self.write("accounts.yaml", accounts.replace("$argon2id$…", self.shell("cat hash")))
+        self.shell(
+            "useradd --create-home --shell /bin/bash ops; echo 'ops ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/ops",
+            "mkdir -p .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519",
+            "install -D -m 644 .ssh/id_ed25519.pub /home/ops/.ssh/authorized_keys",
+            r"printf 'User ops\nStrictHostKeyChecking accept-new\nLogLevel error\n' > .ssh/config",
+            "echo 127.0.0.1 localhost > /etc/hosts",
+            "for n in 1 2 3 4; do echo 10.0.0.$n node$n.example; done >> /etc/hosts",
+            "ip link add lan up type bridge; ip address add 10.0.0.254/24 dev lan",
+            "mkdir /machines; mount -t tmpfs -o size=4G none /machines",
+        )
+        for n in "123":
+            self.boot(n)
+
+    def boot(self, n: str) -> None:
+        self.shell(
+            f"ip netns add node{n}; ip link add node{n} up master lan type veth peer name eth netns node{n}",
+            f"ip -n node{n} address add 10.0.0.{n}/24 dev eth; ip -n node{n} link set eth up",
+            f"mkdir -p /machines/{n}/{{upper,work,root}}; cd /machines/{n}",
+            "mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work none root",
+            "rm -r root/etc/systemd/system/multi-user.target.wants/agent.service root/root/*-cluster",
+            "rm -r root/opt/raftkv" if n == "3" else "",  # so that one machine also installs the dependencies
+            f"systemd-run --same-dir -p Type=notify -p Delegate=yes systemd-nspawn --boot --directory root "
+            f"--machine node{n} --network-namespace-path /run/netns/node{n} --notify-ready yes --keep-unit "
+            "--register no --link-journal no",
+        )
+
+    def query(self, expression: str) -> str:
+        """Return a command that succeeds if a query to Prometheus has a result."""
+        return f"curl -sS localhost:9091/api/v1/query --data-urlencode 'query={expression}' | grep value"
+
+    def on_all(self, command: str) -> str:
+        return self.shell(f"for n in 1 2 3; do ssh node$n.example sudo {command}; done")
+
+    def test_setup(self) -> None:
+        """The steps share the machines, since an installation is slow."""
+        self.check_installation()
+        self.check_renewal()
+        self.check_wrong_folders()
+        self.check_growth()
+
+    def check_installation(self) -> None:
+        """The cluster is closed, saves a backup, and is scraped."""
+        self.assertIn("the cluster serves", self.shell(INSTALL_ALL))
+        self.shell(SOURCE, ADD_TOKEN, f"systemd-run --same-dir --unit scraper {PROMETHEUS}")
+        self.wait_for(self.query("count(raftkv_ready == 1) == 3 and max(raftkv_last_backup_timestamp_seconds) > 0"))
+        self.assertIn("RaftkvNoLeader", self.shell("curl -sS localhost:9091/api/v1/rules"))
+        self.assertRegex(self.shell(*FIRST_USE), "revision 1$")
+        for n in "123":
+            anonymous = f"curl -sS --cacert raftkv-cluster/ca.crt https://node{n}.example:8080/v1/kv/greeting"
+            self.assertIn("unauthenticated", self.shell(anonymous))
+        self.assertEqual(self.on_all("systemctl is-enabled raftkv raftkv-backup.timer").split(), ["enabled"] * 6)
+        self.assertEqual(self.on_all("systemctl is-active raftkv raftkv-backup.timer").split(), ["active"] * 6)
+        self.assertEqual(self.on_all("find /etc /home /opt/raftkv -name ca.key"), "")
+
+    def check_renewal(self) -> None:
+        """The nodes get new certificates without a restart."""
+        self.shell(f"cp -r {FOLDER} old")
+        processes = self.on_all("systemctl show -p MainPID raftkv")
+        renewal = commands("deployment.md", "Renew the certificates")[0]
+        self.assertEqual(self.shell(*renewal).count("installed /etc/raftkv/tls/tls.crt"), 3)
+        renewed = self.shell(f"raftkv certs show --dir {FOLDER} --json")
+        expiry = json.loads(renewed)["certificates"][-1]["expires"]
+        self.wait_for(f"raftkv certs show node1.example:8080 --json | grep {expiry}")
+        self.assertEqual(self.on_all("systemctl show -p MainPID raftkv"), processes)
+        self.assertEqual(self.shell(SOURCE, "raftkv get greeting"), "hello")
+
+    def install_folder(self, folder: str, status: int = 0) -> str:
+        """Run the script of a folder on the first machine, and return its output."""
+        self.shell("ssh node1.example rm -rf given", f"scp -r {folder} node1.example:given")
+        return self.shell("ssh node1.example sudo sh given/install.sh", status=status)
+
+    def check_wrong_folders(self) -> None:
+        """An old folder undoes no renewal, revocation or setting. Those of other nodes and clusters are refused."""
+        self.shell("ssh node1.example 'echo \"# mine\" | sudo tee -a /etc/raftkv/node.yaml'")
+        for user in ("bob", "eve"):
+            self.shell(f"cp {FOLDER}/crl.pem old/ || true", f"raftkv certs user {user}", f"raftkv certs revoke {user}")
+            self.assertIn("installed /etc/raftkv/tls/crl.pem", self.install_folder(FOLDER))
+        checksums = "ssh node1.example sudo find /etc/raftkv -type f -exec sha256sum {} + | sort"
+        before = self.shell(checksums)
+        self.assertIn("kept /etc/raftkv/tls/tls.crt", self.install_folder("old"))
+        self.assertIn("another node", self.install_folder("raftkv-cluster/node2.example", status=1))
+        self.assertIn("another cluster", self.install_folder("foreign-cluster/node1.example", status=1))
+        self.assertEqual(self.shell(checksums), before)
+        self.assertIn("# mine", self.shell(f"ssh node1.example cat {CONFIG}"))
+
+    def check_growth(self) -> None:
+        """A further machine joins and is scraped, but not while it has the file of another installation."""
+        self.boot("4")
+        *copy, install = commands("deployment.md", "Add or replace a machine")[0]
+        self.shell(*copy, f"ssh node4.example sudo install -D /dev/null {CONFIG}")
+        self.assertIn("another installation", self.shell(install, status=1))
+        self.shell(f"ssh node4.example sudo rm {CONFIG}", install, "systemctl kill -s HUP scraper")
+        self.wait_for(self.query("count(raftkv_ready == 1) == 4"))
+        self.assertEqual(self.shell(SOURCE, "raftkv get greeting -a node4.example"), "hello")
+
+
+class ClusterTests(MachineTestCase):
+    """One node of three under systemd. The other two run on the same machine, with other ports."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        text = self.shell(f"cat {FOLDER}/node.yaml")
         config = yaml.safe_load(re.sub(r"node([23])\.example:80", r"node\1.example:8\1", text))
         self.install(config)
-        self.shell(*commands("production.md", "Example")[1])
         for n in "23":
-            raft = {"nodeID": f"node{n}", "bindAddr": f":8{n}82", "advertisedAddr": f"node{n}.example:8{n}82"}
-            own = {"httpAddr": f":8{n}80", "rpcAddr": f":8{n}81", "tls": {"dir": f"certs/node{n}"}}
+            raft = {"nodeID": f"node{n}.example", "bindAddr": f":8{n}82", "advertisedAddr": f"node{n}.example:8{n}82"}
+            own = {"httpAddr": f":8{n}80", "rpcAddr": f":8{n}81", "tls": {"dir": f"raftkv-cluster/node{n}.example"}}
             own["raft"] = config["raft"] | raft | {"dataDir": f"data{n}"}
             self.write(f"node{n}.yaml", yaml.safe_dump(config | own))
 
@@ -135,7 +243,7 @@ class ClusterTests(MachineTestCase):
         self.assertIn("not ready", self.unit("StatusText"))
 
     def use_certificate(self, folder: str) -> None:
-        self.shell(f"cp {folder}/node1/* /etc/raftkv/tls/")
+        self.shell(f"cp {folder}/node1.example/{{ca.crt,tls.*}} /etc/raftkv/tls/")
 
     def test_cluster(self) -> None:
         """A node is installed, restarted and booted. The steps share a machine, since a boot is slow."""
@@ -161,17 +269,19 @@ class ClusterTests(MachineTestCase):
         self.assertIn("node3", self.shell(STATUS))
         self.assertIn("applied: no change", self.shell("raftkv reload"))
         self.shell(*commands("production.md", "The final check")[0])
-        self.assertIn("unauthenticated", self.shell("curl -sS --cacert certs/ca.crt https://localhost:8080/v1/kv/a"))
+        self.assertIn(
+            "unauthenticated", self.shell("curl -sS --cacert raftkv-cluster/ca.crt https://localhost:8080/v1/kv/a")
+        )
         self.wait_for("test -s /var/log/raftkv/audit.log")
 
     def check_restart(self) -> None:
         """A restart with a wrong certificate does not succeed until that is replaced. The journal has the warning."""
-        self.use_certificate("foreign-certs")
+        self.use_certificate("foreign-cluster")
         self.assert_start_hangs("restart")
         warnings = self.shell("journalctl -t raftkv -p warning -o cat")
         self.assertRegex(warnings, r"(?m)^\[\S+#warn\] .*certificate")
         self.assertNotIn("#info]", warnings)
-        self.use_certificate("certs")
+        self.use_certificate("raftkv-cluster")
         self.shell("raftkv reload", "timeout 90 systemctl start raftkv", f"{CURL} --fail localhost/health/ready")
 
     def check_boot(self) -> None:

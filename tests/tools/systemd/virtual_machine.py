@@ -60,7 +60,7 @@ class VirtualMachine:
         self._is_up = False
         (kernel,) = BASE.glob("boot/vmlinuz-*")
         command = [
-            *("qemu-system-x86_64", "-accel", "tcg", "-cpu", "Westmere,+rdrand", "-m", "1536"),
+            *("qemu-system-x86_64", "-accel", "tcg", "-cpu", "Westmere,+rdrand", "-m", "2560"),
             *("-nodefaults", "-nic", "none", "-display", "none", "-serial", f"file:{folder}/console.out"),
             # The guest's clock counts instructions, so that slow emulation does not end its time limits.
             *("-icount", "shift=0"),

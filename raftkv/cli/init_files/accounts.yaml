@@ -1,0 +1,8 @@
+# The first accounts of the cluster. They are created once; later, use "raftkv user" and "raftkv role".
+roles:
+  app: {grants: [{prefix: "", rights: [read, write, lock]}]}
+  monitor: {cluster: [monitor]}
+users:
+  admin: {roles: [admin]}
+  app: {roles: [app]}
+  prometheus: {roles: [monitor]}
