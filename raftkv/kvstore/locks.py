@@ -30,7 +30,7 @@ class Ticket(NamedTuple):
     :ivar deadline_ms: cluster time at which the wait ends; 0 for a holder.
     :ivar key: set when the lock is acquired, and deleted when it is released; ``b""`` for none.
     :ivar value: the value of this key; ``b""`` for a holder.
-    :ivar label: names the client; ``b""`` for none, as always below feature level 4.
+    :ivar label: names the client; ``b""`` for none.
     """
 
     name: bytes

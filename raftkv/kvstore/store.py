@@ -726,7 +726,7 @@ class Store:
         """Return a store with the parts of a snapshot, which :mod:`raftkv.kvstore.store_restorer` has checked."""
         store = cls()
         records.revision = header.revision
-        complete(records.history.forget_previous(WorkBudget()))  # revision ad3ab6f has saved them
+        complete(records.history.forget_previous(WorkBudget()))  # only for old data: 0.1.0 has saved them
         leases_and_locks = LeasesAndLocks(records=records, leases=leases, locks=locks, last_number=header.last_number)
         store._start(records, leases_and_locks, sessions)
         store._state.revision_times = revision_times

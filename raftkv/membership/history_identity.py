@@ -54,7 +54,7 @@ class HistoryIdentity:
         if self.history_id and peer.history_id:
             return self.history_id != peer.history_id
         if peer.incarnation not in peer.founders:
-            return False  # an older program names none, or after a recovery those of its former history
+            return False  # it names no history
         if not self._incarnations.isdisjoint(peer.founders) or not self.has_log():
             return False
         # A restored node knows only its own data directory at first, and that alone says nothing.
