@@ -19,7 +19,7 @@ from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, Resume, callback
 from raftkv.etcd.etcd_errors import UNKNOWN, EtcdError
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_service import grant_lease, possible_lease
-from raftkv.etcd.kv_translation import key_range
+from raftkv.etcd.kv_translation import key_range, key_value
 from raftkv.etcd.sorted_ranges import RevisionReader
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
@@ -71,7 +71,7 @@ async def leader(call: EtcdCall, request: Request) -> Response:
     found = await _contender(call, request.name)
     if found is None:
         raise EtcdError(UNKNOWN, "election: no leader")
-    return {"header": header, "kv": found}
+    return {"header": header, "kv": _with_value(call, found, header["revision"])}
 
 
 async def observe(stream: EtcdStream) -> None:
@@ -86,7 +86,7 @@ async def observe(stream: EtcdStream) -> None:
         found = await _contender(call, request.name, revision=revision)
         if found is not None and found != reported:
             reported = found
-            stream.send({"header": call.header(revision), "kv": found})
+            stream.send({"header": call.header(revision), "kv": _with_value(call, found, revision)})
             await stream.until(lambda: stream.is_writable)
         watched = _keys_of(request.name) if found is None else key_range(found["key"], b"")
         revision = await _NextChange(call, watched, after=revision).wait()
@@ -167,17 +167,26 @@ def _is_leader(request: Request) -> list[commands.Compare]:
 
 
 async def _contender(call: EtcdCall, name: bytes, *, revision: int = 0, before: int = 0) -> Response | None:
-    """Return the oldest contender; with ``before``, the newest one that was created before that revision."""
+    """Return the oldest contender; with ``before``, the newest one that was created before that revision.
+
+    It has no value: with an engine, each waiting call would hold copies that no limit counts.
+    """
     operation = commands.sorted_range(
         *_keys_of(name),
         limit=1,
-        flags=commands.REVERSE if before else 0,
+        flags=commands.KEYS_ONLY | (commands.REVERSE if before else 0),
         revision=revision,
         sort_by=TARGET_CREATE_REVISION,
         max_create_revision=max(before - 1, 0),
     )
     items: list[Response] = (await RevisionReader(call).range(operation))[1]
     return items[0] if items else None
+
+
+def _with_value(call: EtcdCall, contender: Response, revision: int) -> Response:
+    record = call.store.state().get(contender["key"], revision)
+    assert record is not None  # the contender was found at this revision
+    return key_value(contender["key"], record)
 
 
 class _NextChange:
