@@ -22,7 +22,7 @@ from raftkv.cli.printing import counted, fields_of_key, json_line, one_line, pro
 from raftkv.key_text import encode_key
 
 if TYPE_CHECKING:
-    from raftkv.client import Deleted, DeletedRange, Fence, Page, Record
+    from raftkv.client import AnyRevision, Deleted, DeletedRange, Fence, Page, Record
     from raftkv.client.sync import KVClient
 
 _CONSISTENCIES = ("linearizable", "lease", "stale")
@@ -30,6 +30,12 @@ _PAGE_SIZE = 1000
 _VALUES_PAGE_SIZE = 500  # of get --prefix; a pipe has to take so many lines in a minute
 _SMALL_PART_SIZE = 50  # a delete of so few keys does not wait for a slow voter
 _LONG = "{:>10}  {:>7}  {:>6}  "
+
+
+def _revision_or_any(if_revision: int | None) -> int | AnyRevision:
+    from raftkv.client import ANY_REVISION
+
+    return ANY_REVISION if if_revision is None else if_revision
 
 
 def _condition_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -152,7 +158,7 @@ def set_(
             lease=lease,
             if_exists=if_exists,
             if_absent=if_absent,
-            if_mod_revision=if_revision,
+            if_mod_revision=_revision_or_any(if_revision),
             lock=lock,
         )
     document = {**fields_of_key(key), "revision": written.revision}
@@ -216,7 +222,7 @@ def delete(
     if in_parts:
         raise click.UsageError("--in-parts needs --prefix.")
     with calls.client() as client:
-        result = client.delete(key, if_exists=if_exists, if_mod_revision=if_revision, lock=lock)
+        result = client.delete(key, if_exists=if_exists, if_mod_revision=_revision_or_any(if_revision), lock=lock)
     calls.show(
         {**fields_of_key(key), "deleted": result.deleted, "revision": result.revision},
         f"{'deleted' if result.deleted else 'not there'}, revision {result.revision}",

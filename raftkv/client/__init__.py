@@ -24,6 +24,8 @@ from typing import TYPE_CHECKING
 from raftkv.client.call_hook import CallReport
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import (
+    ANY_REVISION,
+    AnyRevision,
     Counter,
     DeletedRange,
     ElectionInfo,
@@ -119,7 +121,9 @@ if TYPE_CHECKING:
     from raftkv.client.native import NativeClient
 
 __all__ = [
+    "ANY_REVISION",
     "AnswerNotKept",
+    "AnyRevision",
     "BadRequest",
     "Cache",
     "CacheSnapshot",

@@ -15,6 +15,8 @@ from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
 from raftkv.client.model import (
+    ANY_REVISION,
+    AnyRevision,
     Counter,
     DeletedRange,
     FenceLike,
@@ -213,7 +215,7 @@ class KeyCalls:
         key: str | bytes,
         value: str | bytes,
         *,
-        if_mod_revision: int | None = None,
+        if_mod_revision: int | AnyRevision = ANY_REVISION,
         if_exists: bool = False,
         if_absent: bool = False,
         lease: LeaseLike | None = None,
@@ -226,7 +228,7 @@ class KeyCalls:
         Without ``lease`` or ``ttl``, a key that had an expiry loses it.
 
         :param if_mod_revision: compare-and-set: only if this is the key's ``mod_revision``; 0: only if the key does not
-            exist.
+            exist. ``None`` is refused.
         :param if_exists: only if the key exists.
         :param if_absent: only if the key does not exist.
         :param lease: a lease, or its ID. The key is deleted when the lease ends.
@@ -251,14 +253,14 @@ class KeyCalls:
         self,
         key: str | bytes,
         *,
-        if_mod_revision: int | None = None,
+        if_mod_revision: int | AnyRevision = ANY_REVISION,
         if_exists: bool = False,
         lock: FenceLike | None = None,
         timeout: float | None = None,
     ) -> Awaitable[Deleted]:
         """Delete a key. Completes once a majority has the delete on disk. A missing key is not an error.
 
-        :param if_mod_revision: compare-and-delete: only if this is the key's ``mod_revision``.
+        :param if_mod_revision: compare-and-delete: only if this is the key's ``mod_revision``. ``None`` is refused.
         :param if_exists: raise an error if the key does not exist.
         :param lock: a lock that must still be held.
         :raises raftkv.errors.PreconditionFailed: the condition does not hold.

@@ -5,29 +5,30 @@ All flavours of the client return these classes, and those of :mod:`raftkv.clien
 
 from __future__ import annotations
 
-import warnings
 from dataclasses import dataclass, field
-from typing import Literal, Protocol, TypeAlias
+from enum import Enum, auto
+from typing import Final, Literal, Protocol, TypeAlias
 
 from raftkv.client.results import Deleted, Record, Written
 
 EventType = Literal["put", "delete"]
 
 
-def _true_with_warning(result: object, attribute: str) -> bool:
-    """Return ``True`` for ``if result``, and warn if the attribute with the result's meaning is false.
+class AnyRevision(Enum):
+    """The type of ``raftkv.client.ANY_REVISION``, the default of ``if_mod_revision``, which sets no condition."""
 
-    The result cannot be false, since programs also write ``if result`` to distinguish it from ``None``.
-    """
-    if not (found := getattr(result, attribute)):
-        problem = f"{type(result).__name__} is always true, although this one has {attribute}={found!r}"
-        warnings.warn(f"{problem}; test its .{attribute}, or compare it with None", RuntimeWarning, stacklevel=3)
-    return True
+    ANY_REVISION = auto()
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+ANY_REVISION: Final = AnyRevision.ANY_REVISION
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page:
-    """One page of a range, at one revision. It is truthy even if it is empty.
+    """One page of a range, at one revision. It is false if the whole range has no keys.
 
     :ivar records: in key order; with empty values if only keys were requested.
     :ivar folders: with a delimiter: the common prefixes of the keys that contain it, such as ``"users/"``.
@@ -48,12 +49,12 @@ class Page:
         return tuple(record.key for record in self.records)
 
     def __bool__(self) -> bool:
-        return _true_with_warning(self, "count")
+        return self.count > 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeletedRange:
-    """The result of deleting a range.
+    """The result of deleting a range. It is false if there were no keys.
 
     :ivar deleted: the number of deleted keys.
     :ivar revision: the revision of the delete; if there were no keys, the store's current revision.
@@ -63,12 +64,12 @@ class DeletedRange:
     revision: int
 
     def __bool__(self) -> bool:
-        return _true_with_warning(self, "deleted")
+        return self.deleted > 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counter:
-    """The result of an increment.
+    """The result of an increment. It is false if the new number is 0.
 
     :ivar value: the new number.
     :ivar revision: the revision of the increment.
@@ -78,12 +79,12 @@ class Counter:
     revision: int
 
     def __bool__(self) -> bool:
-        return _true_with_warning(self, "value")
+        return self.value != 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionResult:
-    """The result of a transaction.
+    """The result of a transaction. It is false if a condition did not hold.
 
     :ivar succeeded: whether all conditions held, so that ``success`` ran and not ``failure``.
     :ivar revision: the revision of its writes; if there were none, the store's current revision.
@@ -95,7 +96,7 @@ class TransactionResult:
     results: tuple[OperationResult, ...]
 
     def __bool__(self) -> bool:
-        return _true_with_warning(self, "succeeded")
+        return self.succeeded
 
 
 #: The result of a Put, Get (None if the key does not exist), Delete, Increment, DeleteRange, Range or Transaction.
@@ -217,7 +218,7 @@ class HeldLock:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockInfo:
-    """The state of a lock.
+    """The state of a lock. It is false if the lock is free.
 
     :ivar token: the holder's token; ``None`` if the lock is free, like ``lease`` and ``remaining`` (seconds).
     :ivar waiting: the number of clients that wait for it.
@@ -239,12 +240,12 @@ class LockInfo:
         return self.token is not None
 
     def __bool__(self) -> bool:
-        return _true_with_warning(self, "is_held")
+        return self.is_held
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SemaphoreInfo:
-    """The state of a semaphore.
+    """The state of a semaphore. It is false if there is no holder.
 
     :ivar limit: the maximum number of holders; ``None`` if it has no holder.
     :ivar holders: the lock of each holder, oldest first. Releasing one frees its slot.
@@ -257,6 +258,9 @@ class SemaphoreInfo:
     holders: tuple[LockInfo, ...]
     waiting: int
     waiters: tuple[str | None, ...] = field(default=(), compare=False)
+
+    def __bool__(self) -> bool:
+        return bool(self.holders)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -272,7 +276,7 @@ class LockPage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unlocked:
-    """The result of releasing a lock.
+    """The result of releasing a lock. It is false if the lock was free.
 
     :ivar released: whether it was held.
     """
@@ -281,7 +285,7 @@ class Unlocked:
     revision: int
 
     def __bool__(self) -> bool:
-        return _true_with_warning(self, "released")
+        return self.released
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -309,7 +313,7 @@ class Leader:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ElectionInfo:
-    """The state of an election.
+    """The state of an election. It is false if there is no leader.
 
     :ivar leader: ``None`` if there is no leader.
     :ivar candidates: the number of clients that wait to be elected.
@@ -320,7 +324,7 @@ class ElectionInfo:
     candidates: int
 
     def __bool__(self) -> bool:
-        return _true_with_warning(self, "leader")
+        return self.leader is not None
 
 
 class HasLease(Protocol):

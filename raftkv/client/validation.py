@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, get_args
 
-from raftkv.client.model import FenceLike, LeaseLike
+from raftkv.client.model import ANY_REVISION, AnyRevision, FenceLike, LeaseLike
 from raftkv.client.requests import (
     Compare,
     Comparison,
@@ -202,11 +202,16 @@ def checked_reading(consistency: Consistency, max_stale: float | None, revision:
     return Reading(consistency, max_stale, _revision(revision))
 
 
-def checked_condition(if_mod_revision: int | None, if_exists: bool, if_absent: bool = False) -> Condition:
+def checked_condition(if_mod_revision: int | AnyRevision, if_exists: bool, if_absent: bool = False) -> Condition:
     """Check the condition of a write."""
-    if (if_mod_revision is not None) + if_exists + if_absent > 1:
+    if if_mod_revision is None:  # as from "record and record.mod_revision", whose author wants a condition
+        raise BadRequest(
+            "if_mod_revision: found None, expected a revision; pass 0 to set a key only if it does not exist, "
+            "or raftkv.client.ANY_REVISION for no condition"
+        )
+    if (if_mod_revision is not ANY_REVISION) + if_exists + if_absent > 1:
         raise BadRequest("if_exists: give only one of if_mod_revision, if_exists and if_absent")
-    if if_mod_revision is None:
+    if if_mod_revision is ANY_REVISION:
         return EXISTS if if_exists else 0 if if_absent else None
     is_integer = isinstance(if_mod_revision, int) and not isinstance(if_mod_revision, bool)
     if not is_integer or not 0 <= if_mod_revision <= MAX_INTEGER:

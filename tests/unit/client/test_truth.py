@@ -1,10 +1,14 @@
-"""The results of calls in an ``if``."""
+"""The results of calls in an ``if``, and ``None`` as a condition."""
 
 from __future__ import annotations
 
+import pickle
+from functools import partial
+
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import exists
+import raftkv.client
+from raftkv.client import BadRequest, exists
 from raftkv.client.sync import KVClient
 from tests.unit.client.fakecluster import FakeCluster
 
@@ -28,6 +32,7 @@ class TruthTests(SynchronousTestCase):
             (client.increment("n", by=0), "value"),
             (client.election("e").info(), "leader"),
             (client.lock_info("elections/e"), "is_held"),
+            (client.semaphore_info("s"), "holders"),
             (client.unlock("elections/e"), "released"),
         ]
 
@@ -38,16 +43,30 @@ class TruthTests(SynchronousTestCase):
         self.assertEqual(self.flushWarnings([self.test_delete]), [])
 
     def test_no(self) -> None:
-        """Other results that mean "no" are true, with a warning at the caller's line that names the attribute."""
+        """Each result that means "no" is false."""
         for result, attribute in self.results():
-            self.assertIs(bool(result), True)
-            (warning,) = self.flushWarnings([self.test_no])
-            self.assertIn(f"test its .{attribute},", warning["message"])
+            self.assertFalse(getattr(result, attribute))
+            self.assertIs(bool(result), False, result)
 
     def test_yes(self) -> None:
-        """Results that mean "yes" are true without a warning."""
-        self.client.put_many({"k": "", "n": "1"})
+        """Each result that means "yes" is true."""
+        self.client.put_many({"k": "", "n": "-1"})
         self.client.election("e").campaign("me").campaign()
+        self.client.semaphore("s", 2).acquire()
         for result, _ in self.results():
-            self.assertIs(bool(result), True)
-        self.assertEqual(self.flushWarnings([self.test_yes]), [])
+            self.assertIs(bool(result), True, result)
+
+    def test_none_as_revision(self) -> None:
+        """``if_mod_revision=None`` changes nothing, and the error names both things that it could mean."""
+        self.client.set("k", "first")
+        for write in (partial(self.client.set, "k", "second"), partial(self.client.delete, "k")):
+            error = self.assertRaises(BadRequest, write, if_mod_revision=None)
+            self.assertRegex(str(error), "pass 0 .* raftkv.client.ANY_REVISION")
+        self.assertEqual(self.client.get("k"), "first")
+
+    def test_any_revision(self) -> None:
+        """A wrapper can pass on the default, also after pickling and beside another condition."""
+        default = pickle.loads(pickle.dumps(raftkv.client.ANY_REVISION))
+        self.client.set("k", "first", if_mod_revision=default, if_absent=True)
+        self.client.set("k", "second", if_mod_revision=default)
+        self.assertTrue(self.client.delete("k", if_mod_revision=default))
