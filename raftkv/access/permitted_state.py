@@ -28,6 +28,7 @@ _UNCHECKED: Final = frozenset(
         "cluster_time_ms",
         "feature_level",
         "alarms",
+        "delays_locks",
         "history_bytes",
         "load_history_for",
         "age_ms",

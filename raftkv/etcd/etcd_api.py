@@ -39,6 +39,7 @@ from raftkv.etcd.etcd_calls import (
 from raftkv.etcd.etcd_errors import UNIMPLEMENTED, EtcdError, server_error
 from raftkv.etcd.etcd_messages import RANGE_STREAM
 from raftkv.etcd.etcd_streams import EtcdStream
+from raftkv.etcd.lock_delay import LOCKING_METHODS, wait_for_former_holders
 from raftkv.etcd.snapshot_service import send_snapshot
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore import commands
@@ -210,7 +211,7 @@ class EtcdApi:
 
     def _start_batch(self, batch: CallBatch) -> None:
         access = self._authorizer.readmit(batch.context.peer, _credentials(batch.context), namespace=None)
-        if access is not None and access.revision():
+        if access is not None and access.revision() and not access.state().delays_locks:
             access.count_requests(len(batch.calls) - 1)
             self._batches.serve(batch, access)
         else:
@@ -235,6 +236,8 @@ class EtcdApi:
             raise await self._refusal(call, method)
         right, handler = _CALLS[method]
         await self._admit(call, method, right)
+        if method in LOCKING_METHODS and call.store.state().delays_locks:
+            await wait_for_former_holders(call, method, request)
         return await handler(call, request)
 
     async def _serve_stream(self, stream: EtcdStream, method: str) -> None:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import msgpack
 
 from raftkv.errors import InvariantViolation
-from raftkv.kvstore import digest, old_levels
+from raftkv.kvstore import digest, lock_delay, old_levels
 from raftkv.kvstore.account_changes import AccountExecution
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import NODE_AUTHOR, Author, AuthorRuns, RevisionAuthors, Signature
@@ -440,6 +440,12 @@ class EntryExecution:
         if code == REVOKE:
             return _first_step(leases_and_locks.revoke(command, now_ms))
         if code == LOCK:
+            if self.origin is not None and now_ms < (until_ms := self.origin.locks_from_ms):
+                revision = self._records.revision
+                if held := lock_delay.block(
+                    leases_and_locks, command, revision=revision, now_ms=now_ms, until_ms=until_ms
+                ):
+                    return held
             return _first_step(leases_and_locks.lock(command, now_ms))
         if code == UNLOCK:
             return _first_step(leases_and_locks.unlock(command, now_ms))

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-BLOCKER_LABEL: Final = b"(waiting for the locks of the former cluster)"  #: of a holder that is no client
-
 # Both are part of the format.
 _EPOCH_MS: Final = 1_767_225_600_000  # 2026-01-01
 _LAST_CLOCK: Final = 2**52  # in 2168; even a wrong clock leaves half of JavaScript's integers

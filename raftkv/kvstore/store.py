@@ -20,6 +20,7 @@ from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
 from raftkv.kvstore.leases import Leases
+from raftkv.kvstore.lock_delay import prolong_blockers
 from raftkv.kvstore.locks import Locks, Ticket
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.origin import Origin
@@ -770,6 +771,7 @@ class Store:
         :param is_contender: returns whether a key of a lease stands for a lock, too.
         """
         self._leases_and_locks.depose_holders(is_contender, self._state.cluster_time_ms)
+        prolong_blockers(self._leases_and_locks, self._state.cluster_time_ms)
 
     def apply_up_to(self, index: int, payload: bytes, last_revision: int) -> bool:
         """Apply the commands of an entry up to a revision, for a restore to a point in time; never on a running node.

@@ -18,7 +18,7 @@ from raftkv.errors import RaftKVError
 from raftkv.interfaces import IBackup, Result
 from raftkv.key_text import NAMESPACE_MARK
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import OK, lock, put
+from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS, OK, lock, put
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, read_snapshot, rebuild_state
 from raftkv.offline.backup_restore import REVISION_MARGIN, restore
 from raftkv.persistence.segmented_log import LogSettings
@@ -162,6 +162,8 @@ class _Attempt(CheckedCluster):
         self._written.append(key)
         self.revisions.add(revision)
         if status == OK:
+            if self.clock.seconds() * 1000 < max(DEFAULT_LOCK_TTL_MS, self._known_locks.get(name, 0)):
+                raise Violation("restore", f"the lock {name!r} is granted after {self.clock.seconds():.1f} seconds")
             self.revisions.add(token)
             self.leases.add(held[0])
 

@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 ELECTIONS_PATH: Final = b"/v1/elections/"
 
 _LOCKS_PATH: Final = b"/v1/locks/"
-_DEFAULT_TTL_SECONDS: Final = 10.0
 _LISTED_WAITERS: Final = 10
 _LOCK_FIELDS: Final = frozenset({"ttl", "lease", "wait", "label"})
 _VALUE_FIELDS: Final = frozenset({"value", "value_base64"})
@@ -217,7 +216,7 @@ def _lease_and_wait(document: dict[str, Any], limits: Limits) -> tuple[int, int,
     wait_ms = milliseconds_field(document, "wait", lowest=0, highest=longest, settings=setting, default=0)
     if "lease" in document:
         return number_field(document, "lease", lowest=1), 0, wait_ms
-    default = min(max(_DEFAULT_TTL_SECONDS, limits.min_lease_ttl_seconds), limits.max_lease_ttl_seconds)
+    default = min(max(commands.DEFAULT_LOCK_TTL_MS / 1000, limits.min_lease_ttl_seconds), limits.max_lease_ttl_seconds)
     return 0, ttl_ms_field(document, limits, default), wait_ms
 
 

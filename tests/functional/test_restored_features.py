@@ -51,5 +51,6 @@ class RestoredTests(CommandTestCase):
 
     def test_default_label(self):
         """A lock has the label that its client adds by default."""
-        self.node.request("POST", "/v1/locks/job", {"ttl": 600}, headers={"X-Label": "web-1:42;default"})
+        request, headers = ("POST", "/v1/locks/job", {"ttl": 600}), {"X-Label": "web-1:42;default"}
+        self.wait_until(lambda: self.node.request(*request, headers=headers).status == 200, "the first lock")
         self.assertEqual(self.node.request("GET", "/v1/locks/job").json.get("label"), "web-1:42")

@@ -37,6 +37,7 @@ QUEUE_SUFFIX: Final = ".semaphore/"  #: after the name, so that the rights for a
 _PLACE: Final = re.compile(rf"(.+){re.escape(QUEUE_SUFFIX)}[0-9a-f]{{16}}", re.DOTALL)
 _LOCKS_PER_PAGE: Final = 500
 _LISTED_WAITERS: Final = 10  # as a node lists for a lock
+_RESTORE_PAUSE_SECONDS: Final = 1.0
 
 
 def semaphore_of(lock_name: str) -> str | None:
@@ -128,11 +129,21 @@ class SemaphoreProgram(LockProgram):
                     return await self._queue_once(deadline, persists)
             except SemaphoreFull:
                 raise
-            except (LeaseNotFound, LockHeld):  # the latter if the lock has ended before its response
+            except (LeaseNotFound, LockHeld) as refusal:  # the latter if the lock has ended before its response
+                if isinstance(refusal, LockHeld) and refusal.token:  # a restored cluster grants no lock yet
+                    await self._pause_until_granted(deadline)
+                    continue
                 lost = RequestTimeout(f"the place in the queue of the semaphore {self._name!r} was lost", "not_applied")
                 await self._outlast(lost, is_last=now() >= deadline)
             except RaftKVError as error:
                 await self._outlast(error, is_last=now() >= deadline)
+
+    async def _pause_until_granted(self, deadline: float) -> None:
+        engine, runtime = self._engine, self._engine.runtime
+        if runtime.now() >= deadline:
+            raise SemaphoreFull(self._name.encode(), 0) from None
+        if await runtime.wait(engine.closing, min(_RESTORE_PAUSE_SECONDS, deadline - runtime.now())):
+            raise ClientClosed
 
     async def _queue_once(self, deadline: float, persists: bool) -> None:
         """Take a place in the queue, and wait until it is a slot. Give it up after any error.

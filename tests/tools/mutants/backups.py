@@ -575,6 +575,20 @@ MUTANTS = (
         hints=("tests.functional.test_repeated_restore",),
     ),
     Mutant(
+        name="restore-keeps-holders",
+        rule="A restore revives no holder of a lock.",
+        reference="our design",
+        edits=(Edit(RESTORATION, "    store.depose_holders(is_contender)\n", ""),),
+        hints=("tests.functional.test_repeated_restore",),
+    ),
+    Mutant(
+        name="restore-grants-at-once",
+        rule="A restored cluster grants no lock for the default time to live.",
+        reference="our design",
+        edits=(Edit("raftkv/kvstore/store.py", "self.cluster_time_ms + DEFAULT_LOCK_TTL_MS", "0"),),
+        hints=("tests.unit.kvstore.test_new_cluster",),
+    ),
+    Mutant(
         name="mirror-overwrites-programs",
         rule="A mirror that resumes changes no key that a program has written.",
         reference="our design",

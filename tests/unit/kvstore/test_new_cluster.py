@@ -202,6 +202,23 @@ class FirstEntryTests(SynchronousTestCase):
         self.backup.apply(9, pack_batch(0, YEAR_2027_MS, [begin_history("id"), put(b"a", b"new"), delete(b"b")]))
         self.assertEqual([*view], [*before])
 
+    def test_unknown_lock(self) -> None:
+        """No lock is granted for ten seconds, and then a waiter gets its own although a known lock still waits."""
+        store = self.begun(self.backup, YEAR_2027_MS)
+        tried, waiting = apply(store, lock(b"m", ttl_ms=1), lock(b"n", ttl_ms=5000, wait_ms=99_000), at_ms=18_999)
+        self.assertEqual((tried[0], waiting[:2]), (LOCK_HELD, (OK, 0)))
+        _, free, known = apply(store, expire(9), lock(b"m", ttl_ms=1), lock(b"l", ttl_ms=1), at_ms=19_000)
+        self.assertEqual((free[0], known[0]), (OK, LOCK_HELD))
+        self.assertEqual(store.lock(b"n").ticket, waiting[3])
+
+    def test_short_known_lock(self) -> None:
+        """A known lock with a short time to live is not granted before the others: a later holder's may be longer."""
+        apply(self.backup, lock(b"short", ttl_ms=1000))
+        store = self.begun(self.backup, YEAR_2027_MS)
+        apply(store, lock(b"short", ttl_ms=1000, wait_ms=99_000))
+        apply(store, expire(9), at_ms=18_999)
+        self.assertEqual(store.lock(b"short").waiting, 1)
+
 
 class UpToTests(SynchronousTestCase):
     """Entries applied in part."""
