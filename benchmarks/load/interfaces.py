@@ -31,7 +31,9 @@ class Request:
     def to_bytes(self) -> bytes:
         """Return the encoded request."""
         lines = "".join(f"{name}: {value}\r\n" for name, value in self.headers.items())
-        head = f"{self.method} {self.path} HTTP/1.1\r\nHost: bench\r\n{lines}Content-Length: {len(self.body)}\r\n\r\n"
+        head = (
+            f"{self.method} {self.path} HTTP/1.1\r\nHost: localhost\r\n{lines}Content-Length: {len(self.body)}\r\n\r\n"
+        )
         return head.encode() + self.body
 
 

@@ -112,11 +112,6 @@ class Access:
         """Whether a route that needs no right may add details about the cluster."""
         return self.rights.refusal(MONITOR) is None and not self._local.are_loading
 
-    @property
-    def checks_rights(self) -> bool:
-        """Whether it matters which rights a write needs: there are accounts, or the audit file records them."""
-        return not self._key_value.state().accounts.shows_all_keys or self._journal.records_writes
-
     def report_slow(self, operation: str, subject: object, result: int | str, size_bytes: int, seconds: float) -> None:
         """Have a slow request of this client logged; see :class:`~raftkv.interfaces.RequestReport`.
 
@@ -342,7 +337,7 @@ class Access:
         return (store if self._gets_directly(store) else self.state()).get(key)
 
     def getter(self) -> Callable[[bytes], Record | None]:
-        """Return :meth:`get` for many calls in this turn. A right to read all keys is checked only once."""
+        """Return :meth:`get` for many calls in this turn. The credentials are checked only once."""
         store, rights = self._key_value.state(), self.rights
         if self._gets_directly(store):
             return store.get
@@ -350,9 +345,12 @@ class Access:
         if self._journal.records_reads:
             return state.get
         permissions, namespace = rights.permissions(), rights.namespace
-        if permissions is None or namespace is None or not permissions.allows(READ, namespace.name, b"", b""):
+        if permissions is None or namespace is None:
             return state.get
-        return lambda key: store.get(namespace.key(key))
+        if permissions.allows(READ, namespace.name, b"", b""):
+            return lambda key: store.get(namespace.key(key))
+        may_read = partial(permissions.allows_key, READ, namespace.name)
+        return lambda key: store.get(namespace.key(key)) if may_read(key) else state.get(key)  # which refuses
 
     def watch(
         self,

@@ -14,7 +14,7 @@ from typing import Any, Final
 from raftkv.access.caller_access import Access
 from raftkv.config import Limits
 from raftkv.errors import RaftKVError
-from raftkv.etcd.compare_and_swap import after_failed_compare, as_transaction, conditional_write, swapped
+from raftkv.etcd.compare_and_swap import after_failed_compare, conditional_write, swapped
 from raftkv.etcd.etcd_calls import CallContext, EtcdCall, EtcdMember, Request, Response
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
@@ -112,8 +112,6 @@ class CallBatches:
             access.read_each(batch.calls, "linearizable", partial(self._respond, batch, access, _read_responses))
             return
         writes = [call[2] for call in batch.calls]
-        if batch.method == _TXN and access.checks_rights:
-            writes = [*map(as_transaction, writes)]
         handler = _put_responses if batch.method == _PUT else _swap_responses
         access.write_each(batch.calls, writes, partial(self._respond, batch, access, handler))
 
@@ -237,9 +235,7 @@ async def _swap_responses(call: EtcdCall, calls: Sequence[_Call], results: Seque
     header = call.header()
     outcomes: list[_Outcome | None] = []
     for (request, done, command), result in zip(calls, results, strict=True):
-        status = result[0]
-        # The longer result is that of a transaction.
-        if status == commands.PRECONDITION_FAILED or (status == commands.OK and len(result) > 3 and not result[2]):
+        if result[0] == commands.PRECONDITION_FAILED:
             outcomes.append(None)
             alone = call.beside(done)
             alone.run(after_failed_compare(alone, request, command))

@@ -1,7 +1,8 @@
 """Kubernetes' transaction: write or delete one key if it has a revision, and otherwise perhaps read it.
 
-It is logged without its read. So its result is short, and many can share a write and a request to the leader. If the
-compare fails, nothing has changed, and the call takes effect at a linearizable read that follows.
+It is logged as a conditional write. So its result is short, and many can share a write and a request to the leader. If
+the compare fails, nothing has changed, and the call takes effect at a linearizable read that follows. The leader still
+demands the right to read the key (:func:`raftkv.kvstore.authorization.rights_for`).
 """
 
 from __future__ import annotations
@@ -55,17 +56,6 @@ def conditional_write(request: Request, limits: Limits) -> Command | None:
         return commands.put(key, value, expect, lease=lease)
     delete = success[0].request_delete_range
     return commands.delete(key, expect) if delete.key == key and not (delete.range_end or delete.prev_kv) else None
-
-
-def as_transaction(command: Command) -> Command:
-    """Return a conditional write as a transaction, whose compare also needs the right to read the key."""
-    key, expect = command[2], command[_EXPECT[command[0]]]
-    operator, operand = (commands.GREATER, 0) if expect == EXISTS else (commands.EQUAL, expect)
-    compare = commands.compare(commands.TARGET_MOD_REVISION, operator, key, operand)
-    if command[0] == DELETE:
-        return commands.transaction((compare,), (commands.delete(key),))
-    lease = command[5] if len(command) > 5 else commands.NO_LEASE
-    return commands.transaction((compare,), (commands.put(key, command[3], lease=lease),))
 
 
 def swapped(command: Command, revision: int, header: Response) -> Response:

@@ -6,6 +6,8 @@ an entry is applied, since a later version with a corrected rule would then reac
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from operator import itemgetter
 from typing import Final
 
 from raftkv.kvstore import commands
@@ -13,7 +15,7 @@ from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import Caller
 from raftkv.kvstore.command_table import ROWS
 from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, UNAUTHENTICATED, Command, Result
-from raftkv.kvstore.lease_rights import refusal_for_leases
+from raftkv.kvstore.lease_rights import refusal_for_leases, refusal_to_use
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, LOCK, RANGE_RIGHTS, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
 
@@ -21,6 +23,9 @@ RequiredRight = tuple[str, bytes, bytes]  #: a right, and the start and end of i
 
 #: Refuses a call of etcd's API that was admitted before the change. Clients must not continue it among other keys.
 MOVED: Final[Result] = (commands.ACCOUNT_CONFLICT, "the etcd_namespace of the user has changed")
+
+_CODE, _KEY_OR_LEASE, _WITHOUT_SESSION = itemgetter(0), itemgetter(2), itemgetter(4)
+_LENGTH_WITHOUT_LEASE: Final = 5  # of a put with a condition
 
 
 def required_rights(command: Command) -> list[RequiredRight]:
@@ -50,6 +55,22 @@ def required_rights(command: Command) -> list[RequiredRight]:
     return required
 
 
+def rights_for(caller: Caller, command: Command) -> list[RequiredRight]:
+    """Return the :func:`required_rights`, and ``read`` if the command stands for a transaction of etcd's API."""
+    required = required_rights(command)
+    return [_to_key(READ, command[2]), *required] if caller.is_etcd and _has_compare(command) else required
+
+
+def _has_compare(command: Command) -> bool:
+    """Return whether a command has a condition, other than that of etcd's ``ignore_value`` and ``ignore_lease``."""
+    if command[0] != commands.PUT:
+        return command[0] == commands.DELETE and len(command) > 3
+    if len(command) > _LENGTH_WITHOUT_LEASE:
+        _, _, _, value, expect, lease, *_ = command
+        return bool(expect != commands.ANY and value is not None and lease != commands.KEEP_LEASE)
+    return len(command) == _LENGTH_WITHOUT_LEASE
+
+
 def _to_key(right: str, key: bytes) -> RequiredRight:
     return (right, key, key + b"\x00")
 
@@ -64,7 +85,7 @@ def refusal_of(store: Store, caller: Caller, command: Command) -> Result | None:
     permissions = accounts.permissions_of(caller)
     if permissions is None:
         return MOVED if accounts.has_moved(caller) else (UNAUTHENTICATED, caller.user)
-    refusal = None if _is_for_own_token(accounts, caller, command) else _missing(permissions, caller.namespace, command)
+    refusal = None if _is_for_own_token(accounts, caller, command) else _missing(permissions, caller, command)
     if refusal is not None:
         return refusal
     if accounts.namespace(caller.namespace) is None:
@@ -72,8 +93,31 @@ def refusal_of(store: Store, caller: Caller, command: Command) -> Result | None:
     return refusal_for_leases(store, caller, command)
 
 
-def _missing(permissions: Permissions, namespace: str, command: Command) -> Result | None:
-    required = required_rights(command)
+def allows_together(store: Store, caller: Caller, permissions: Permissions, run: Sequence[Command]) -> bool:
+    """Return true if one check shows that :func:`refusal_of` refuses none of several puts, or of several keepalives.
+
+    Puts without a lease are allowed if the rights that the longest one needs cover the range of all their keys.
+
+    :param permissions: those of the caller, whose namespace must exist.
+    :return: false if each command must be checked.
+    """
+    codes = set(map(_CODE, run))
+    if codes == {commands.KEEPALIVE}:
+        leases = map(_KEY_OR_LEASE, run)
+        return not (_missing(permissions, caller, run[0]) or refusal_to_use(store, caller, leases, revokes=False))
+    if codes == {commands.SESSION}:
+        return allows_together(store, caller, permissions, [*map(_WITHOUT_SESSION, run)])
+    if codes != {commands.PUT} or len(longest := max(run, key=len)) > _LENGTH_WITHOUT_LEASE:
+        return False
+    if permissions.has_every_key:
+        return True
+    keys = [*map(_KEY_OR_LEASE, run)]
+    start, end = min(keys), max(keys) + b"\x00"
+    return all(permissions.allows(right, caller.namespace, start, end) for right, _, _ in rights_for(caller, longest))
+
+
+def _missing(permissions: Permissions, caller: Caller, command: Command) -> Result | None:
+    required, namespace = rights_for(caller, command), caller.namespace
     for right, start, end in required:
         if right in CLUSTER_RIGHTS:
             if right not in permissions.cluster:

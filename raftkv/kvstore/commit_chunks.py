@@ -159,7 +159,7 @@ class CommitView:
         self.overlay = overlay_of(store)
         self._others = store.capture(with_records=False)
         self._segments = deque(records.history.capture_segments())
-        self._sums = (SUMS, records.weight % digest.MODULUS, records.count_usage().rows(), self._segments[0][0])
+        self._sums = (SUMS, records.weight % digest.MODULUS, records.usage.rows(), self._segments[0][0])
         self.key_count = store.key_count
         self.is_without_users = self._others.is_without_users
         self.size_bytes = sum(store.usage(namespace)[1] for namespace in store.accounts.namespaces())
@@ -264,7 +264,7 @@ class CommitRestorer(Restorer):
             self._past.append([self._shared(part) if type(part) is tuple else part for part in contents[0]])
         elif kind == SUMS:
             self._records.weight, usage, self._first_revision = contents
-            self._records.count_usage().restore(usage)
+            self._records.usage.restore(usage)
         else:
             for key, lease in zip(*contents, strict=True):
                 self._leases.attach(lease, key)

@@ -407,7 +407,13 @@ class EntryExecution:
 
     def _write(self, command: Command) -> Result:
         """Execute a command that may be in a session."""
-        code, author = command[0], self._leases_and_locks.author
+        code = command[0]
+        if code == KEEPALIVE:
+            self._renewals.append(command)
+            return self._leases_and_locks.keep_alive(command, self.cluster_time_ms)
+        if code == PUT and len(command) == 5 and self._quota is None:  # it has no lease
+            return self._records.put_if(command)
+        author = self._leases_and_locks.author
         if author is not None and code != FENCED:
             error = self._leases_and_locks.error_of_owner(command, author)
             if error is not None or (self._quota is not None and (error := self._quota.before(command)) is not None):
@@ -420,9 +426,6 @@ class EntryExecution:
             return self._leases_and_locks.put(command, self.cluster_time_ms)
         if code == TXN:
             return _first_step(self._execute_transaction(command))
-        if code == KEEPALIVE:
-            self._renewals.append(command)
-            return self._leases_and_locks.keep_alive(command, self.cluster_time_ms)
         if code == DELETE:
             return self._records.delete(command)
         if code == FENCED:
@@ -532,8 +535,6 @@ class EntryExecution:
             if names := (yield from old_levels.data_above(level, self, self._records, self._leases_and_locks)):
                 return (FEATURES_IN_USE, names)
             old_levels.discard_above(level, self, self._leases_and_locks, self._sessions, self._compact)
-        if level >= ACCOUNTS_LEVEL:
-            self._records.count_usage()
         self.feature_level = level
         return (OK, level)
 

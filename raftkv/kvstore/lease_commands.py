@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftkv.kvstore.accounts import Accounts
-from raftkv.kvstore.callers import ANONYMOUS_USER, Author
+from raftkv.kvstore.callers import Author
 from raftkv.kvstore.command_table import leases_of
 from raftkv.kvstore.commands import (
     DELETE,
@@ -119,12 +119,13 @@ class LeasesAndLocks:
         return (OK, lease)
 
     def keep_alive(self, command: Command, now_ms: int) -> Result:
-        """Execute a ``KEEPALIVE``."""
+        """Execute a ``KEEPALIVE``, with the check of :meth:`error_of_owner`."""
         _, namespace, lease = command
         _check_namespace(namespace)
-        if not self.leases.is_alive(lease, now_ms):
+        leases, author = self.leases, self.author
+        if not leases.is_alive(lease, now_ms) or (author and not leases.is_usable_by(lease, author)):
             return (LEASE_NOT_FOUND, lease)
-        return (OK, self.leases.renew(lease, now_ms))
+        return (OK, leases.renew(lease, now_ms))
 
     def revoke(self, command: Command, now_ms: int) -> Steps[Result]:
         """Execute a ``REVOKE``."""
@@ -201,8 +202,7 @@ class LeasesAndLocks:
         The leader refuses another user's lease earlier, unless the entry that creates it is not applied yet.
         """
         for lease in leases_of(command):
-            owner = self.leases.owner(lease)
-            if owner is not None and not may_use(owner, author):
+            if self.leases.get(lease) is not None and not self.leases.is_usable_by(lease, author):
                 return (LEASE_NOT_FOUND, lease)
         return None
 
@@ -375,12 +375,6 @@ class LeasesAndLocks:
         if (owner := self.leases.owners.rows.get(old)) is not None:
             self.leases.owners.set(number, (number, *owner[1:]))
         return number
-
-
-def may_use(owner: tuple[int, int], author: Author) -> bool:
-    """Return whether an author may use a lease, given the numbers of its user and its namespace."""
-    user, _, _, namespace, is_admin = author
-    return owner[1] == namespace and (is_admin or owner[0] in (user, ANONYMOUS_USER))
 
 
 def _check_namespace(namespace: int) -> None:

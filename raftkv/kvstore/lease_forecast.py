@@ -22,7 +22,6 @@ from raftkv.kvstore.commands import (
     innermost,
     unpack_payload,
 )
-from raftkv.kvstore.lease_commands import may_use
 from raftkv.kvstore.leases import GRANTED, OF_LOCK
 from raftkv.kvstore.store import Store
 
@@ -88,7 +87,9 @@ class LeaseForecast:
         """Return the time to live of a lease if it is certain to be alive and to belong to the author; otherwise 0."""
         store = self._store
         lease, owner = store.lease(number), store.lease_owner(number)
-        if lease is None or owner is None or not may_use(owner, author) or not self._is_kept(number, owner[1]):
+        if lease is None or owner is None or not store.lease_table.is_usable_by(number, author):
+            return 0
+        if not self._is_kept(number, owner[1]):
             return 0
         if self._deadlines.get(number, lease.deadline_ms) <= self._now_ms:
             return 0

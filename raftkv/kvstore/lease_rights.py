@@ -6,7 +6,7 @@ right to read one of its keys. The reasons for the rules are in ``docs/decisions
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, filterfalse, takewhile
 
 from raftkv.kvstore.accounts import Accounts, User
@@ -35,19 +35,23 @@ def refusal_for_leases(store: Store, caller: Caller, command: Command) -> Result
     inner = innermost(command)
     if inner[0] == UNLOCK:
         return _release_refusal(store, caller, inner)
-    for lease in leases_of(inner):
-        # Whether the lease exists is decided when the command is applied.
-        refusal = lease_refusal(store, caller, lease, revokes=inner[0] == REVOKE)
-        if refusal is not None and refusal[0] != LEASE_NOT_FOUND:
-            return refusal
-    return None
+    leases = leases_of(inner)
+    return refusal_to_use(store, caller, leases, revokes=inner[0] == REVOKE) if leases else None
 
 
-def lease_refusal(store: Store, caller: Caller, lease: int, *, revokes: bool = False) -> Result | None:
-    """Return the result that refuses to renew, revoke or list a lease, or to attach to it; ``None`` if that is allowed.
+def lease_refusal(store: Store, caller: Caller, lease: int) -> Result | None:
+    """Return the result that refuses to show a lease as one of the caller's; ``None`` if that is allowed."""
+    refusal = refusal_to_use(store, caller, (lease,), revokes=False)
+    if refusal is None and _user_of(store, store.accounts.namespace(caller.namespace), lease) is None:
+        return (LEASE_NOT_FOUND, lease)
+    return refusal
+
+
+def refusal_to_use(store: Store, caller: Caller, leases: Iterable[int], *, revokes: bool) -> Result | None:
+    """Return the first result that refuses to renew or revoke a lease, or to attach to it; ``None`` if there is none.
 
     Only its creator and administrators may use a lease. One of ``anonymous`` is shared by all users, so that programs
-    keep their leases when they get credentials.
+    keep their leases when they get credentials. Whether a lease exists is decided when the command is applied.
     """
     permissions = store.accounts.permissions_of(caller)
     if permissions is None:
@@ -55,17 +59,30 @@ def lease_refusal(store: Store, caller: Caller, lease: int, *, revokes: bool = F
     name = caller.namespace
     if not permissions.has_any(WRITE, name) and not permissions.has_any(LOCK, name):
         return (FORBIDDEN, WRITE, name, None, b"")
-    owner, namespace = store.lease_owner(lease), store.accounts.namespace(name)
-    if owner is None or namespace is None or owner[1] != namespace.number:
-        return (LEASE_NOT_FOUND, lease)
-    if owner[0] not in (caller.user, ANONYMOUS_USER) and not permissions.is_admin:
-        return (FOREIGN_LEASE, lease)
-    if permissions.has_every_key:
+    namespace = store.accounts.namespace(name)
+    if namespace is None:
         return None
-    if owner[0] != caller.user and store.is_lease_changing(lease):
-        return (FOREIGN_LEASE, lease)  # it may lack keys that a failing transaction puts back
-    user = store.accounts.user_by_number(caller.user) if owner[0] == caller.user and not revokes else None
-    return _holdings_refusal(store, permissions, namespace, lease, user)
+    renewer = None if revokes else store.accounts.user_by_number(caller.user)
+    for lease in store.lease_table.with_owner(leases) if permissions.has_every_key else leases:
+        user = _user_of(store, namespace, lease)
+        if user is None:
+            continue
+        is_own = user == caller.user
+        if not is_own and user != ANONYMOUS_USER and not permissions.is_admin:
+            return (FOREIGN_LEASE, lease)
+        if permissions.has_every_key:
+            continue
+        if not is_own and store.is_lease_changing(lease):
+            return (FOREIGN_LEASE, lease)  # it may lack keys that a failing transaction puts back
+        if refusal := _holdings_refusal(store, permissions, namespace, lease, renewer if is_own else None):
+            return refusal
+    return None
+
+
+def _user_of(store: Store, namespace: Namespace | None, lease: int) -> int | None:
+    """Return the number of the user that owns a lease; ``None`` if the namespace has no such lease."""
+    owner = store.lease_owner(lease)
+    return owner[0] if owner and namespace and owner[1] == namespace.number else None
 
 
 def readable_keys(
@@ -131,6 +148,9 @@ def _holdings_refusal(
             return (FOREIGN_LEASE, lease, LOCK)
         if not _may_write(permissions, namespace, ticket.key):
             return (FOREIGN_LEASE, lease, WRITE)
+    attached = store.lease_table.unordered_keys(lease)
+    if not attached or (len(attached) == 1 and _may_write(permissions, namespace, *attached)):
+        return None  # the usual lease needs no search through ranges
     keys = keys_without(WRITE, store, permissions, namespace, lease)
     if owner is not None:
         keys = _possibly_attached_by(owner, store, namespace, lease, keys)

@@ -17,6 +17,7 @@ from math import inf
 from typing import Final
 
 from raftkv.kvstore import digest
+from raftkv.kvstore.callers import ANONYMOUS_USER, Author
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.weak_callbacks import weakly
 from raftkv.kvstore.work_steps import Steps, WorkBudget, complete
@@ -174,6 +175,21 @@ class Leases:
     def owner(self, number: int) -> tuple[int, int] | None:
         """Return the numbers of the user and the namespace of a lease; ``None`` if it does not exist."""
         return self.owners.rows.get(number, (number, 0, 0))[1:] if number in self._by_number else None
+
+    def is_usable_by(self, number: int, author: Author) -> bool:
+        """Return whether an existing lease is in the author's namespace, and is its own or one of ``anonymous``.
+
+        An administrator may also use those of other users.
+        """
+        row = self.owners.rows.get(number)
+        if row is None:
+            return not author[3]
+        user, _, _, namespace, is_admin = author
+        return row[2] == namespace and (row[1] == user or is_admin or row[1] == ANONYMOUS_USER)
+
+    def with_owner(self, numbers: Iterable[int]) -> Iterator[int]:
+        """Leave out the leases of ``anonymous`` in ``default``."""
+        return filter(self.owners.rows.__contains__, numbers)
 
     def count_in(self, namespace: int, kind: int) -> int:
         """Return the number of leases of one kind in a namespace."""

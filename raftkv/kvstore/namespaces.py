@@ -16,7 +16,7 @@ from raftkv.key_text import NAMESPACE_MARK, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE_USER
 from raftkv.kvstore.command_table import ROWS, SINGLE_KEY_CODES
-from raftkv.kvstore.commands import DELETE_RANGE, FENCED, OK, RANGE, SESSION, TXN, Command, Compare, Result
+from raftkv.kvstore.commands import DELETE_RANGE, FENCED, KEEPALIVE, OK, RANGE, SESSION, TXN, Command, Compare, Result
 
 PREFIX_BYTES: Final = 5
 #: Begins the stored id of a session with an owner. It is long, since client ids may be random bytes.
@@ -147,6 +147,23 @@ def stored_command(namespace: Namespace, user: int, command: Command) -> Command
     return tuple(stored)
 
 
+def stored_commands(namespace: Namespace, user: int, run: Sequence[Command]) -> Sequence[Command]:
+    """Return the :func:`stored_command` of each command, without visiting each one if none of them changes."""
+    return run if _stay(namespace, user, run) else [stored_command(namespace, user, each) for each in run]
+
+
+def _stay(namespace: Namespace, user: int, run: Sequence[Command]) -> bool:
+    codes = set(map(itemgetter(0), run))
+    if codes == {SESSION}:
+        client_ids = set(map(itemgetter(1), run))
+        keeps_ids = all(stored_client_id(namespace.number, user, each) is each for each in client_ids)
+        return keeps_ids and _stay(namespace, user, [*map(itemgetter(4), run)])
+    if codes and codes <= SINGLE_KEY_CODES:
+        highest = max(map(itemgetter(2), run))
+        return namespace.key(highest) is highest
+    return codes == {KEEPALIVE}
+
+
 def stored_client_id(namespace: int, user: int, client_id: bytes) -> bytes:
     """Return the id of a session as it is stored, so that users and namespaces do not share sessions (B98).
 
@@ -202,13 +219,16 @@ def _stripped_items(items: Iterable[tuple[bytes, Any]]) -> tuple[tuple[bytes, An
 
 
 class NamespaceUsage:
-    """The number of keys in each namespace, and the size of their keys and values without the prefixes."""
+    """The number of keys in each namespace, and the size of their keys and values without the prefixes.
 
-    __slots__ = ("_by_prefix",)
+    :ivar default: both numbers of ``default``. The most frequent put adds to them without a call.
+    """
 
-    def __init__(self, keys: int = 0, size_bytes: int = 0) -> None:
-        """Start with the usage of ``default``."""
-        self._by_prefix = {b"": [keys, size_bytes]}
+    __slots__ = ("_by_prefix", "default")
+
+    def __init__(self) -> None:
+        self.default = [0, 0]
+        self._by_prefix = {b"": self.default}
 
     def of(self, namespace: Namespace) -> tuple[int, int]:
         """Return keys and bytes."""
@@ -222,11 +242,12 @@ class NamespaceUsage:
     def restore(self, rows: list[tuple[bytes, int, int]]) -> None:
         """Replace all numbers by those of :meth:`rows`."""
         self._by_prefix = {prefix: [keys, size_bytes] for prefix, keys, size_bytes in rows}
+        self.default = self._by_prefix.setdefault(b"", [0, 0])
 
     def add_all(self, keys: Sequence[bytes], records: Sequence[tuple[Any, ...]]) -> None:
         """Count new stored keys with their records."""
         if keys and max(keys) < NAMESPACE_MARK:
-            sums = self._by_prefix.setdefault(b"", [0, 0])
+            sums = self.default
             sums[0] += len(keys)
             sums[1] += sum(map(len, keys)) + sum(map(len, map(itemgetter(0), records)))
         else:
@@ -245,5 +266,5 @@ class NamespaceUsage:
         elif old is not None:
             sums[0] -= 1
             sums[1] -= len(key) - len(prefix) + len(old[0])
-            if not sums[0]:
+            if prefix and not sums[0]:
                 del self._by_prefix[prefix]

@@ -82,7 +82,7 @@ class Quota:
 
     def _refusal(self, growth: tuple[int, int], uncounted: tuple[int, int]) -> Result | None:
         namespace = self._namespace
-        used, reserved = self._records.count_usage().of(namespace), self._locks.reserved.of(namespace)
+        used, reserved = self._records.usage.of(namespace), self._locks.reserved.of(namespace)
         if growth[0] > 0 and 0 < namespace.max_keys < used[0] + reserved[0] + uncounted[0]:
             return (QUOTA_EXCEEDED, namespace.name, "max_keys", namespace.max_keys)
         if growth[1] > 0 and 0 < namespace.max_bytes < used[1] + reserved[1] + uncounted[1]:

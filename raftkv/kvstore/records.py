@@ -19,6 +19,7 @@ from operator import itemgetter
 from typing import Any, cast
 
 from raftkv.checksums import value as crc32c
+from raftkv.key_text import NAMESPACE_MARK
 from raftkv.kvstore import digest
 from raftkv.kvstore.commands import (
     ABSENT,
@@ -73,7 +74,7 @@ class Records:
     """
 
     __slots__ = (
-        *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved", "_usage"),
+        *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved", "usage"),
         *("_open_blocks", "_open_growth", "tombstones", "history", "large_bytes", "open_slots", "revision", "weight"),
     )
     are_in_memory = True  #: whether no value has to be read from an engine
@@ -91,7 +92,7 @@ class Records:
         self._open_blocks = LargeRevision()  # the earlier changes of the open revision, if there are many
         self._open_growth = (0, 0)  # keys and bytes that these blocks add
         self._leases = leases
-        self._usage: NamespaceUsage | None = None
+        self.usage = NamespaceUsage()
         self._by_key: RecordTable | ShardedRecordTable = RecordTable()
         self._keys = OrderedKeys()
         self.tombstones = Tombstones()
@@ -174,19 +175,9 @@ class Records:
         """Return the number of keys in a range."""
         return self._keys.count(start, end)
 
-    def count_usage(self) -> NamespaceUsage:
-        """Return the usage of the namespaces. Writes update it only after the first call, which visits all records.
-
-        The first call must precede the first key outside ``default``.
-        """
-        if self._usage is None:
-            size_bytes = sum(map(len, self._by_key)) + sum(map(len, map(itemgetter(0), self._by_key.values())))
-            self._usage = NamespaceUsage(len(self._by_key), size_bytes)
-        return self._usage
-
     def memory_bytes(self) -> int:
         """Return the approximate memory of the current records."""
-        return sum(RECORD_BYTES * keys + size_bytes for _, keys, size_bytes in self.count_usage().rows())
+        return sum(RECORD_BYTES * keys + size_bytes for _, keys, size_bytes in self.usage.rows())
 
     # -- commands ------------------------------------------------------------------------------------------------
 
@@ -221,8 +212,10 @@ class Records:
             if lease:
                 self._leases.detach(lease, key)
                 self._leases.remove_without_key()
-        if self._usage is not None:
-            self._usage.change(key, old, record)
+        if old is not None and key < NAMESPACE_MARK:
+            self.usage.default[1] += len(value) - len(old_value)
+        else:
+            self.usage.change(key, old, record)
         self.revision = revision
         return (OK, revision)
 
@@ -318,8 +311,7 @@ class Records:
         if record[4]:
             self._leases.attach(record[4], key)
             self._leases.changing.add(record[4])
-        if self._usage is not None:
-            self._usage.change(key, old, record)
+        self.usage.change(key, old, record)
         return (key, record, before)
 
     def remove(self, key: bytes) -> Slot | None:
@@ -332,8 +324,7 @@ class Records:
         old = self._by_key.pop(key, None)
         if old is None:
             return None
-        if self._usage is not None:
-            self._usage.change(key, old, None)
+        self.usage.change(key, old, None)
         self._preserve(key, old)
         self._keys.remove(key)
         self.tombstones.add(key, self.revision + 1)
@@ -404,11 +395,10 @@ class Records:
         if len(keys) < _BULK_KEYS:
             self.open_slots += filter(None, map(self.remove, keys))
             return
-        by_key, usage, is_captured = self._by_key, self._usage, self._captured_revision >= 0
+        by_key, usage, is_captured = self._by_key, self.usage, self._captured_revision >= 0
         for key, old in zip(keys, olds, strict=True):
             del by_key[key]
-            if usage is not None:
-                usage.change(key, old, None)
+            usage.change(key, old, None)
             if is_captured:
                 self._preserve(key, old)
             if lease := old[4]:
@@ -456,8 +446,7 @@ class Records:
     def _revert(self, key: bytes, record: Record | None, before: Previous) -> None:
         token = digest.token(key)
         old = self.with_value(key, before) if type(before) is tuple else None
-        if self._usage is not None:
-            self._usage.change(key, record, old)
+        self.usage.change(key, record, old)
         if record is not None:
             self.weight -= token * digest.weight(record)
             if record[4]:
@@ -549,8 +538,7 @@ class Records:
         if len(keys) != len(records):
             raise ValueError(f"{len(keys)} keys have {len(records)} records")
         weight = digest.records_sum(keys, records)
-        if self._usage is not None:
-            self._usage.add_all(keys, records)
+        self.usage.add_all(keys, records)
         if any(map(itemgetter(4), records)):
             for key, record in compress(zip(keys, records, strict=True), map(itemgetter(4), records)):
                 self._leases.attach(record[4], key)

@@ -200,7 +200,7 @@ class Store:
     def usage(self, namespace: Namespace) -> tuple[int, int]:
         """Return the number of keys in a namespace, and the size of its keys and values."""
         records = self._records
-        keys, size_bytes = records.count_usage().of(namespace)
+        keys, size_bytes = records.usage.of(namespace)
         start, end = namespace.range(b"", b"")
         # A revision changes only one namespace, so its first key decides.
         if records.is_open and start <= next(records.blocks_after(records.revision))[0] < end:

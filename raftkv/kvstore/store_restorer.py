@@ -148,8 +148,6 @@ class Restorer:
     def _feed(self, chunk: tuple[Any, ...], packed: bytes) -> None:
         if self.header is None:
             self.header = SnapshotHeader.unpacked(chunk)
-            if self.header.feature_level >= ACCOUNTS_LEVEL:
-                self._records.count_usage()
             return
         if self._ended:
             raise SnapshotError("the snapshot has chunks after its end")

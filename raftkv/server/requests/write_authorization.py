@@ -14,7 +14,7 @@ from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store, account_changes
 from raftkv.kvstore.account_commands import revoke_token
 from raftkv.kvstore.accounts import Accounts, Token, User
-from raftkv.kvstore.authorization import refusal_of
+from raftkv.kvstore.authorization import allows_together, refusal_of
 from raftkv.kvstore.callers import NODE_AUTHOR, Author, Caller
 from raftkv.kvstore.command_table import ACCOUNT_CODES
 from raftkv.kvstore.commands import (
@@ -29,7 +29,7 @@ from raftkv.kvstore.commands import (
     UNAUTHENTICATED,
 )
 from raftkv.kvstore.lease_rights import ends_changing_lease
-from raftkv.kvstore.namespaces import DEFAULT, Namespace, WriteLimits, client_result, stored_command
+from raftkv.kvstore.namespaces import DEFAULT, Namespace, WriteLimits, client_result, stored_command, stored_commands
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import WRITE, Permissions
 from raftkv.server.requests.write_batches import PendingWrite
@@ -175,7 +175,7 @@ class WriteAuthorization:
         return True
 
     def _authorize(self, store: Store, write: PendingWrite, wall_ms: int) -> None:
-        """Authorize each command by itself, since those of different clients travel together (B100)."""
+        """Give each command its own decision, since those of different clients travel together (B100)."""
         proposed: list[Command] = []
         authors: list[tuple[Author, int]] = []
         exceptions: dict[int, Result | Namespace] = {}
@@ -186,7 +186,13 @@ class WriteAuthorization:
             known = self._callers.get(caller) or self._look_up(store.accounts, caller)
             permissions, namespace, _, author, has_rate, _ = known
             has_expired, before = 0 < permissions.expires_ms <= wall_ms, len(proposed)
-            for command in write.commands[place : place + count]:
+            run = write.commands[place : place + count]
+            if not has_expired and not has_rate and allows_together(store, caller, permissions, run):
+                proposed += stored_commands(namespace, caller[0], run)
+                authors.append((author, count))
+                place += count
+                continue
+            for command in run:
                 inner = command[4] if command[0] == SESSION else command
                 refusal: Result | None = None
                 if has_expired:

@@ -56,7 +56,7 @@ from raftkv.web.http.request_parser import (
 from raftkv.web.http.response_body import ResponseBody, StreamedResponse
 from raftkv.web.http.twisted_request import RequestChannel
 from raftkv.web.http_api import Api
-from raftkv.web.key_routes import KEY_PREFIX, KEY_ROUTE
+from raftkv.web.key_routes import KEY_ROUTE
 from raftkv.web.klein_app import ApiResource
 from raftkv.web.plain_keys import PlainKeys, PlainPuts
 from raftkv.web.request_credentials import without_secrets
@@ -551,7 +551,7 @@ class HttpConnection(Protocol):
         endpoint = app.direct_endpoint(self._method, path) if site.uses_direct_path else None
         if endpoint is not None:
             peer = self._peer = self._peer or facts_of(self.transport)
-            if plain is None and endpoint == KEY_ROUTE and app.prefix_of(endpoint) and path.startswith(KEY_PREFIX):
+            if plain is None and endpoint == KEY_ROUTE and app.prefix_of(endpoint):
                 self._plain_keys = PlainKeys(site.api, site.puts, peer, self._send_success, self._respond)
             exchange = self._exchange = Exchange(
                 self._method, path, query, self._head.headers, body, site.api.seconds(), self._respond, peer

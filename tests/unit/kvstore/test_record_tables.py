@@ -38,7 +38,7 @@ class LargeStoreTests(SynchronousTestCase):
         store = grow(grow(Store(), 0, 100), 0, 100)
         apply(store, delete(b"0000"), delete(b"0099"))
         self.assertEqual((store.key_count, store.get(b"0000"), store.get(b"0099")), (98, None, None))
-        self.assertEqual(store.records.count_usage().of(DEFAULT), (98, 98 * 5))
+        self.assertEqual(store.records.usage.of(DEFAULT), (98, 98 * 5))
 
     def test_during_a_snapshot(self) -> None:
         """A snapshot that began with one dictionary is not affected by the others."""

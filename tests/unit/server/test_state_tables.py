@@ -45,7 +45,7 @@ def _name(number):
 
 GROWING = {
     # max_keys and max_bytes
-    "records": Table("Records._by_key Records._keys Records._usage", lambda n: [c.put(_name(n), bytes(100))]),
+    "records": Table("Records._by_key Records._keys Records.usage", lambda n: [c.put(_name(n), bytes(100))]),
     # history.maxRevisions and history.maxBytes, which all namespaces share
     "history": Table(
         "Records.history Records.tombstones EntryExecution.revision_times EntryExecution.authors",
