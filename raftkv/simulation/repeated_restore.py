@@ -18,7 +18,7 @@ from raftkv.errors import RaftKVError
 from raftkv.interfaces import IBackup, Result
 from raftkv.key_text import NAMESPACE_MARK
 from raftkv.kvstore import Store
-from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS, OK, lock, put
+from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS, OK, lock, put, with_label
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, read_snapshot, rebuild_state
 from raftkv.offline.backup_restore import REVISION_MARGIN, restore
 from raftkv.persistence.segmented_log import LogSettings
@@ -34,6 +34,7 @@ from raftkv.testing.worker import ClockWorker
 
 _ALL: Final = 1 << 30
 _WALL_SECONDS: Final = 1.8e9  # in 2027
+_WAITER: Final = b"waiter"
 _FAULT_SECONDS: Final = 6.0
 _KINDS: Final = ("crash", "crash_leader", "crash_all", "stop", "pause_leader", "isolate_leader", "usurp", "slow_disk")
 _FAULTS: Final = FaultSettings(pause_seconds=0.7, mean_seconds=0.7, weights=dict.fromkeys(_KINDS, 1.0))
@@ -89,6 +90,7 @@ class _Attempt(CheckedCluster):
         self._archives = archives
         self._began_seconds = wall_seconds
         self._prefix = prefix
+        self._has_served_waiter = False
         self._written: list[bytes] = []
         self._old = read_snapshot(backup, _no_progress)[1]
         self._known_locks = {
@@ -124,7 +126,7 @@ class _Attempt(CheckedCluster):
         while self.clock.seconds() < _FAULT_SECONDS:
             self._serve_for(0.1)
         faults.end_all()
-        while not (self.leases and self.backups):
+        while not (self.leases and self.backups and self._has_served_waiter):
             self._serve_for(0.5)
             if self.clock.seconds() > 60:
                 raise Violation("liveness", "a restored cluster grants no lock, or saves no backup")
@@ -151,6 +153,7 @@ class _Attempt(CheckedCluster):
         key = b"%b%d" % (self._prefix, self.random.getrandbits(32))
         name = self.random.choice([key, *self._known_locks][:2])
         replica.write([put(key, b""), lock(name, ttl_ms=1000)], partial(self._answered, key, name))
+        replica.write([with_label(lock(b"queue/" + key, ttl_ms=1000, wait_ms=60_000), _WAITER)], lambda outcome: None)
         replica.barrier(self.random.choice(("linearizable", "lease", "stale")), partial(self._may_read, replica))
         if not self.backups:
             replica.backups.open("stale").addCallback(self._download).addErrback(_ignore_refusal)
@@ -173,6 +176,10 @@ class _Attempt(CheckedCluster):
         state = replica.state()
         self.revisions.add(state.revision)
         self.history_ids.add(replica.leadership().history_id)
+        if any(held.label == _WAITER for held in state.locks(limit=_ALL)):
+            if self.clock.seconds() * 1000 < DEFAULT_LOCK_TTL_MS:
+                raise Violation("restore", f"a waiter has its lock after {self.clock.seconds():.1f} seconds")
+            self._has_served_waiter = True
         if state.compact_revision < self._old.revision + REVISION_MARGIN:
             raise Violation("restore", f"it has compacted only revision {state.compact_revision}")
         if (found := _records(state, self._is_old)) != (wanted := _records(self._old, self._is_old)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from tests.functional.processes import RAFTKV, Node, environment
 
 CLUSTER_ID = "ab" * 16
 INDEX = 5_000_000_010  # needs more than 32 bits
-FACTS = f"cluster id       {CLUSTER_ID}\nindex            {INDEX}\nrevision         9000000000"
+FACTS = f"archive folder   {CLUSTER_ID}\nindex            {INDEX}\nrevision         9000000000"
 
 
 class PruningTests(BackupTestCase):
@@ -78,6 +79,25 @@ class PruningTests(BackupTestCase):
         """Restore the backup with the archive, and return the number of keys."""
         options = ("--config", self.make_node(name).path.name, "--archive", "the archive", "--json")
         return self.facts(self.run_command("restore", "old backup", *options))["keys"]
+
+    def test_restored_cluster(self) -> None:
+        """The folder of a restored cluster is pruned, and not that of another attempt."""
+        node = self.make_node(archiveDir="the archive", archiveInterval=3600)
+        node.start()
+        self.wait_ready(node)
+        self.facts(self.run_command("save", "first", "--address", node.url, "--json"))
+        for _ in range(2):
+            self.assertEqual(node.stop(), 0)
+            others = set(self.archive.rglob("*.entries"))
+            shutil.rmtree(node.data_dir)
+            self.facts(self.run_command("restore", "first", "--config", node.path.name, "--json"))
+            node.start()
+            self.wait_ready(node)
+            self.write_files(node, "a", "b", "c")
+        self.facts(self.run_command("save", "old backup", "--address", node.url, "--json"))
+        *earlier, _ = sorted(set(self.archive.rglob("*.entries")) - others)
+        self.assertEqual(self.prune(), set(earlier))
+        self.assertEqual(self.restored_keys("spare"), 3)
 
     def test_real_node(self) -> None:
         """After pruning, the node continues its archive and the backup is restored; the audit trail is refused."""

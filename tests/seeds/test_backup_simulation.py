@@ -11,7 +11,7 @@ from unittest import mock
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.kvstore import Store, entry_execution
+from raftkv.kvstore import Store, entry_execution, lock_delay
 from raftkv.raft.messages import Entry
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
@@ -142,6 +142,17 @@ class BrokenRuleTests(SynchronousTestCase):
         """A second restore that repeats the revisions of the first one is detected."""
         self.patch(entry_execution, "clock_of", lambda wall_ms: 0)
         self.assert_caught("revisions or leases repeat", start=1)
+
+    def test_locks_without_a_delay(self) -> None:
+        """A restored cluster that grants a lock to a waiter at once is detected."""
+        block = lock_delay.block
+
+        def unless_waiting(table: Any, command: Any, **more: Any) -> Any:
+            _, _, _, _, _, wait_ms, *_ = command
+            return None if wait_ms else block(table, command, **more)
+
+        self.patch(lock_delay, "block", unless_waiting)
+        self.assert_caught("a waiter has its lock", start=1)
 
     def test_wrong_index(self) -> None:
         """A snapshot with a wrong index is detected."""
