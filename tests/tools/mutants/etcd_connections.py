@@ -22,7 +22,7 @@ MUTANTS = (
     _mutant(
         "swap-without-right-to-read",
         "A compare-and-swap needs the right to read its key, also in a batch.",
-        Edit("raftkv/etcd/call_batches.py", " and access.checks_rights:", " and False:"),
+        Edit("raftkv/kvstore/authorization.py", "if caller.is_etcd and _has_compare(command)", "if False"),
         "tests.unit.etcd.test_etcd_rights",
     ),
     _mutant(
