@@ -12,8 +12,30 @@ LEASE_RIGHTS = "raftkv/kvstore/lease_rights.py"
 LEASE_TESTS = ("tests.unit.kvstore.test_lease_rights",)
 LEADER_TESTS = ("tests.unit.server.test_write_authorization",)
 STORE_TESTS = ("tests.unit.kvstore.test_authorization", "tests.unit.kvstore.test_namespaces")
+RUN_TESTS = ("tests.unit.kvstore.test_command_runs",)
 
 MUTANTS = (
+    Mutant(
+        name="run-by-its-first-key",
+        rule="Puts are allowed together only with the right to all keys between theirs.",
+        reference="B100",
+        edits=(Edit(RIGHTS, "min(keys), max(keys)", "min(keys), min(keys)"),),
+        hints=RUN_TESTS,
+    ),
+    Mutant(
+        name="run-by-its-shortest-put",
+        rule="Puts are allowed together only if none has a lease, and with the rights that a swap among them needs.",
+        reference="B100",
+        edits=(Edit(RIGHTS, "max(run, key=len)", "min(run, key=len)"),),
+        hints=RUN_TESTS,
+    ),
+    Mutant(
+        name="run-by-its-first-lease",
+        rule="Keepalives are allowed together only if each of their leases is.",
+        reference="B100",
+        edits=(Edit(RIGHTS, "leases = map(_KEY_OR_LEASE, run)", "leases = map(_KEY_OR_LEASE, run[:1])"),),
+        hints=RUN_TESTS,
+    ),
     Mutant(
         name="inherited-revocation",
         rule="A new leader applies the entries of former leaders before it authorizes a write.",

@@ -1,6 +1,7 @@
 """Gets skip their checks only while a cluster has nothing to hide."""
 
-from raftkv.errors import Unauthenticated
+from raftkv.errors import Forbidden, Unauthenticated
+from raftkv.web.request_credentials import credentials_of
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase
 
 
@@ -23,6 +24,18 @@ class DirectGetTests(ServedClusterTestCase):
         self.close()
         for get in self.gets():
             self.assertRaises(Unauthenticated, get, b"a")
+
+    def test_user_of_a_prefix(self):
+        """Gets that share the check of a user's credentials still need the right to each key, until it is revoked."""
+        self.close()
+        header = self.user("ann").partition(": ")[2].encode()
+        self.control("PUT /v1/kv/app/a", b"2")
+        access = self.leader.authorizer.access_of(REMOTE, credentials_of({b"authorization": header}))
+        get = access.getter()
+        self.assertEqual(get(b"app/a")[0], b"2")
+        self.assertRaises(Forbidden, get, b"a")
+        self.revoke("ann")
+        self.assertRaises(Forbidden, access.getter(), b"app/a")
 
     def test_other_namespace(self):
         """It cannot name the stored key of another namespace."""

@@ -110,6 +110,32 @@ class RightsTests(EtcdTestCase):
         self.call("Put", key=b"app/k")
         create = {"compare": [{"key": b"drop", "target": 2}], "success": [{"request_put": {"key": b"drop"}}]}
         self.assert_fails(7, DENIED, "Txn", **create)
+        self.assertNotIn(b"drop", self.stored_keys())
+
+    def stored_keys(self) -> list[bytes]:
+        return [key for key, _ in self.replica(self.stabilize()).state().scan(b"", None, 10)]
+
+    def test_other_swaps_read(self) -> None:
+        """So do one that attaches a lease and one that deletes, whether or not the compare holds."""
+        self.use("app")
+        lease, revision = self.call("LeaseGrant", TTL=1000).ID, self.call("Put", key=b"drop").header.revision
+        for operation in (
+            {"request_put": {"key": b"drop", "lease": lease}},
+            {"request_delete_range": {"key": b"drop"}},
+        ):
+            for expected in (revision, revision + 1):
+                compare = {"key": b"drop", "target": 2, "mod_revision": expected}
+                self.assert_fails(7, DENIED, "Txn", compare=[compare], success=[operation])
+        self.assertEqual(self.replica(self.stabilize()).state().revision, revision)
+
+    def test_put_that_keeps_a_field(self) -> None:
+        """``ignore_value`` and ``ignore_lease`` need an existing key, but not the right to read it."""
+        self.use("app")
+        lease, revision = self.call("LeaseGrant", TTL=1000).ID, self.call("Put", key=b"drop").header.revision
+        self.call("Put", key=b"drop", ignore_value=True, lease=lease)
+        self.call("Put", key=b"drop", ignore_lease=True, value=b"v")
+        self.call("Put", key=b"drop", ignore_value=True, ignore_lease=True)
+        self.assertEqual(self.call("Put", key=b"drop", ignore_value=True).header.revision, revision + 4)
 
     def test_other_namespace(self) -> None:
         """Not even an administrator reaches the keys and leases of another namespace."""

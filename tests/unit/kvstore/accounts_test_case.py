@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from itertools import groupby
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -41,7 +42,7 @@ class AccountsTestCase(SynchronousTestCase):
         write = PendingWrite(
             commands=batch,
             proposed=batch,
-            callers=[(caller, 1) for _, caller in requests],
+            callers=[(caller, len([*run])) for caller, run in groupby(caller for _, caller in requests)],
             done=lambda outcome: None,
             forwarded=True,
             size_bytes=0,

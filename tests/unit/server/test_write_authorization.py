@@ -72,6 +72,20 @@ class WaitTests(ProposalsTestCase):
         self.submit("revoke", set_user("app", roles=[]))
         self.assert_refused_after_commit(self.put(), self.put())
 
+    def test_b77_run_of_puts(self) -> None:
+        """So do puts that are authorized together, although the same caller's last ones were allowed."""
+        answers: list[Any] = []
+        run = [put(b"a", b""), put(b"b", b"")]
+        self.proposals.submit(run, answers.append, caller=Caller(1))
+        self.submit("revoke", set_user("app", roles=[]))
+        self.proposals.submit(run, answers.append, caller=Caller(1))
+        self.proposals.gather()
+        for entry in self.node.log[1:]:
+            self.commit(entry)
+        self.proposals.gather()
+        self.proposals.gather()  # after the barrier
+        self.assertEqual([[result[0] for result in each] for each in answers], [[OK] * 2, [FORBIDDEN] * 2])
+
     def test_b77_inherited_change(self) -> None:
         """A new leader authorizes nothing before it has applied the entries of earlier leaders (B77)."""
         self.node.propose(commands.pack_batch(0, 0, [set_user("app", roles=[])]))
