@@ -126,6 +126,7 @@ class _Attempt(CheckedCluster):
         while self.clock.seconds() < _FAULT_SECONDS:
             self._serve_for(0.1)
         faults.end_all()
+        # A lock also shows that there has been a leader since the last crash, without which a stop archives nothing.
         while not (self.leases and self.backups and self._has_served_waiter):
             self._serve_for(0.5)
             if self.clock.seconds() > 60:

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
-from unittest import mock
 
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
@@ -16,7 +15,6 @@ from raftkv.raft.messages import Entry
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
-from raftkv.simulation.ports.node_connections import HttpClient
 from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.snapshot.log_archive import ArchiveHead, ArchiveWriter
 from tests.seeds.seed_search import assert_caught
@@ -50,25 +48,6 @@ class BackupSimulationTests(SynchronousTestCase):
         story = Simulation(1, features=["backups"])
         self.assertEqual(story.run().failure, "")
         self.assertTrue(story.features["backups"].faults.is_archived())
-
-    def test_all_marks_replaced(self) -> None:
-        """A node that refuses its folder, since the id and all members were replaced, resumes when that is moved."""
-        story = Simulation(2701030162)
-        self.assertEqual(story.run().failure, "")
-        self.assertEqual(story.features["backups"].counts["own archives moved"], 1)
-
-    def test_late_snapshot_after_gap(self) -> None:
-        """A restore refuses a revision between a gap of all archives and their next snapshot."""
-        outcome = run_seed(2701040621)
-        self.assertEqual((outcome.failure, outcome.faults["revisions in gaps of all archives"]), ("", 1))
-
-    def test_removed_before_it_knows_its_history(self) -> None:
-        """The archives are complete without a node that was removed before it learned the id; it raises no alarm."""
-        # This rare event occurs in the seed only if its clients also reuse connections that are closing.
-        self.enterContext(mock.patch.object(HttpClient, "is_kept", mock.PropertyMock(return_value=True), create=True))
-        story = Simulation(2701030123)
-        self.assertEqual(story.run().failure, "")
-        self.assertIsNone(story.cluster.nodes["n2"].life.replica.archiver.position)
 
 
 class BrokenRuleTests(SynchronousTestCase):

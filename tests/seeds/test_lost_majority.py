@@ -78,7 +78,7 @@ class LostMajorityTests(SynchronousTestCase):
     def test_two_histories(self) -> None:
         """Without it, both sides raise an alarm, and the old log stays, also beside a leader of a later term."""
         for seed in SEEDS:
-            self.begin(seed)
+            self.begin(seed, founding_needs_all_peers=False)
             self.start(self.kept)
             before = {name: self.replica(name).status()["last_index"] for name in self.kept}
             for name in self.kept:
@@ -106,7 +106,7 @@ class LostMajorityTests(SynchronousTestCase):
     def test_new_leader_is_a_stranger(self) -> None:
         """The old log also stays if the new leader had never started in the old history, or was removed from it."""
         for seed, stranger in product(SEEDS[:2], ("absent", "removed")):
-            self.begin(seed, stranger)
+            self.begin(seed, stranger, founding_needs_all_peers=False)
             self.start(self.lost)
             self.cluster.transfer_leadership(self.lost[0])
             self.run_for(3)

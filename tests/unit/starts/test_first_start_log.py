@@ -13,19 +13,19 @@ def warnings(events: list[LogEvent]) -> list[str]:
 
 
 class FirstStartLogTests(SynchronousTestCase):
-    def start(self, settings: str, *gaps_seconds: float) -> list[LogEvent]:
+    def start(self, settings: str, *gaps_seconds: float, **changes: bool) -> list[LogEvent]:
         machines = self.machines = Machines(0)
         machines.listed = lambda: machines.running
         with capturedLogs() as events:
             for name, seconds in zip(NAMES, (*gaps_seconds, 0), strict=True):
-                machines.start(config_of(name, settings))
+                machines.start(config_of(name, settings, **changes))
                 machines.run(seconds)
             machines.settle()
         return list(events)
 
     def test_late_founder(self) -> None:
         """A founder that starts late has lost nothing. Each of the others warns once that it is missing."""
-        events = self.start("peers", 3, 12)
+        events = self.start("peers", 3, 12, founding_needs_all_peers=False)
         text = "\n".join(map(formatEvent, events))
         self.assertIn("n3 joins for the first time", text)
         self.assertNotIn("has lost its data", text)

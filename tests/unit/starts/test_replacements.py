@@ -301,7 +301,7 @@ class FirstReadinessTests(ReplacementTestCase):
     def test_late_founder(self) -> None:
         """A founder that starts after the others is ready when it votes."""
         machines = self.machines = Machines(0)
-        machines.start(config_of("n1", "peers"), config_of("n2", "peers"))
+        machines.start(*(config_of(name, "peers", founding_needs_all_peers=False) for name in ("n1", "n2")))
         self.wait(lambda: machines.are_ready("n1", "n2"))
         machines.start(config_of("n3", "peers"))
         self.wait(lambda: machines.are_ready("n3"))

@@ -44,9 +44,9 @@ class StartTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.machines = Machines(0)
 
-    def found(self, key: str, *names: str) -> str | None:
+    def found(self, key: str, *names: str, **changes: bool) -> str | None:
         """Start nodes and write a key; return the id of their history."""
-        self.machines.start(*(PEERS[name] for name in names))
+        self.machines.start(*(config_of(name, "peers", **changes) for name in names))
         self.machines.run(6)
         self.machines.write(names[0], key)
         [history_id] = {self.machines.node(name).status().get("history_id") for name in names}
@@ -64,7 +64,7 @@ class StartTests(SynchronousTestCase):
             if not has_id:
                 machines.disks["n3"].remove("history")
             machines.wipe("n1", "n2")
-            second = self.found("new", "n1", "n2")
+            second = self.found("new", "n1", "n2", founding_needs_all_peers=False)
             machines.start(config_of("n4", "join"))
             machines.run(6)
             machines.call("n1", lambda node: node.transfer_leadership({"to": "n4"}))
