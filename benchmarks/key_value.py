@@ -114,7 +114,7 @@ def read_from(port: int, target: str, method: str, slow_seconds: float) -> dict[
     """
     began = time.monotonic()
     with socket.create_connection(("127.0.0.1", port)) as connection:
-        connection.sendall(f"{method} {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+        connection.sendall(f"{method} {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
         if slow_seconds:
             time.sleep(slow_seconds)
         size = records = 0

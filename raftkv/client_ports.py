@@ -53,6 +53,7 @@ class PortEnvironment:
     :ivar append: appends to the audit file; by default it blocks the caller.
     :ivar rpc_endpoint: where the RPC port listens when it is started.
     :ivar quota: of the connections to all ports.
+    :ivar machine_name: the host name of the machine, by which clients may reach the node.
     :ivar collectors: additional metrics, such as those of the process.
     """
 
@@ -63,6 +64,7 @@ class PortEnvironment:
     append: Append = append_to_file
     rpc_endpoint: IStreamServerEndpoint = field(default_factory=_NoEndpoint)
     quota: ConnectionQuota = field(default_factory=ConnectionQuota)
+    machine_name: str = ""
     collectors: tuple[Collector, ...] = ()
 
 
@@ -109,7 +111,7 @@ def client_ports(
         guessed_http_addr=config.guessed_http_addr,
     )
     etcd.memory.has_values_in_memory = config.engine == "memory"
-    hosts = HostCheck(lambda: live.current, is_open=lambda: authorizer.is_open, seconds=clock.seconds)
+    hosts = HostCheck(config, authorizer, environment.machine_name)
     api = Api(
         authorizer=authorizer,
         node=node,
@@ -121,7 +123,7 @@ def client_ports(
         collectors=environment.collectors,
         backups=node.backups,
         etcd=etcd if config.etcd_api else None,
-        hosts=hosts if config.http_addr.is_loopback else None,
+        hosts=hosts,
         guessed_http_addr=config.guessed_http_addr,
         reload=lambda: logged_reload(live),
     )
@@ -138,7 +140,9 @@ def client_ports(
     )
     if isinstance(node, Replica):
         node.follow_limits(partial(_connection_usages, site, rpc, environment.quota))
+        node.follow_access(authorizer.missing_login)
     live.subscribe(authorizer.configure)
+    live.subscribe(hosts.configure)
     live.subscribe(lambda _: rpc.limits_changed())
     return ClientPorts(authorizer=authorizer, api=api, site=site, rpc=rpc)
 

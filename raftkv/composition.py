@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 import secrets
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -80,7 +81,6 @@ from raftkv.server.replica import Replica
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.startup_log import (
-    OpenClusterWarning,
     listeners,
     log_configuration,
     log_reloadable_settings,
@@ -173,6 +173,7 @@ def compose_node(
             "install another library: pip install crc32c"
         )
     config = live.current
+    _require_tls(config)
     # A new node would use its engine only after it has found its cluster, and accepted writes.
     engine = None if config.engine == "memory" else load_engine(config.engine, config.data_dir)
     make_data_directory(config.data_dir)
@@ -232,7 +233,7 @@ class _NodeServices:
             wall_seconds=wall_seconds,
             warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom,
         )
-        live.subscribe_checked(tls.prepare)
+        live.subscribe_checked(self._prepare_tls)
         self._keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)
         live.subscribe_checked(lambda config: self._keyring.prepare(_master_keys(config)))
         live.report_content("tls.dir", tls.loaded_files)
@@ -256,6 +257,11 @@ class _NodeServices:
         self._discovery: NodeDiscovery | None = None
         if config.discovery_source:
             self._discovery = NodeDiscovery(live, self._network, run_blocking=self._run_blocking, clock=reactor)
+
+    def _prepare_tls(self, config: NodeConfig) -> Callable[[], None]:
+        """Prepare a reload, unless it would cut the node off from its cluster."""
+        _require_tls(config, self._authorizer.peers() if self._authorizer else ())
+        return self._tls.prepare(config)
 
     def add_to(self, services: OrderedServices) -> None:
         """Add the services of the process, and those of the node's first state."""
@@ -298,13 +304,16 @@ class _NodeServices:
 
     def _running(self) -> list[Any]:
         node = assemble(self._config, self._environment())
+        members = node.driver.node.configuration.members
+        _require_tls(
+            self._live.current, [each.raft_addr for name, each in members.items() if name != node.identity.node_id]
+        )
         node.driver.node.set_leader_priority(self._live.current.leader_priority)  # it may have been reloaded already
         self._live.subscribe(lambda config: node.driver.node.set_leader_priority(config.leader_priority))
         return [
             *self._peer_services(node.identity, node.transport, node.replacement.surveyed),
             node,
             *self._client_ports(node),
-            OpenClusterWarning(self._config, node, self._reactor),
             StopStep(node.hand_over),
         ]
 
@@ -324,12 +333,13 @@ class _NodeServices:
             append=self._append_to_audit_file,
             rpc_endpoint=self._rpc_port,
             quota=self._quota,
+            machine_name=socket.gethostname(),
             collectors=(ProcessCollector(registry=None), self._log_writes, self._workers, dropped_lines),
         )
         ports = client_ports(node, self._live, environment)
         self._authorizer = ports.authorizer
-        site, socket, control = ports.site, self._http_socket, self._config.control_socket_path
-        http_port = WorkerEndpoint(self._workers, socket, site) if self._config.http_workers else socket
+        site, bound, control = ports.site, self._http_socket, self._config.control_socket_path
+        http_port = WorkerEndpoint(self._workers, bound, site) if self._config.http_workers else bound
         return [
             ports.authorizer,
             ports.rpc,
@@ -370,7 +380,7 @@ class _NodeServices:
         )
 
     def _security_status(self) -> dict[str, Any]:
-        status = self._tls.status()
+        status = self._tls.status() | (self._authorizer.status() if self._authorizer else {})
         of_accounts = self._authorizer.alarms() if self._authorizer else ()
         return {**status, "alarms": [*status.get("alarms", ()), *of_accounts, *self._key_file.alarms()]}
 
@@ -393,6 +403,11 @@ def _in_thread(work: NewestSnapshot) -> Iterator[NewestSnapshot]:
     """Start a function in a thread, which has ended after the block, before the process may fork."""
     with ThreadPoolExecutor(1) as pool:
         yield pool.submit(work).result
+
+
+def _require_tls(config: NodeConfig, members: Iterable[str] = ()) -> None:
+    if expected := config.missing_tls(members):
+        raise ConfigurationError(f"tls.dir: found nothing, expected {expected}")
 
 
 def _make_id() -> str:

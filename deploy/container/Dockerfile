@@ -16,6 +16,8 @@ RUN python3 -m compileall -q -x '/(test|tests|site-packages)/' \
 RUN install -d -o 10001 -g 10001 /var/lib/raftkv
 COPY --from=build /opt/raftkv /opt/raftkv
 COPY deploy/container/single.yaml /etc/raftkv/node.yaml
+COPY deploy/container/single.yaml /opt/raftkv/single.yaml
+COPY deploy/container/start.sh /opt/raftkv/start.sh
 ENV PATH=/opt/raftkv/bin:$PATH
 # The control socket works the same with and without TLS and logins.
 ENV RAFTKV_ADDRESSES=unix:/var/lib/raftkv/data/control.sock
@@ -25,5 +27,5 @@ HEALTHCHECK --interval=5s --start-period=5m \
 USER 10001:10001
 VOLUME /var/lib/raftkv
 EXPOSE 8080 8081 8082
-ENTRYPOINT ["raftkv"]
+ENTRYPOINT ["sh", "/opt/raftkv/start.sh"]
 CMD ["run", "/etc/raftkv/node.yaml"]

@@ -14,6 +14,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
 
 # The configuration is mounted as a folder: the mount of a file keeps the old content if an editor replaces the file.
+# It waives the login, so the ports are published only on the loopback.
 services:
   node1:
     <<: *node

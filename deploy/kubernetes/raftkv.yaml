@@ -97,7 +97,7 @@ spec:
       containers:
         - name: raftkv
           image: raftkv:local
-          command: [raftkv] # as in the image, so that "kubectl apply" reverts maintenance.yaml
+          command: [raftkv] # stated, so that "kubectl apply" reverts maintenance.yaml
           args: [run, /etc/raftkv/config/node.yaml]
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -94,6 +94,8 @@ class AccountManagement:
         lacks_all = "roles" in fields and ALL_ROLE.name not in (fields["roles"] or ())
         if name == OPEN_ANONYMOUS.name and lacks_all and self._local.accounts.is_open:
             await self._check_closing(access, plaintext=False)
+        elif name == OPEN_ANONYMOUS.name and "roles" in fields and not lacks_all:
+            self._check_opening()
         if "replaces" in document:
             replaced = await self._replaced(access, kind, name, document["replaces"])
             command = account_commands.if_unchanged(command, replaced)
@@ -166,9 +168,18 @@ class AccountManagement:
 
     async def open(self, access: Access) -> Document:
         """Give ``anonymous`` the role ``all``."""
-        if not self.accounts_for(access).is_open:
+        accounts = self.accounts_for(access)
+        self._check_opening()
+        if not accounts.is_open:
             await self.change(access, account_commands.set_open(True), "opened the cluster")
         return {"open": True}
+
+    def _check_opening(self) -> None:
+        if self._local.config.auth_initial:
+            raise Conflict(
+                "this node has the setting auth.initial, so it would not serve an open cluster; "
+                "first remove the setting from all nodes, and restart them"
+            )
 
     async def close(self, access: Access, *, plaintext: bool) -> Document:
         """Take it away.
@@ -205,18 +216,17 @@ class AccountManagement:
     # -- tokens ------------------------------------------------------------------------------------------------------
 
     async def start_session(self, access: Access, *, is_etcd: bool = False) -> Document:
-        """Create the token of a login. Without users it is not stored, and ignored like all credentials."""
+        """Create the token of a login."""
         caller, (secret, secret_hash) = access.rights.caller, new_token(self._random_bytes)
         config, now_ms = self._local.config, round(self._local.wall_seconds() * 1000)
         expires_ms, note = now_ms + round(config.login_ttl_seconds * 1000), ""
         if is_etcd:
             expires_ms, note = end_of_etcd_login(config, login_ms=now_ms, used_ms=now_ms), f"{ETCD_LOGIN_NOTE}{now_ms}"
         document = {**_token_document(secret, secret_hash, expires_ms), "user": access.rights.tally.user}
-        if caller.user != ANONYMOUS_USER:
-            command = account_commands.add_token(
-                secret_hash, caller.user, expires_ms=expires_ms, note=note, password_version=caller.password_version
-            )
-            await self.change(access, command, f"logged in with the token {document['id']}", NODE)
+        command = account_commands.add_token(
+            secret_hash, caller.user, expires_ms=expires_ms, note=note, password_version=caller.password_version
+        )
+        await self.change(access, command, f"logged in with the token {document['id']}", NODE)
         return document
 
     def _require_accounts(self) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NoReturn
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, execute, fail
@@ -19,13 +19,23 @@ from twisted.python.failure import Failure
 from raftkv.access.access_journal import AccessJournal, Append, append_to_file
 from raftkv.access.account_management import AccountManagement
 from raftkv.access.caller_access import Access
-from raftkv.access.caller_rights import CallerRights, tls_refusal
+from raftkv.access.caller_rights import CallerRights
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials, proof_of
+from raftkv.access.default_access import LoginRequired, missing_login, tls_refusal
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.passwords import CLIENT_LEFT, LoginAttempt, PasswordChecks, RunBlocking, remember
 from raftkv.config import NodeConfig
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
-from raftkv.errors import DigestTie, Forbidden, NoLeader, Overloaded, RaftKVError, Unauthenticated
+from raftkv.errors import (
+    Conflict,
+    DigestTie,
+    Forbidden,
+    NoLeader,
+    Overloaded,
+    RaftKVError,
+    TlsRequired,
+    Unauthenticated,
+)
 from raftkv.interfaces import Command, IKeyValue, INode, Result
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE, SETUP_FIRST_ADMINISTRATOR, SETUP_WHILE_OPEN
 from raftkv.transport.connection_facts import ConnectionFacts
@@ -44,6 +54,10 @@ _USE_CONTROL_SOCKET: Final = (
     "this node cannot check rights until it has caught up with a leader; on its machine, use its control socket: "
     "raftkv doctor -a unix:DATA_DIR/control.sock"
 )
+_UNPROVEN_MEMBER: Final = (
+    "a closed single node accepts other nodes only over TLS, or with tls.mode: plaintext if they reach raft.bindAddr"
+)
+_NO_USERS: Final = "the cluster has no users yet; create the first administrator through the control socket of a node"
 _DEFAULTS: Final = NodeConfig(node_id="-", data_dir="-")
 
 
@@ -104,6 +118,7 @@ class Authorizer(Service):
         self._known: dict[tuple[object, ...], Access] = {}
         self._timer: IDelayedCall | None = None
         self._was_open = self.is_open
+        self._logged_missing_login = ""
         self.management = AccountManagement(self._local, self._passwords, random_bytes)
         self.overload = self._local.overload
         self.at_turn_end = key_value.at_turn_end
@@ -113,10 +128,13 @@ class Authorizer(Service):
 
     def configure(self, config: NodeConfig) -> None:
         """Use a reloaded configuration."""
-        self._local.config = config
+        before, self._local.config = self._local.config, config
         self._journal.configure(config.audit_file, config.audit_level)
         self._journal.is_encrypted = bool(config.encryption_key_file)
         self._known.clear()
+        if config.waivers != before.waivers:
+            self._local.accounts.invalidate()  # the clients of open connections are identified again
+            self._local.check_guards()
 
     def startService(self) -> None:
         super().startService()
@@ -137,6 +155,10 @@ class Authorizer(Service):
         self._timer = self._local.clock.callLater(_TICK_SECONDS, self._tick)
         self._local.tick()
         self._journal.tick()
+        if (reason := self.missing_login()) != self._logged_missing_login and self._local.node.can_serve():
+            self._logged_missing_login = reason
+            if reason:
+                self._log.warn("this node is not ready: {reason}", reason=reason)
 
     def _accounts_changed(self) -> None:
         self._known.clear()
@@ -155,6 +177,33 @@ class Authorizer(Service):
     def has_users(self) -> bool:
         """Whether there are users other than ``anonymous``. Without any, credentials are ignored."""
         return self._local.accounts.has_users
+
+    @property
+    def may_lack_users(self) -> bool:
+        """Whether the cluster may have users, although this node knows of none."""
+        return not (self.has_users or self._local.are_absent)
+
+    @property
+    def serves_anonymous(self) -> bool:
+        """Whether clients without credentials have any role."""
+        permissions = self._local.accounts.permissions(ANONYMOUS_USER)
+        return permissions is not None and bool(permissions.roles)
+
+    def missing_login(self) -> str:
+        """Return why the node must not be ready with an open cluster; empty if it may. It has to have caught up."""
+        local = self._local
+        return missing_login(local.config, local.accounts, lambda: bool(local.config.on_other_machines(self.peers())))
+
+    def peers(self) -> list[str]:
+        """Return the Raft addresses of the other members."""
+        members, node_id = self._local.node.local_cluster()["members"], self._local.config.node_id
+        return [member["raft_addr"] for member in members if member["id"] != node_id]
+
+    def status(self) -> dict[str, Any]:
+        """Return the fields for the node's status."""
+        reason = self.missing_login()
+        is_known = reason and self._local.node.can_serve()
+        return {"waivers": self._local.config.waivers, **({"missing_login": reason} if is_known else {})}
 
     def alarms(self) -> list[str]:
         """Return the names of the raised alarms."""
@@ -187,7 +236,8 @@ class Authorizer(Service):
 
     def readmit(self, peer: ConnectionFacts, credentials: Credentials, namespace: str | None) -> Access | None:
         """Return the result of :meth:`admit` for the right ``keys`` if it is cached, which is much faster."""
-        access = self._known.get((peer.host, peer.is_tls, peer.is_control, peer.user_names, credentials, namespace))
+        key = peer.host, peer.is_tls, peer.is_control, peer.has_certificate, peer.user_names, credentials, namespace
+        access = self._known.get(key)
         if access is not None:
             access.count_requests()
         return access
@@ -245,7 +295,9 @@ class Authorizer(Service):
             return
         rights = self._rights_of(request)
         refusal = rights.refusal(request.right)
-        if not request.has_waited and (refusal is not None or self._needs_barrier(request)):
+        if isinstance(refusal, TlsRequired):  # no account changes that
+            self._finish(request, rights, refusal)
+        elif not request.has_waited and (refusal is not None or self._needs_barrier(request)):
             self._wait(request)
         elif attempt is not None:
             self._check_password(request, attempt)
@@ -309,8 +361,8 @@ class Authorizer(Service):
             if self._journal.records_reads or (self._journal.records_writes and request.right in ("operate", "backup")):
                 rights.record(request.action)
         elif credentials == NO_CREDENTIALS or rights.caller.token:
-            key = peer.host, peer.is_tls, peer.is_control, peer.user_names, credentials, request.namespace
-            remember(self._known, key, access)
+            facts = peer.host, peer.is_tls, peer.is_control, peer.has_certificate, peer.user_names
+            remember(self._known, (*facts, credentials, request.namespace), access)
         request.done(access)
 
     # -- passwords ---------------------------------------------------------------------------------------------------
@@ -323,7 +375,7 @@ class Authorizer(Service):
         peer, credentials = request.peer, request.credentials
         if request.password_hash is not None or not self.has_users:
             return None
-        if proof_of(peer, credentials).how != "password" or tls_refusal(self._local, peer):
+        if proof_of(peer, credentials).how != "password" or tls_refusal(self._local.config, peer):
             return None
         user = self._local.accounts.user(credentials.user)
         attempt = LoginAttempt(
@@ -355,7 +407,7 @@ class Authorizer(Service):
 
     def hash_password(self, peer: ConnectionFacts, password: str) -> Deferred[str]:
         """Fire with the hash of a new password, unless it has come over a connection that a login could not use."""
-        refusal = tls_refusal(self._local, peer)
+        refusal = tls_refusal(self._local.config, peer)
         return fail(refusal) if refusal else self._passwords.hash(password, self._local.config.min_password_characters)
 
     def login(
@@ -376,7 +428,8 @@ class Authorizer(Service):
             return fail(Unauthenticated())
         admitted: Deferred[Access] = Deferred()
         # Only the password counts, not the connection. Its barrier is strict, since the token needs a leader anyway.
-        channel = ConnectionFacts(host=peer.host, is_tls=peer.is_tls or peer.is_control)
+        is_secure = peer.is_tls or peer.is_control
+        channel = ConnectionFacts(host=peer.host, is_tls=is_secure, is_own_address=peer.is_own_address)
         self._decide(
             _Admission(
                 peer=channel,
@@ -394,9 +447,15 @@ class Authorizer(Service):
         async def start(access: Access) -> dict[str, Any]:
             if has_left():
                 raise Overloaded(CLIENT_LEFT)
+            if access.rights.caller.user == ANONYMOUS_USER:  # the password was ignored
+                raise Conflict(_NO_USERS)
             return await self.management.start_session(access, is_etcd=is_etcd)
 
-        return admitted.addCallback(lambda access: Deferred.fromCoroutine(start(access)))
+        def refused(failure: Failure) -> NoReturn:
+            failure.trap(LoginRequired)  # likewise
+            raise Conflict(_NO_USERS)
+
+        return admitted.addCallbacks(lambda access: Deferred.fromCoroutine(start(access)), refused)
 
     # -- members -----------------------------------------------------------------------------------------------------
 
@@ -404,15 +463,20 @@ class Authorizer(Service):
         """Return the store without any checks, for a member or a node that joins. Members can write to the log anyway.
 
         :raises Forbidden: the certificate is not that of the node; or nothing proves the claim, and this is a closed
-            cluster of one node, whose operator has not agreed to trust the network.
+            cluster of one node, whose operator has not agreed to trust the network, or expects no other machine.
         """
         if reason := peer.reason_to_refuse_member(node_id):
             raise Forbidden(reason)
         local = self._local
         may_be_closed = not self.is_open or local.are_loading
-        if may_be_closed and not peer.is_tls and len(local.node.local_cluster()["members"]) == 1:
-            raise NoLeader() if self.is_open else Forbidden("a closed single node accepts other nodes only over TLS")
+        if may_be_closed and not peer.is_tls and not self._trusts(peer) and not self.peers():
+            raise NoLeader() if self.is_open else Forbidden(_UNPROVEN_MEMBER)
         return local.key_value
+
+    def _trusts(self, peer: ConnectionFacts) -> bool:
+        """Return whether the members' proof is waived. A machine that cannot reach the Raft port is no member."""
+        config = self._local.config
+        return config.waives_tls and (not config.raft_bind_addr.is_loopback or peer.is_local)
 
     def write_as_node(
         self,

@@ -156,7 +156,7 @@ class Access:
 
     def write(self, commands: Sequence[Command], done: _Written) -> None:
         """Write the valid commands of one request. A limit or a full disk refuses all of them or none."""
-        if self.rights.has_credentials and self.rights.permissions() is None:
+        if (self.rights.has_credentials or self.rights.may_be_refused) and self.rights.permissions() is None:
             self._identify(lambda error: self.write(commands, done) if error is None else done(error))
         elif self._local.config.limits.max_transaction_scan_keys and (refusal := self._scan_refusal(commands)):
             done(refusal)
@@ -329,7 +329,9 @@ class Access:
 
     def _gets_directly(self, store: Store) -> bool:
         """Return whether a read needs no check and no audit, since the cluster has no accounts."""
-        return self._is_default and store.accounts.shows_all_keys and not self._journal.records_reads
+        if not (self._is_default and store.accounts.shows_all_keys) or self._journal.records_reads:
+            return False
+        return not self.rights.may_be_refused or self.rights.permissions() is not None
 
     def get(self, key: bytes) -> Record | None:
         """Return ``state().get(key)``."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from raftkv.access.credentials import Principal, Proof, principal_of
+from raftkv.access.default_access import default_refusal, may_be_refused
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.errors import (
     Forbidden,
@@ -13,7 +13,6 @@ from raftkv.errors import (
     MissingRight,
     NotFound,
     RaftKVError,
-    TlsRequired,
     Unauthenticated,
     brief,
 )
@@ -27,15 +26,6 @@ from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import RANGE_RIGHTS, Permissions
 from raftkv.transport.connection_facts import ConnectionFacts
-
-_SECRET_PROOFS: Final = ("token", "cookie", "password")
-
-
-def tls_refusal(local: LocalAccounts, peer: ConnectionFacts) -> TlsRequired | None:
-    """Return the error for a secret that has crossed the network in plain text, unless the operator has chosen that."""
-    if peer.is_tls or local.config.tls_mode == "plaintext" or peer.is_local:
-        return None
-    return TlsRequired("a login from another machine needs TLS; set tls.dir, or allow it with tls.mode: plaintext")
 
 
 def error_of_refusal(result: Result) -> RaftKVError:
@@ -59,6 +49,7 @@ class CallerRights:
 
     :param namespace_name: ``None`` for a call of etcd's API, which gets the present namespace of its user. It keeps
         that one, and has no rights while the user has another.
+    :ivar may_be_refused: whether :mod:`raftkv.access.default_access` concerns its connection.
     :ivar caller: for the leader, which authorizes writes.
     :ivar namespace: ``None`` if it does not exist.
     :ivar user: ``None`` for the control socket, and for wrong credentials.
@@ -75,6 +66,8 @@ class CallerRights:
             namespace_name = local.accounts.etcd_namespace(found.user if found else ANONYMOUS_USER)
         self.namespace_name = namespace_name
         self.has_credentials = proof.how != "anonymous"
+        self.may_be_refused = may_be_refused(local.config, peer)
+        self._default_refusal: RaftKVError | None = None
         self._local = local
         self._state = local.key_value.state
         self._peer = peer
@@ -84,8 +77,11 @@ class CallerRights:
     def _identify(self, accounts: Accounts) -> None:
         self._version = accounts.version
         how = self._proof.how if accounts.has_users or self._peer.is_control else "anonymous"
-        self._lacks_tls = how in _SECRET_PROOFS and tls_refusal(self._local, self._peer) is not None
-        found = None if self._lacks_tls else principal_of(accounts, self._peer, self._proof)
+        found = principal_of(accounts, self._peer, self._proof)
+        if self.may_be_refused:
+            is_anonymous = found is not None and found.user == ANONYMOUS_USER
+            self._default_refusal = default_refusal(self._local.config, accounts, self._peer, is_anonymous=is_anonymous)
+            found = None if self._default_refusal else found
         user, token, password_version = found or Principal(ANONYMOUS_USER)
         version = self._proof.setup or password_version
         self.caller = Caller(user, token, self._peer.host, self.namespace_name, version, self._is_etcd)
@@ -131,11 +127,13 @@ class CallerRights:
         """Return why the client lacks a :data:`~raftkv.access.authorizer.RouteRight`; ``None`` if it has it."""
         permissions = self.permissions()
         if permissions is None:
+            if self._default_refusal is not None:
+                return self._default_refusal
             if self._has_moved:
                 return error_of_refusal(MOVED)
             if self._proof.how == "certificate" and self.user is None:
                 return self._unidentified()
-            return (tls_refusal(self._local, self._peer) if self._lacks_tls else None) or Unauthenticated()
+            return Unauthenticated()
         if right in ("login", "keys"):
             return None if permissions.roles or self.caller.user != ANONYMOUS_USER else self._unidentified()
         if right in permissions.cluster:

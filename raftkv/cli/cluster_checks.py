@@ -17,6 +17,7 @@ from raftkv.alarms import (
     SLOW_ADVICE,
     THRESHOLD_ADVICE,
 )
+from raftkv.config.node_config import WAIVERS
 from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
 from raftkv.fault_tolerance import STUCK_ADVICE, TOLERANT_VOTERS, FaultTolerance
 from raftkv.persistence.key_file import NO_KEY, needs_keys
@@ -121,6 +122,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
     yield from _surplus(cluster, answers)
     yield _versions(answers)
     yield from _ports(answers, silent)
+    yield from _access(answers)
     yield from _alarms(answers)
     yield from _snapshots(answers)
     yield from _encryption(answers)
@@ -319,6 +321,18 @@ def _ports(answers: Statuses, silent: Sequence[str]) -> Iterator[Finding]:
     yield from (problem("ports", text, advice) for text in found)
     if not found and len(answers) > 1 and not _histories(answers):
         yield ok("ports", "the nodes that answer can connect to each other")
+
+
+def _access(answers: Statuses) -> Iterator[Finding]:
+    """Yield the nodes that refuse their clients for lack of a login, and each waiver of TLS or of the login."""
+    for name, status in answers.items():
+        if reason := status.get("missing_login"):
+            found, _, advice = reason.partition("; ")
+            yield problem("access", f"{name} is not ready: {found}", advice)
+    for waiver, effect in WAIVERS.items():
+        if names := [name for name, status in answers.items() if waiver in status.get("waivers", ())]:
+            advice = "remove the setting, unless you trust all machines that reach the nodes"
+            yield warning("access", f"{waiver} on {_and(names)}: {effect}", advice)
 
 
 def _alarms(answers: Statuses) -> Iterator[Finding]:

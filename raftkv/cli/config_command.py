@@ -11,8 +11,9 @@ from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.cli.file_checks import all_warnings
 from raftkv.config import SETTINGS, NodeConfig, Setting, check_file
-from raftkv.config.file_warnings import more_nodes_advice
+from raftkv.config.file_warnings import more_nodes_advice, refused_machines
 from raftkv.config.value_text import value_text
+from raftkv.config.yaml_document import FileMistake
 from raftkv.errors import ConfigurationError
 
 _file = click.argument("file", type=InputFile())
@@ -35,6 +36,11 @@ def check(file: str, as_json: bool) -> None:
     mistakes = sorted(checked.mistakes, key=lambda mistake: getattr(mistake, "line", None) or 0)
     warnings = [] if checked.config is None else list(all_warnings(checked.config))
     notes = []
+    # Not a mistake of the file for other commands: "certs create" reads it before there are certificates.
+    if checked.config is not None and (expected := checked.config.missing_tls()):
+        mistakes.append(FileMistake(file, None, key="tls.dir", found="nothing", expected=expected))
+    elif checked.config is not None and (note := refused_machines(checked.config)):
+        notes.append(note)
     if checked.config is not None and checked.config.is_alone:
         advice = more_nodes_advice(checked.config)
         notes.append(f"with an empty data directory, this node founds a cluster of one; {advice}")
@@ -114,8 +120,8 @@ def _count(number: int, noun: str) -> str:
 def reload(calls: ClusterCalls) -> None:
     """Make one node read its configuration file, certificates and keys again: the first one that answers.
 
-    Changes of tls.*, limits.*, audit.*, encryption.*, httpHosts, raft.leaderPriority and raft.logLevel take effect at
-    once; the others are listed. An invalid file changes nothing.
+    Changes of tls.*, limits.*, audit.*, encryption.*, auth.anonymous, httpHosts, raft.leaderPriority and raft.logLevel
+    take effect at once; the others are listed. An invalid file changes nothing.
     """
     node = calls.connect()
     node.close()

@@ -72,7 +72,7 @@ def imported(
     :raises Failure: something would be left out, and that was not allowed.
     """
     unsupported = _Unsupported()
-    # The node would ignore this setting, since its cluster has data.
+    # The node would ignore this setting, if etcd has users.
     initial = initial_commands(config.auth_initial) if config.auth_initial else ()
     with _opened(place, progress) as source:
         report = _print_skipped if skip_unsupported else unsupported.add

@@ -28,6 +28,9 @@ _CONNECT_SECONDS: Final = 2.0
 def check_machine(config: NodeConfig) -> Iterator[Finding]:
     """Yield the results of all checks. This writes a few temporary kilobytes, and connects to the other members."""
     found = False
+    if expected := config.missing_tls():
+        found = True
+        yield problem("configuration", "tls.dir: missing, so the node does not start", f"expected {expected}")
     for key, text in all_warnings(config):
         found = True
         message, _, expected = text.partition("; expected ")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from raftkv.config.node_config import MIB, Address, NodeConfig
+from raftkv.config.node_config import MIB, WAIVERS, Address, NodeConfig
 
 #: The smallest memory limit for which the defaults are made; below it, those in bytes follow the limit.
 LEAST_MEMORY_BYTES = 512 * MIB
@@ -22,6 +22,9 @@ def file_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
             f"{limit_bytes // MIB} MiB leave little room for data, history and requests; expected at least "
             f"{LEAST_MEMORY_BYTES // MIB} MiB",
         )
+    for waiver in config.waivers:
+        key, _, value = waiver.partition(": ")
+        yield key, f"with {value}, {WAIVERS[waiver]}"
     yield from _member_warnings(config)
     yield from _address_warnings(config)
 
@@ -64,6 +67,13 @@ def _address_warnings(config: NodeConfig) -> Iterator[tuple[str, str]]:
             )
         elif Address.parse(advertised).is_loopback:
             yield advertised_key, f"other machines cannot reach {advertised}; expected an address of the network"
+
+
+def refused_machines(config: NodeConfig) -> str:
+    """Return a note for a node that listens for other machines, but refuses them for lack of TLS; else empty."""
+    if config.tls_mode or (config.http_addr.is_loopback and config.rpc_addr.is_loopback):
+        return ""
+    return "this node serves only its own machine; others need tls.dir, or tls.mode: plaintext"
 
 
 def more_nodes_advice(config: NodeConfig) -> str:

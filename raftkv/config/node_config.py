@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import math
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final, Literal
@@ -22,11 +22,17 @@ DEFAULT_SEGMENT_BYTES: Final = 64 * MIB  #: of ``raft.logSegmentBytes``
 DEFAULT_LOG_CACHE_BYTES: Final = 32 * MIB  #: of ``raft.logCacheBytes``
 _HISTORY_BYTES: Final = 64 * MIB
 LogLevel = Literal["debug", "info", "warn", "error"]
-TlsMode = Literal["", "required", "migrating", "plaintext"]  #: empty: plain text, but not by choice
+TlsMode = Literal["", "required", "migrating", "plaintext"]  #: empty: plain text, only for this machine
 MIN_PASSWORD_CHARACTERS: Final = 8  #: by default
 MAX_PASSWORD_CHARACTERS: Final = 1024
 NODE_ID_PATTERN: Final = r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}"
 DEFAULT_NODE_NAME: Final = "raftkv:node:{id}"  #: of ``tls.nodeName``
+#: What each setting allows that lets other machines in without TLS or without a login.
+WAIVERS: Final[Mapping[str, str]] = {
+    "tls.mode: plaintext": "connections are not encrypted, and anyone who reaches the ports can pose as a member",
+    "tls.mode: migrating": "anyone who reaches the ports can connect in plain text, also as a member",
+    "auth.anonymous: true": "while the cluster is open, anyone who reaches the ports can read and write all data",
+}
 NO_SOCKET: Final = "none"  #: as ``controlSocket``
 _WILDCARDS: Final = frozenset({"", "0.0.0.0", "::"})
 
@@ -191,6 +197,7 @@ class NodeConfig:
     http_hosts: tuple[str, ...] = ()
     control_socket: str = ""
     auth_initial: str = ""
+    auth_anonymous: bool = False
     tls_dir: str = ""
     tls_mode: TlsMode = ""
     tls_node_name: str = DEFAULT_NODE_NAME
@@ -239,6 +246,41 @@ class NodeConfig:
     def has_tls(self) -> bool:
         """Whether the ports accept TLS."""
         return self.tls_mode in ("required", "migrating")
+
+    @property
+    def waives_tls(self) -> bool:
+        """Whether other machines may connect in plain text, as clients and as members."""
+        return self.tls_mode in ("plaintext", "migrating")
+
+    @property
+    def waivers(self) -> list[str]:
+        """The settings that let other machines in without TLS or without a login, as keys of :data:`WAIVERS`."""
+        return [f"tls.mode: {self.tls_mode}"] * self.waives_tls + ["auth.anonymous: true"] * self.auth_anonymous
+
+    def on_other_machines(self, addresses: Iterable[str]) -> list[str]:
+        """Return those addresses of members whose host is neither a loopback one nor that of this node.
+
+        Names are not resolved, so that DNS cannot decide whether a node starts.
+        """
+        own = Address.parse(self.raft_advertised_addr).host.lower()
+        hosts = {text: Address.parse(text).host for text in addresses if text}
+        return [text for text, host in hosts.items() if not is_loopback(host) and host.lower() != own]
+
+    def missing_tls(self, members: Iterable[str] = ()) -> str:
+        """Return what ``tls.dir`` is expected to be, if the node must not run without it; else empty.
+
+        :param members: the addresses of the other members that its data names.
+        """
+        if self.tls_mode:
+            return ""
+        named = (text for name, text in self.peers.items() if name != self.node_id)
+        if others := self.on_other_machines((*named, *self.join, *members)):
+            reason = f"the member at {others[0]} is on another machine"
+        elif self.discovery_source and not Address.parse(self.raft_advertised_addr).is_loopback:
+            reason = "discovery.source finds members on other machines"
+        else:
+            return ""
+        return f"the directory with the certificates, as {reason}; or waive TLS with tls.mode: plaintext"
 
     @property
     def control_socket_path(self) -> str:

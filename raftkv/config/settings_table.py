@@ -63,6 +63,7 @@ class Setting:
             "raft.logLevel",
             "raft.leaderPriority",
             "httpHosts",
+            "auth.anonymous",
         )
 
     @property
@@ -132,7 +133,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="http_hosts",
         kind=HostNames(),
         derived="none",
-        doc="Names by which [browsers](security.md#browsers) may reach a loopback address without authentication.",
+        doc="[Further names](security.md#host-names) by which clients may reach the node without TLS and credentials.",
     ),
     Setting(
         key="controlSocket",
@@ -146,7 +147,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="tls.dir",
         field="tls_dir",
         kind=Text("the path of a directory"),
-        derived="none: plain text",
+        derived="none: plain text, only for this machine",
         doc="Directory with the node's [certificate files](security.md#certificates).",
     ),
     Setting(
@@ -154,7 +155,7 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="tls_mode",
         kind=Choice(("required", "migrating", "plaintext")),
         derived="`required` if `tls.dir` is set",
-        doc="`required`: only TLS. `migrating`: plain text, too. `plaintext`: no TLS and no warning about it.",
+        doc="`required`: only TLS. `migrating`: plain text, too. `plaintext`: no TLS, also for other machines.",
     ),
     Setting(
         key="tls.nodeName",
@@ -180,8 +181,14 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         field="auth_initial",
         kind=Text("the path of a file"),
         derived="none: no authentication",
-        doc="YAML file of the accounts of a new cluster, which then requires authentication. Set it on all nodes that "
-        "bootstrap it.",
+        doc="YAML file of the accounts for a cluster without users, which then requires authentication. Set it on all "
+        "nodes.",
+    ),
+    Setting(
+        key="auth.anonymous",
+        field="auth_anonymous",
+        kind=Boolean(),
+        doc="Serve [other machines](security.md#other-machines) without a login while the cluster is open.",
     ),
     # -- discovery: where the other nodes are
     Setting(

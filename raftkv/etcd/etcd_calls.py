@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from raftkv.access.authorizer import Authorizer
 from raftkv.access.caller_access import Access
+from raftkv.access.default_access import LoginRequired
 from raftkv.config import Limits
 from raftkv.errors import InvariantViolation, NoLeader, RaftKVError, RequestTimeout, StorageError, Unauthenticated
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, INVALID_ARGUMENT, EtcdError, etcd_error, server_error
@@ -256,7 +257,7 @@ class EtcdCall:
 
     def translated(self, error: RaftKVError) -> EtcdError:
         """Return an error as this caller receives it."""
-        if isinstance(error, Unauthenticated) and not self.context.token:
+        if isinstance(error, Unauthenticated) and not (self.context.token or isinstance(error, LoginRequired)):
             return server_error(INVALID_ARGUMENT, "user name is empty")
         return etcd_error(error)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv import errors
+from raftkv.access.default_access import LoginRequired
 from raftkv.config import Limits
 from raftkv.etcd.etcd_messages import EtcdMethod
 
@@ -48,6 +49,7 @@ _TRANSLATIONS: Final[tuple[tuple[type[errors.RaftKVError], int, str], ...]] = (
     (errors.NoLeader, UNAVAILABLE, "no leader"),
     (errors.LevelNotSupported, UNAVAILABLE, ""),
     (errors.Overflow, UNAVAILABLE, ""),
+    (LoginRequired, UNAUTHENTICATED, ""),
     (errors.Unauthenticated, UNAUTHENTICATED, "invalid auth token"),
     (errors.TlsRequired, INVALID_ARGUMENT, ""),
     (errors.BadRequest, INVALID_ARGUMENT, ""),

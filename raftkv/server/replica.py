@@ -193,6 +193,7 @@ class Replica(Service):
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
         self._is_handing_over = False
+        self._missing_login: Callable[[], str] = lambda: ""
         parts.driver.on_failure(self._give_up)
         # A leader that cannot be reached would otherwise make all its possible successors unfit.
         parts.driver.judge_fitness_by(lambda: not self._is_handing_over and self._readiness(needs_leader=False)[0])
@@ -628,6 +629,8 @@ class Replica(Service):
         can_serve, reason = self._readiness(needs_leader=True)
         if can_serve and (awaited := self._parts.first_readiness.reason_not_ready()):
             return False, awaited
+        if can_serve and (missing := self._missing_login()):
+            return False, missing
         return can_serve, reason
 
     def can_serve(self) -> bool:
@@ -651,6 +654,10 @@ class Replica(Service):
         if awaited := self._parts.initial_accounts.refusal():
             return False, str(awaited)
         return True, "ready"
+
+    def follow_access(self, missing_login: Callable[[], str]) -> None:
+        """Fail the health checks while a function returns why the ports refuse the cluster's clients."""
+        self._missing_login = missing_login
 
     def follow_limits(self, usages: Callable[[], Iterable[Usage]]) -> None:
         """Raise alarms and export metrics for limits of the ports."""

@@ -43,7 +43,9 @@ class MemoryStore:
     def __init__(self) -> None:
         settings = ClusterSettings(nodes=1, disk_delay_seconds=0.0, segment_bytes=1024 * 1024)
         self._cluster = SimulatedCluster(settings=settings, network_settings=NetworkSettings(), seed=0)
-        config = NodeConfig(node_id="n1", data_dir="n1", disk_reserve_bytes=0)
+        config = NodeConfig(
+            node_id="n1", data_dir="n1", disk_reserve_bytes=0, tls_mode="plaintext", auth_anonymous=True
+        )
         self._cluster.adapt = lambda _: config
         self._cluster.start_all()
         life = self._cluster.nodes["n1"].life

@@ -16,7 +16,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
-from raftkv.transport.connection_facts import ConnectionFacts
+from raftkv.transport.connection_facts import ConnectionFacts, facts_of
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.tls_connection import TlsConnection, TlsRefusal
 
@@ -76,6 +76,10 @@ class NodeTls(Service):
         """Whether plain text is refused."""
         return self._config.tls_mode == "required"
 
+    def refuses(self, plain: ConnectionFacts) -> bool:
+        """Return whether a node without TLS refuses the other side of a connection to or from a Raft or RPC port."""
+        return not self._config.tls_mode and not plain.is_local
+
     @property
     def handshake_seconds(self) -> float:
         """Time from the start of a connection to the end of its handshake."""
@@ -106,12 +110,16 @@ class NodeTls(Service):
             contexts = TlsContexts(config, now=self._now())
 
         def apply() -> None:
+            loses_waiver = self._config.waives_tls and not config.waives_tls
             self._config, self._loaded = config, fingerprint
             if contexts is not None:
                 self.contexts = contexts
                 for path, description in contexts.descriptions().items():
                     self._log.info("loaded {path}: {what}", path=path, what=description)
                 self._close_forbidden()
+            elif loses_waiver:
+                for transport in [each for each in self.plain if self.refuses(facts_of(each))]:
+                    transport.abortConnection()
             self._set_problem(contexts.problem(self._now()) if contexts else "")
             self.on_change()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, Literal
 
 from twisted.internet.abstract import FileDescriptor
@@ -26,7 +27,7 @@ from zope.interface import implementer
 
 from raftkv.tls import REFUSED
 from raftkv.transport import wrongport
-from raftkv.transport.connection_facts import ConnectionFacts, host_of
+from raftkv.transport.connection_facts import OTHER_MACHINES_NEED_TLS, ConnectionFacts, socket_facts
 from raftkv.transport.node_tls import NodeTls
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.scheduler import Lane, Place
@@ -77,7 +78,7 @@ class _NodeConnection(TlsConnection):
     def connectionMade(self) -> None:
         super().connectionMade()
         set_up_socket(self.transport)
-        self._host = host_of(self.transport)
+        self._socket = socket_facts(self.transport)
         self._timer = self._tls.clock.callLater(self._tls.handshake_seconds, self._timed_out)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -88,19 +89,19 @@ class _NodeConnection(TlsConnection):
 
     def handshake_done(self) -> None:
         chain = self._contexts.chain_of(self.session)
-        facts = self._tls.contexts.facts(chain, self._host)
+        facts = self._tls.contexts.facts(chain, self._socket.host)
         if self._needs_member and not facts.has_member_certificate:
             got = f"that of {', '.join(facts.user_names)[:200]!r}" if facts.user_names else "none"
             raise TlsRefusal(f"expected the certificate of a member (tls.nodeName), got {got}")
         self._cancel_timer()
-        self.connection_facts = facts
+        self.connection_facts = replace(facts, is_own_address=self._socket.is_own_address, has_certificate=bool(chain))
         self._tls.encrypted[self] = chain, facts
 
     def check(self) -> None:
         self._tls.check(self)
 
     def tls_failed(self, reason: str) -> None:
-        self._tls.log_refusal(self._host, reason)
+        self._tls.log_refusal(self._socket.host, reason)
 
     def _timed_out(self) -> None:
         if self.session is None:  # such as a browser's spare connection, which is not worth a line in the log
@@ -165,7 +166,12 @@ def _lane_on(kind: PortKind, lane: Lane) -> Lane | None:
 
 
 class _PlainConnection(Protocol):
-    """Registers a connection of a node without TLS, and leaves it to its protocol, so that it costs nothing more."""
+    """Registers a connection of a node without TLS, and leaves it to its protocol, so that it costs nothing more.
+
+    It stays in between only to refuse another machine. The HTTP port does that by itself, as health checks are public.
+    """
+
+    transport: Any
 
     def __init__(self, tls: NodeTls, protocol: IProtocol, kind: PortKind) -> None:
         self._tls = tls
@@ -174,9 +180,20 @@ class _PlainConnection(Protocol):
 
     def makeConnection(self, transport: Any) -> None:
         self._tls.plain.add(transport)
-        transport.protocol = self._protocol
+        self.transport = transport
+        transport.connection_facts = socket_facts(transport)
+        if self._kind == "http" or not self._tls.refuses(transport.connection_facts):
+            transport.protocol = self._protocol
         transport.place = Place(_lane_on(self._kind, Lane.REQUESTS))
         self._protocol.makeConnection(transport)
+
+    def dataReceived(self, data: bytes) -> None:
+        self._tls.log_refusal(self.transport.connection_facts.host, OTHER_MACHINES_NEED_TLS)
+        self.transport.write(_tls_required(data, OTHER_MACHINES_NEED_TLS))
+        self.transport.loseConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._protocol.connectionLost(reason)
 
 
 class _AcceptedConnection(_NodeConnection):
@@ -209,6 +226,7 @@ class _AcceptedConnection(_NodeConnection):
             self._refuse_plain_text(data)
         else:
             self._is_plain = True
+            self.connection_facts = self.transport.connection_facts = self._socket
             self.place.lane = _lane_on(self._kind, Lane.REQUESTS)
             self._cancel_timer()
             self._tls.plain.add(self.transport)
@@ -251,12 +269,16 @@ class _AcceptedConnection(_NodeConnection):
     def _refuse_plain_text(self, data: bytes) -> None:
         """Answer in the client's protocol. The timer closes the connection if the client does not."""
         self.tls_failed(f"it speaks plain text, but {_TLS_REQUIRED}")
-        if data[0] in _MSGPACK_ARRAYS:
-            self.transport.write(wrongport.refusal(_TLS_REQUIRED))
-        else:
-            advice = "use https:// instead of http://" if self._kind == "http" else "HTTP is served at httpAddr"
-            self.transport.write(_http_error(b"400 Bad Request", "tls_required", f"{_TLS_REQUIRED}; {advice}"))
+        advice = "use https:// instead of http://" if self._kind == "http" else "HTTP is served at httpAddr"
+        self.transport.write(_tls_required(data, _TLS_REQUIRED, f"; {advice}"))
         self.loseWriteConnection()
+
+
+def _tls_required(received: bytes, reason: str, http_advice: str = "") -> bytes:
+    """Return the refusal of plain text, in the protocol of the received data."""
+    if received[0] in _MSGPACK_ARRAYS:
+        return wrongport.refusal(reason)
+    return _http_error(b"400 Bad Request", "tls_required", reason + http_advice)
 
 
 def _http_error(status: bytes, code: str, message: str) -> bytes:
@@ -294,7 +316,11 @@ class MemberDialer:
     def _connect_plain(self, factory: IProtocolFactory) -> Deferred[IProtocol]:
         def register(protocol: Any) -> Any:
             self._tls.plain.add(protocol.transport)
+            facts = protocol.transport.connection_facts = socket_facts(protocol.transport)
             if self._tls.is_required:  # by a reload during the attempt
+                protocol.transport.abortConnection()
+            elif self._tls.refuses(facts):
+                self._tls.log_refusal(facts.host, OTHER_MACHINES_NEED_TLS)
                 protocol.transport.abortConnection()
             return protocol
 

@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from raftkv.access.default_access import PUBLIC_REASONS
 from raftkv.errors import BadRequest, ConfigurationError, NoLeader, RaftKVError
 from raftkv.etcd.cluster_service import as_reached
 from raftkv.fault_tolerance import PAUSE_SECONDS, FaultTolerance, ToleranceCheck
@@ -111,7 +112,7 @@ class NodeRoutes:
         is_ready, reason = self._node.is_ready()
         if not is_ready:
             may_know = exchange.access.may_monitor or exchange.peer.is_control  # also before the accounts are known
-            raise NotReady(reason if may_know else "the node is not ready")
+            raise NotReady(reason if may_know or reason in PUBLIC_REASONS else "the node is not ready")
         exchange.answer(_healthy(exchange, "ready"))
 
     @app.route("/metrics", methods=["GET"])

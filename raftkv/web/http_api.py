@@ -31,7 +31,7 @@ from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.web.account_routes import LOGOUT_PATH, AccountRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
-from raftkv.web.etcd_gateway import EtcdGateway
+from raftkv.web.etcd_gateway import EtcdGateway, context_of
 from raftkv.web.etcd_health_routes import EtcdHealthRoutes
 from raftkv.web.host_check import HostCheck
 from raftkv.web.http.error_responses import fail
@@ -61,6 +61,7 @@ from raftkv.web.store_access import StoreAccess
 from raftkv.web.transaction_routes import TransactionRoutes
 from raftkv.web.watch_routes import WatchRoutes
 
+_ETCD_LOGIN: Final = "/auth/authenticate"
 _PROBES: Final = ("/health", "/health/live", "/health/ready", "/livez", "/readyz", "/version")
 
 
@@ -88,11 +89,11 @@ class Api:
         account: MemoryAccount,
         clock: IReactorTime,
         wall_seconds: Callable[[], float],
+        hosts: HostCheck,
         access_log: bool = False,
         collectors: tuple[Collector, ...] = (),
         backups: IBackups | None = None,
         etcd: EtcdApi | None = None,
-        hosts: HostCheck | None = None,
         guessed_http_addr: str = "",
         reload: Callable[[], dict[str, list[str]]] = lambda: {"applied": [], "restart": []},
     ) -> None:
@@ -101,11 +102,10 @@ class Api:
         :param wall_seconds: returns Unix time, for the header ``Date``.
         :param collectors: additional metrics, such as those of the process.
         :param backups: the node's snapshots.
-        :param hosts: ``None`` if any ``Host`` is accepted.
         :param reload: reads the configuration again.
         """
         self._node = node
-        self._hosts = hosts
+        self.hosts = hosts
         self.etcd = etcd
         self.authorizer = authorizer
         self.overload = authorizer.overload
@@ -171,8 +171,9 @@ class Api:
             headers = exchange.headers
             if b"origin" in headers:
                 check_origin(headers)
-            if self._hosts is not None and headers.get(b"host") != self._hosts.local_host:
-                self._hosts.check(route.template, headers)
+            host = headers.get(b"host", b"")
+            if host not in self.hosts.own and self.hosts.is_foreign(exchange.peer, host):
+                self._check_foreign(route, exchange)
             method = route.methods.get(exchange.method)
             if method is None:
                 method = self._implied_method(route, exchange)
@@ -193,6 +194,17 @@ class Api:
             self._admit(method, exchange)
         except Exception as error:
             fail(exchange, error)
+
+    def _check_foreign(self, route: HttpRoute, exchange: Exchange) -> None:
+        headers, rights = exchange.headers, {method.right for method in route.methods.values()}
+        if "etcd" in rights:
+            has_credentials = bool(context_of(exchange).token)
+        elif b"cookie" in headers and b"authorization" not in headers and rights != {"public"}:
+            has_credentials = cookie_credentials(headers, self._node.leadership().history_id) != NO_CREDENTIALS
+        else:
+            has_credentials = b"authorization" in headers
+        is_public = rights == {"public"} or route.template.endswith(_ETCD_LOGIN)
+        self.hosts.check_foreign(headers, has_credentials=has_credentials, is_public=is_public)
 
     def _admit(self, method: RouteMethod, exchange: Exchange) -> None:
         """Serve a request if its client has the right that the route declares."""

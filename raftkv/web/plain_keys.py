@@ -98,7 +98,7 @@ class PlainKeys:
     """
 
     __slots__ = (
-        *("_api", "_credentials", "_headers", "_is_raw", "_match", "_peer", "_puts", "_respond"),
+        *("_api", "_credentials", "_headers", "_is_foreign", "_is_raw", "_match", "_peer", "_puts", "_respond"),
         *("pending", "send_success"),
     )
 
@@ -120,6 +120,7 @@ class PlainKeys:
         self._headers: Mapping[bytes, bytes] | None = None
         self._credentials: Credentials | None = None  # in these headers; None if they are not plain
         self._is_raw = False  # whether they ask for a value without JSON
+        self._is_foreign = False  # their Host
 
     def serve(self, method: bytes, target: bytes, headers: Mapping[bytes, bytes], body: bytes) -> bool:
         """Serve a request and return true; or return false, without any effect."""
@@ -127,7 +128,11 @@ class PlainKeys:
             is_plain = _PLAIN_HEADERS.issuperset(headers) and not is_from_browser(headers)
             self._headers, self._credentials = headers, credentials_of(headers) if is_plain else None
             self._is_raw = is_plain and b"accept" in headers and wants_raw_bytes(headers)
+            host, hosts = headers.get(b"host", b""), self._api.hosts
+            self._is_foreign = host not in hosts.own and hosts.is_foreign(self._peer, host)
         if self._credentials is None or (found := self._match(target)) is None:
+            return False
+        if self._is_foreign and not self._api.hosts.serves_program(has_credentials=bool(self._credentials.token)):
             return False
         api, (key, query), is_read = self._api, found.groups(), method == b"GET"
         if is_read:

@@ -82,9 +82,12 @@ class LinkToWorker(TunnelLink):
         if not offered:
             return
         first, access = next(iter(offered)), None
-        api = first.site.api
-        if not self._unconfirmed_settings and kind.route in api.app.direct_endpoints:
-            access = api.authorizer.readmit(first.connection_facts, Credentials(kind.token), kind.namespace)
+        api, peer = first.site.api, first.connection_facts
+        has_host = not api.hosts.is_foreign(peer, kind.host) or api.hosts.serves_program(
+            has_credentials=bool(kind.token)
+        )
+        if has_host and not self._unconfirmed_settings and kind.route in api.app.direct_endpoints:
+            access = api.authorizer.readmit(peer, Credentials(kind.token), kind.namespace)
         if access is None:
             for tunnel in offered:
                 tunnel.send("decline")

@@ -103,7 +103,8 @@ class KeyRequestParser(KeyRoutes):
             self._app.execute_endpoint(endpoint, request)  # type: ignore[arg-type]  # our endpoints take this request
         except RaftKVError:
             return False  # the node reports it, after it has checked the credentials
-        request.kind = token, namespace, endpoint, verb, request.consistency, request.max_stale_seconds
+        host = headers[b"host"]
+        request.kind = token, host, namespace, endpoint, verb, request.consistency, request.max_stale_seconds
         return request
 
     def _read(

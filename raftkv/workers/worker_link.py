@@ -32,11 +32,13 @@ class BatchKind(NamedTuple):
     """What the requests of one batch have in common, besides the facts of their connections.
 
     :ivar token: empty without one.
+    :ivar host: the header ``Host``.
     :ivar route: its template.
     :ivar consistency: ``None`` for writes.
     """
 
     token: bytes
+    host: bytes
     namespace: str
     route: str
     method: bytes

@@ -37,6 +37,11 @@ class SchemaTests(FunctionalTestCase):
             )
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
+    def test_loopback(self) -> None:
+        """Compose waives the login, so it publishes its ports only on the loopback."""
+        services = yaml.safe_load((COMPOSE / "compose.yaml").read_text())["services"].values()
+        self.assertEqual({port.partition(":")[0] for service in services for port in service["ports"]}, {"127.0.0.1"})
+
     def test_workflow(self) -> None:
         """actionlint accepts the workflows for hosted CI."""
         command = [ROOT / ".components/actionlint/bin/actionlint", *ROOT.glob(".github/workflows/*.yml")]
@@ -72,6 +77,25 @@ class ComposeTests(ImageTestCase):
             self.follow(section)
             self.assert_closed("localhost", "node2", "alice")
 
+    def test_login(self) -> None:
+        """The image needs a login or its waiver. A password closes the cluster, also one that has data."""
+        self.start("node1", {})
+        self.assertEqual(self.processes["node1"].wait(30), 1)
+        self.assertIn("RAFTKV_ADMIN_PASSWORD", self.logs())
+        self.start("node1", {"RAFTKV_ANONYMOUS": "true"})
+        self.wait_healthy()
+        self.execute(HOST, "raftkv", "set", "k", "v", "-a", self.addresses["node1"])
+        (self.root / "node1/var/lib/raftkv/password").write_text(f"{PASSWORD}\n")
+        for variables in (
+            {"RAFTKV_ADMIN_PASSWORD_FILE": "/var/lib/raftkv/password"},
+            {"RAFTKV_ADMIN_PASSWORD": "not applied"},
+        ):
+            self.start("node1", variables)
+            self.wait_healthy()
+            curl = ("curl", "-sS", f"http://{self.addresses['node1']}:8080/get?key=k")
+            self.assertIn("unauthenticated", self.execute(HOST, *curl))
+            self.assertIn('"value":"v"', self.execute(HOST, *curl, "-u", f"admin:{PASSWORD}"))
+
     def follow(self, section: str) -> None:
         """Run the commands in a section of the page."""
         for command in guide("containers.md", section):
@@ -86,7 +110,7 @@ class ComposeTests(ImageTestCase):
             case ["build", *_, path, "."]:
                 self.assertTrue((ROOT / path).is_file())
             case ["run", *_]:
-                self.start("node1", {})
+                self.start("node1", dict([words[words.index("-e") + 1].split("=")]))
                 self.wait_healthy()
             case ["compose", "up", "--wait"]:
                 for name in self.services()[0]:

@@ -15,7 +15,7 @@ from typing import Any
 
 from raftkv.client.sync import KVClient
 from raftkv.errors import Compacted, LockNotHeld
-from tests.acceptance.host_networks import make_network
+from tests.acceptance.host_networks import WAIVERS, make_network
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import Node, environment
 
@@ -35,8 +35,8 @@ class ElectedApplicationTests(CommandTestCase):
         hosts = {name: self.network.addresses[name] for name in NODES}
         peers = {name: f"{host}:8082" for name, host in hosts.items()}
         for name, host in hosts.items():
-            timing = {"electionTimeout": 1.0, "heartbeatInterval": 0.1}
-            node = self.make_node(name, peers=peers, httpAddr=f"{host}:8080", rpcAddr=f"{host}:8081", **timing)
+            settings = {"electionTimeout": 1.0, "heartbeatInterval": 0.1, **WAIVERS}
+            node = self.make_node(name, peers=peers, httpAddr=f"{host}:8080", rpcAddr=f"{host}:8081", **settings)
             node.wrapper = self.network.wrapper(name)
             node.start()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}

@@ -130,7 +130,7 @@ class ReleasedTests(LargeValuesTestCase):
         self.wait_ready(node)
         revision = self.load(node, 400, 1_000_000)
         with socket.create_connection(("127.0.0.1", node.http_port)) as connection:
-            connection.sendall(b"DELETE /v1/kv?prefix=big/ HTTP/1.1\r\nHost: n1\r\n\r\n")
+            connection.sendall(b"DELETE /v1/kv?prefix=big/ HTTP/1.1\r\nHost: localhost\r\n\r\n")
             self.assertEqual(node.wait(120), 70, self.logs())
         node.start()
         self.wait_ready(node, limit_seconds=120)
@@ -145,9 +145,8 @@ class ReleasedTests(LargeValuesTestCase):
         self.wait_ready(node)
         self.call(node, "POST", "/v1/elections/e", {"value": "first", "ttl": 3000})
         body = b'{"value":"%b","ttl":3000,"wait":3000}' % (b"v" * 1_000_000)
-        head = (
-            b"POST /v1/elections/e HTTP/1.1\r\nHost: n1\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
-        )
+        head = b"POST /v1/elections/e HTTP/1.1\r\nHost: localhost\r\n"
+        head += b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n"
         for number in range(1, 71):
             connection = socket.create_connection(("127.0.0.1", node.http_port))
             self.addCleanup(connection.close)
@@ -156,7 +155,7 @@ class ReleasedTests(LargeValuesTestCase):
                 lambda n=number: self.call(node, "GET", "/v1/elections/e").json["candidates"] == n, "one more"
             )
         with socket.create_connection(("127.0.0.1", node.http_port)) as connection:
-            connection.sendall(b"POST /v1/snapshots HTTP/1.1\r\nHost: n1\r\nContent-Length: 0\r\n\r\n")
+            connection.sendall(b"POST /v1/snapshots HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n")
             self.assertEqual(node.wait(120), 70, self.logs())
         for _ in range(2):
             node.start()

@@ -7,7 +7,7 @@ import sys
 import time
 from typing import Any
 
-from tests.acceptance.host_networks import make_network
+from tests.acceptance.host_networks import WAIVERS, make_network
 from tests.functional.processes import FunctionalTestCase, Node
 
 CLIENT = """
@@ -34,7 +34,7 @@ class LostNetworkTests(FunctionalTestCase):
     def test_watch(self) -> None:
         """A watch is closed after a minute if its client does not acknowledge the data."""
         network = make_network(self, "node", "client")
-        node = self.make_node(httpAddr=":8080")
+        node = self.make_node(httpAddr=":8080", **WAIVERS)
         node.wrapper = network.wrapper("node")
         node.start()
         self.wait_until(lambda: "has caught up" in node.log(), "the node")

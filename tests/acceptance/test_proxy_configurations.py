@@ -85,6 +85,7 @@ class ProxyScenarios:
         node, peers = self.make_node(name), {each: f"{self.network.addresses[each]}:8082" for each in NODES}
         raft = {"nodeID": name, "bindAddr": peers[name], "dataDir": f"data/{name}", "peers": peers}
         node.configure(httpAddr=":8080", rpcAddr=":8081", tls={"dir": f"certs/{name}"}, raft=raft)
+        node.configure(auth={"anonymous": True})
         return self.start_on(name, node)
 
     def all_vote(self) -> bool:

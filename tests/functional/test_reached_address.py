@@ -13,7 +13,7 @@ from tests.unit.etcd.etcd_model import BY_NAME
 class ReachedAddressTests(FunctionalTestCase):
     def test_single_node(self) -> None:
         """gRPC, the gateway and raftkv's API name the client's address, if that is a host with a port."""
-        node, method = self.make_node(), BY_NAME["MemberList"]
+        node, method = self.make_node(auth={"anonymous": True}), BY_NAME["MemberList"]
         node.start()
         self.wait_ready(node)
         own = f"127.0.0.1:{node.http_port}"

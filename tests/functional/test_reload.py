@@ -86,7 +86,7 @@ class ReloadTests(CommandTestCase):
         self.wait_until(is_renewal_listed, "a reload that lists the renewed certificate")
 
     def test_b86_foreign_host(self) -> None:
-        """Browsers with a foreign Host get 403, on the first routes only with httpHosts; programs pass (B86)."""
+        """A foreign Host gets 403 until a reload lists it; only programs may use it for public routes (B86)."""
         self.start_node()
         (node,) = self.nodes
 
@@ -96,12 +96,10 @@ class ReloadTests(CommandTestCase):
 
         node.set("a", "")
         for headers in (BROWSER, {"Sec-Fetch-Site": "same-origin"}, {"Origin": "http://kv.example"}):
-            self.assertEqual(statuses("kv.example", headers), [200, 403, 403, 403])
-        self.wait_logged(node, "httpHosts")
-        self.assertEqual(node.log().count("httpHosts"), 1)
+            self.assertEqual(statuses("kv.example", headers), [403] * 4)
         node.configure(httpHosts="KV.example:8080, other.example")
         self.assertEqual(node.control("POST", "/v1/reload").json, {"applied": ["httpHosts"], "restart": []})
         for host in ("localhost:1", "LOCALHOST.", "127.0.0.1", "[::1]:8080", "[::1]", "kv.example:443"):
             self.assertEqual(statuses(host, BROWSER), [200] * 4, host)
         for host in ("localhost.example", "127.0.0.1.example", "a.kv.example"):
-            self.assertEqual((statuses(host, BROWSER), statuses(host, {})), ([403] * 4, [200] * 4), host)
+            self.assertEqual((statuses(host, BROWSER), statuses(host, {})), ([403] * 4, [403, 403, 403, 200]), host)

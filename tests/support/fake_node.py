@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from random import Random
 from typing import Any
 
@@ -36,6 +37,9 @@ from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
+#: The peers of transports in memory count as other machines.
+FOR_ALL_MACHINES = NodeConfig(node_id="node1", data_dir="node1", tls_mode="plaintext", auth_anonymous=True)
+
 
 def ports_of(node: Any, clock: Any, *, wall_seconds: Any = None, random: Any = None, **settings: Any) -> ClientPorts:
     """Return the client ports of a fake or real node.
@@ -43,7 +47,7 @@ def ports_of(node: Any, clock: Any, *, wall_seconds: Any = None, random: Any = N
     :param settings: fields of its configuration, such as ``limits``.
     """
     environment = PortEnvironment(clock=clock, wall_seconds=wall_seconds or clock.seconds, random=random or Random(1))
-    return client_ports(node, NodeConfig(node_id="node1", data_dir="node1", **settings), environment)
+    return client_ports(node, replace(FOR_ALL_MACHINES, **settings), environment)
 
 
 @implementer(IKeyValue, INode)

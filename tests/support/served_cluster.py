@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from random import Random
 from typing import Any
@@ -80,6 +80,7 @@ class ServedNode:
         """Change settings, like a reload."""
         self.config = replace(self.config, **settings)
         self.authorizer.configure(self.config)
+        self.api.hosts.configure(self.config)
 
 
 class RpcPeer:
@@ -125,6 +126,7 @@ class ServedClusterTestCase(SynchronousTestCase):
     size = 3
     is_closed = True
     seed = 1
+    settings: Mapping[str, Any] = {"tls_mode": ""}  # of each node, beyond those of a simulation
 
     def setUp(self) -> None:
         self.nodes: dict[str, ServedNode] = {}
@@ -146,7 +148,7 @@ class ServedClusterTestCase(SynchronousTestCase):
         self.assertIsNone(self.cluster.failure)
 
     def _compose(self, config: NodeConfig, environment: Environment) -> Replica:
-        node = self.nodes[config.node_id] = ServedNode(config, environment)
+        node = self.nodes[config.node_id] = ServedNode(replace(config, **self.settings), environment)
         return node.replica
 
     def wait(self, condition: Callable[[], object]) -> None:
@@ -173,6 +175,7 @@ class ServedClusterTestCase(SynchronousTestCase):
         peer: ConnectionFacts = REMOTE,
         node: ServedNode | None = None,
         room_bytes: int = 2**62,
+        host: str = "localhost:8080",
     ) -> Transport:
         """Send a request, such as ``GET /v1/status``. It uses HTTP/1.0, so each response ends with its connection."""
         transport = Transport(room_bytes)
@@ -180,7 +183,8 @@ class ServedClusterTestCase(SynchronousTestCase):
         transport.connection_facts = peer
         connection = (node or self.node).site.buildProtocol(None)
         connection.makeConnection(transport)
-        data = request(*line.split(" "), *headers, body=json.dumps(body).encode() if isinstance(body, dict) else body)
+        body = json.dumps(body).encode() if isinstance(body, dict) else body
+        data = request(*line.split(" "), *headers, body=body, host=f"Host: {host}\r\n".encode())
         connection.dataReceived(data.replace(b"HTTP/1.1", b"HTTP/1.0", 1))
         return transport
 

@@ -4,6 +4,7 @@ rpcAddr: ":8081"
 tls:
   mode: ${TLS_MODE}
   dir: /etc/raftkv/tls
+auth.anonymous: true # remove this when the cluster is closed, or before you publish a port beyond 127.0.0.1
 raft:
   nodeID: ${HOSTNAME}
   bindAddr: ":8082"

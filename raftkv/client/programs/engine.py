@@ -29,13 +29,14 @@ from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import Backoff, GiveUp, RetryAfter, check_timeout
 from raftkv.client.runtime import ExchangeFailed, Flag, ResponseTooLarge, Runtime, Stopped, Stream, spawn
-from raftkv.errors import RaftKVError, RequestTimeout, Unauthenticated
+from raftkv.errors import Conflict, RaftKVError, RequestTimeout, Unauthenticated
 
 T = TypeVar("T")
 
 SETTLING_SECONDS: Final = 2.0  #: how long a cancelled caller, or close(), waits until a lock or lease was returned
 _MAX_ERROR_BYTES: Final = 1024 * 1024  # of a response that is not a stream
 _RECENT_TENURES: Final = 10_000
+_IGNORED_TOKEN: Final = "none"  # refused once there are users, which causes another login
 
 
 @dataclass(kw_only=True)
@@ -429,6 +430,9 @@ class Engine:
         except Unauthenticated as refusal:
             own.refusal = refusal
             raise
+        except Conflict as refusal:  # no users: a program with a password also runs against the cluster of its tests
+            self._write("the login failed; continuing as anonymous: {reason}", is_warning=True, reason=refusal)
+            parts.core.token = _IGNORED_TOKEN
         finally:
             parts.login = None
             own.done.set()

@@ -1,7 +1,7 @@
-"""Gives a new cluster the accounts of ``auth.initial``, and keeps clients out until they are in force.
+"""Gives an open cluster without users the accounts of ``auth.initial``.
 
-A cluster is new while its state has never had a key, a lease or a user. So the setting has no effect on a cluster with
-data, and the file is never applied twice.
+Until then, the clients of a new cluster wait. Those of one with data are refused by
+:mod:`raftkv.access.default_access`, and its control sockets work.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftkv.server.requests.proposals import Proposals
 
 
 class InitialAccounts:
-    """Proposes the accounts when this node leads a new cluster; called in the driver's turns.
+    """Proposes the accounts when this node leads a cluster that lacks them; called in the driver's turns.
 
     :param read: returns the commands of the file; ``None`` without the setting.
     :param is_new: whether the data directory has no log yet. Then the file is read at once, so that a mistake prevents
@@ -48,16 +48,16 @@ class InitialAccounts:
         self._problem = ""
 
     def refusal(self) -> NoLeader | None:
-        """Return the error for clients while this node's state lacks the accounts."""
+        """Return the error for clients while this node's state has never had a key, a lease or a user."""
         if self._read is None or (store := self._store()).revision or store.last_number:
             return None
         return NoLeader("the accounts of auth.initial are not in force on this node yet")
 
     def tick(self) -> None:
         """Propose the accounts, unless the log of this leader may have them."""
-        if self._read is None or self._under_way or self._node.role is not Role.LEADER or self.refusal() is None:
+        if self._read is None or self._under_way or self._node.role is not Role.LEADER:
             return
-        if not self._proposals.is_settled():
+        if not self._store().accounts.is_without_users or not self._proposals.is_settled():
             return
         try:
             self._commands = commands = self._commands or self._read()

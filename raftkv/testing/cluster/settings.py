@@ -86,6 +86,8 @@ def make_config(settings: ClusterSettings, name: str, founders: Sequence[str], *
         http_advertised_addr=f"{name}:8080",
         peers={each: f"{each}:8082" for each in founders} if founds else {},
         join=() if founds else tuple(f"{each}:8081" for each in founders),
+        tls_mode="plaintext",
+        auth_anonymous=True,
         snapshot_interval_seconds=settings.snapshot_interval_seconds,
         snapshot_threshold_bytes=settings.snapshot_threshold_bytes,
         max_snapshots=settings.max_snapshots,

@@ -36,7 +36,13 @@ MUTANTS = (
         name="watch-keeps-its-right",
         rule="A change of the accounts ends the watches that lose their right.",
         reference="B79",
-        edits=(Edit("raftkv/access/authorizer.py", "self._local.check_guards()", "pass"),),
+        edits=(
+            Edit(
+                "raftkv/access/authorizer.py",
+                "self._local.tick()\n        self._local.check_guards()",
+                "self._local.tick()",
+            ),
+        ),
         hints=("tests.unit.access.test_revocation",),
     ),
     Mutant(

@@ -272,10 +272,8 @@ class AdministrationTests(ServedClusterTestCase):
 
     def test_no_users(self) -> None:
         """Without users, credentials are ignored."""
-        plain = ConnectionFacts(host="192.0.2.1")
-        session = self.expect(200, LOGIN, body=ROOT, peer=plain)
-        for header in (basic("proxy"), bearer(session["token"]), "Authorization: ?"):
-            self.expect(200, "PUT /v1/kv/k", header, peer=plain)
+        for header in (basic("proxy"), bearer("unknown"), "Authorization: ?"):
+            self.expect(200, "PUT /v1/kv/k", header)
             self.assertEqual(self.expect(200, SELF, header)["user"], "anonymous")
 
     def test_b91_first_administrator(self) -> None:

@@ -287,7 +287,7 @@ class MemberTests(ServedClusterTestCase):
 
     def test_closed_single_node(self) -> None:
         """A single node without TLS refuses the requests of nodes once it is closed, also on open connections."""
-        plain = ConnectionFacts(host="192.0.2.1")
+        plain = ConnectionFacts(host="127.0.0.1")
         member = RpcPeer(self, plain, member="n2")
         self.assertEqual(member.call("status")["node_id"], "n1")
         self.close()

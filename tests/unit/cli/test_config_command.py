@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC, datetime
 from pathlib import Path
 
 from click.testing import CliRunner, Result
@@ -10,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
 from raftkv.config import SETTINGS, load_config
+from raftkv.transport.certificate_authority import CertificateFolder
 
 CLUSTER = """\
 rpcAddr: ":8081"
@@ -51,6 +53,24 @@ class ConfigCommandTests(SynchronousTestCase):
         """Run a command on a file with this text."""
         self.path.write_text(text, encoding="utf-8")
         return CliRunner().invoke(main, ["config", command, *options, str(self.path)])
+
+    def with_tls(self, text: str) -> str:
+        """Return the text of a file with a folder of certificates."""
+        certificates = CertificateFolder(Path(self.mktemp()), now=datetime.now(UTC))
+        certificates.create_authority()
+        certificates.add_node("a", ["a.example", "localhost"])
+        return f"{text}tls.dir: {certificates.node_path('a').parent}\n"
+
+    def test_other_machines(self) -> None:
+        """Members on other machines need TLS or its waiver, and each waiver is a warning."""
+        result = self.call("check", CLUSTER)
+        self.assertEqual(result.exit_code, 1)
+        self.assertIn("tls.mode: plaintext", result.output)
+        result = self.call("check", CLUSTER + "tls.mode: plaintext\nauth.anonymous: true\n", "--json")
+        self.assertEqual(result.exit_code, 0)
+        self.assertEqual(
+            [each["key"] for each in json.loads(result.output)["warnings"]], ["tls.mode", "auth.anonymous"]
+        )
 
     def test_help_of_reload(self) -> None:
         """The help of ``reload`` names each setting that a reload applies, or its section."""
@@ -113,7 +133,7 @@ class ConfigCommandTests(SynchronousTestCase):
 
     def test_no_errors(self) -> None:
         """A file without errors has exit status 0."""
-        result = self.call("check", CLUSTER)
+        result = self.call("check", self.with_tls(CLUSTER))
         self.assertEqual((result.exit_code, result.output), (0, "no errors, no warnings\n"))
 
     def test_alone(self) -> None:
@@ -143,7 +163,7 @@ class ConfigCommandTests(SynchronousTestCase):
             ('rpcAddr: ":8081"', "# none", None, "rpcAddr: other machines cannot reach 127.0.0.1:8081; expected :8081"),
             ("limits.", "httpAdvertisedAddr: 'localhost:1'\nlimits.", 13, "other machines cannot reach localhost:1"),
         ):
-            result = self.call("check", CLUSTER.replace(old, new))
+            result = self.call("check", self.with_tls(CLUSTER.replace(old, new)))
             warning, total = result.output.splitlines()
             self.assertIn(expected, warning)
             place = f"{self.path}, line {line}" if line else str(self.path)

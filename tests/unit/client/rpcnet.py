@@ -20,6 +20,7 @@ from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_calls import StoreCalls, node_calls
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
+from tests.support.fake_node import FOR_ALL_MACHINES
 from tests.unit.client.onenode import OneNode
 
 
@@ -143,7 +144,9 @@ class RpcNetwork:
         pages = RpcPortTotals(RpcSettings().limits).pages
         reads = StoreCalls(cluster_id="c0", rules=RpcSettings().rules, clock=self.clock, pages=pages).table()
         server = RpcServerProtocol(
-            authorizer=Authorizer(node, node, clock=self.clock, wall_seconds=self.clock.seconds),
+            authorizer=Authorizer(
+                node, node, clock=self.clock, wall_seconds=self.clock.seconds, config=FOR_ALL_MACHINES
+            ),
             calls=node_calls(node),
             reads={} if address in self.old else reads,
             settings=RpcSettings(),

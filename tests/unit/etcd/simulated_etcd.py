@@ -13,6 +13,7 @@ from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.etcd.etcd_calls import CallContext, RequestStream
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.server.replica import Replica
+from raftkv.transport.connection_facts import ConnectionFacts
 from tests.support.fake_node import ports_of
 from tests.unit.etcd.etcd_model import BY_NAME
 from tests.unit.server.trio import NAMES, TrioTestCase
@@ -67,7 +68,7 @@ class EtcdTestCase(TrioTestCase):
 
     settings = replace(TrioTestCase.settings, history_max_revisions=10_000, disk_delay_seconds=0.002)
     limits = Limits()
-    context = CallContext()
+    context = CallContext(peer=ConnectionFacts(host="127.0.0.1"))
 
     def setUp(self) -> None:
         super().setUp()
@@ -89,6 +90,7 @@ class EtcdTestCase(TrioTestCase):
                 wall_seconds=lambda: 1.7e9 + self.cluster.clock.seconds(),
                 random=self.random,
                 limits=self.limits,
+                tls_mode="",
             ).api.etcd
         return self._apis[replica]
 

@@ -98,7 +98,7 @@ class CallBatchTests(BatchTestCase):
     def test_callers_are_separate(self) -> None:
         """Calls that differ in their token, or in anything that identifies their connection, share no admission."""
         usual = self.context
-        facts = ({"host": "192.0.2.1"}, {"is_tls": True}, {"is_control": True}, {"user_names": ("dns:a",)})
+        facts = ({"host": "127.0.0.2"}, {"is_tls": True}, {"is_control": True}, {"user_names": ("dns:a",)})
         others = [replace(usual, peer=replace(usual.peer, **each)) for each in facts]
         for self.context in (usual, usual, replace(usual, token=b"t"), replace(usual, is_binary=True), *others):
             self.begin("Put", key=b"k")
@@ -228,7 +228,7 @@ class SwapTests(BatchTestCase):
     def test_hosts_share_an_entry(self) -> None:
         """The batches of several hosts are in one log entry."""
         self.node, usual = self.cluster.leader(), self.context
-        contexts = [replace(usual, peer=replace(usual.peer, host=f"192.0.2.{number}")) for number in range(4)]
+        contexts = [replace(usual, peer=replace(usual.peer, host=f"127.0.1.{number}")) for number in range(4)]
         for self.context in contexts:
             self.call("Range", key=b"old")
         state, calls = self.replica(self.node).state(), []

@@ -123,7 +123,7 @@ class SetupTests(AccountTestCase):
         """A new password is refused on a connection on which a login would be."""
         self.node.configure(etcd_open_accounts=True)
         self.peer = replace(REMOTE, is_tls=False)
-        self.assertIn("needs TLS", self.call("auth/user/add", name="root", password=PASSWORD))
+        self.assertIn("only with TLS", self.call("auth/user/add", name="root", password=PASSWORD))
 
     def test_audit(self):
         """The audit trail and the audit file have the changes, each with the user and address of its client."""

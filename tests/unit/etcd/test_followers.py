@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from raftkv.errors import NoLeader
-from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, UNAVAILABLE
 from raftkv.kvstore import commands
 from tests.unit.etcd.simulated_etcd import EtcdTestCase
@@ -178,7 +178,7 @@ class NoLeaderTests(FollowerTestCase):
         """After ``limits.leaderWait`` without a leader, such calls and streams fail at once; others still wait."""
         self.lose_leader()
         patient = self.begin("Put", key=b"k")
-        self.context = CallContext(requires_leader=True)
+        self.context = replace(self.context, requires_leader=True)
         calls = [self.begin(method, key=b"k") for method in ("Put", "Range", "DeleteRange")]
         calls += [self.begin("Range", key=b"k", serializable=True), self.open("Watch", _WATCH).ends]
         self.assertEqual([[*map(str, each)] for each in calls], [["etcdserver: no leader"]] * 5)
@@ -187,7 +187,7 @@ class NoLeaderTests(FollowerTestCase):
     def test_short_election(self) -> None:
         """An election that ends in time stays hidden."""
         self.lose_leader(0.0)
-        self.context = CallContext(requires_leader=True)
+        self.context = replace(self.context, requires_leader=True)
         outcomes = self.begin("Put", key=b"k")
         self.start_others()
         self.assertEqual(outcomes[0]["header"]["revision"], self.revision + 1)

@@ -43,7 +43,7 @@ class RpcTestCase(SynchronousTestCase):
         self.key_value = ScriptedNode()
         self.calls: dict[str, Any] = {}
         limits = Limits(max_transaction_scan_keys=self.settings.rules.limits.max_transaction_scan_keys)
-        config = NodeConfig(node_id="a", data_dir="-", limits=limits)
+        config = NodeConfig(node_id="a", data_dir="-", limits=limits, tls_mode="plaintext", auth_anonymous=True)
         self.service = RpcService(
             identity=self.identity("a"),
             endpoint=self.network.server("a:rpc"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -10,6 +11,7 @@ from raftkv import errors
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import RaftKVError
 from raftkv.web.http.error_responses import STATUS_CODES, SlowRequest, error_response, status_code
+from tests.support.fake_node import FOR_ALL_MACHINES
 from tests.unit.web.api_test_case import HOST, ApiTestCase, parse_responses, request
 
 KIB = 1024
@@ -320,6 +322,8 @@ class OriginTests(ApiTestCase):
 
     def test_absolute_target(self) -> None:
         """A target in absolute form names the host, whatever Host says (RFC 9112, 3.2.2)."""
+        for server in self.servers:
+            server.api.hosts.configure(replace(FOR_ALL_MACHINES, http_hosts=("a.example",)))
         for target, status in ((b"http://evil.example/v1/kv/a", 403), (b"http://a.example/v1/kv/a", 404)):
             for _ in range(2):
                 answer = self.ask("GET", target, "Origin: http://a.example", host=b"Host: a.example\r\n")
@@ -331,6 +335,8 @@ class OriginTests(ApiTestCase):
 
     def test_own_origin(self) -> None:
         """An Origin that is the Host is served, whatever its case and scheme, with or without the default port."""
+        for server in self.servers:
+            server.api.hosts.configure(replace(FOR_ALL_MACHINES, http_hosts=("a.example",)))
         for origin, host in (
             ("http://localhost:8080", b"Host: localhost:8080\r\n"),
             ("HTTPS://LocalHost:8080", b"Host: localhost:8080\r\n"),

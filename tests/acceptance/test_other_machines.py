@@ -1,0 +1,220 @@
+"""What other machines get from a node by default, and with each waiver. The machines are network namespaces."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from typing import Any
+
+from tests.acceptance.host_networks import make_network
+from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, etcd_program
+from tests.support.released.programs import released_program
+
+HOSTS = ("n1", "n2", "n3")
+NATIVE = """
+import sys
+from twisted.internet.task import react
+from raftkv.client.native import NativeClient
+
+async def main(reactor):
+    client = NativeClient(sys.argv[1], ca=sys.argv[2] or None, timeout=3)
+    for call in (lambda: client.get("k"), lambda: client.delete("other")):
+        try:
+            print("served", await call())
+        except Exception as error:
+            print("refused", error)
+    await client.close()
+
+react(main)
+"""
+
+
+class MachinesTestCase(FunctionalTestCase):
+    """Three machines for nodes, and one for clients."""
+
+    def setUp(self) -> None:
+        self.network = make_network(self, *HOSTS, "client")
+        self.addresses = self.network.addresses
+        super().setUp()
+
+    def node_on(self, host: str, *, peers: tuple[str, ...] = (), **settings: Any) -> Node:
+        """Return a node that listens on all interfaces of a machine."""
+        node = self.make_node(host, httpAddr=":8080", rpcAddr=":8081", bindAddr=":8082", **settings)
+        if peers:
+            node.settings["raft"]["peers"] = {name: f"{self.addresses[name]}:8082" for name in peers}
+        node.configure(raft={**node.settings["raft"], "advertisedAddr": f"{self.addresses[host]}:8082"})
+        node.wrapper = self.network.wrapper(host)
+        return node
+
+    def with_tls(self, node: Node) -> Node:
+        """Give a node a certificate for its address."""
+        self.certs.create_authority()
+        self.certs.add_node(node.name, [self.addresses[node.name]])
+        node.configure(tls={"dir": f"certs/{node.name}"})
+        return node
+
+    def output(self, host: str, *command: object) -> str:
+        """Run a command on a machine, and return all that it prints."""
+        line = [*self.network.wrapper(host), *map(str, command)]
+        done = subprocess.run(
+            line, cwd=self.folder, env=environment(), input="password\n", capture_output=True, text=True, check=False
+        )
+        return done.stdout + done.stderr
+
+    def curl(self, path: str, *options: object, host: str = "client", scheme: str = "http") -> str:
+        """Return the response of n1 to a machine."""
+        trust = ("--cacert", self.certs.authority_path) if scheme == "https" else ()
+        url = f"{scheme}://{self.addresses['n1']}:8080{path}"
+        return self.output(host, "curl", "-sS", "--noproxy", "*", "-m", "20", *trust, *options, url)
+
+    def native(self, *, host: str = "client", ca: object = "") -> list[str]:
+        """Return the outcomes of a read and a write at the RPC port of n1."""
+        return self.output(host, sys.executable, "-c", NATIVE, f"{self.addresses['n1']}:8081", ca).splitlines()
+
+    def readiness(self, node: Node) -> str:
+        """Return what the health check of a node says."""
+        try:
+            return node.control("GET", "/health/ready").body.decode()
+        except OSError:
+            return ""
+
+    def wait_serving(self, *nodes: Node) -> None:
+        """Wait until nodes are ready."""
+        for node in nodes:
+            self.wait_until(lambda node=node: '"status":"ready"' in self.readiness(node), f"{node.name} to be ready")
+
+    def serve(self, node: Node) -> Node:
+        """Start a single node with one key."""
+        node.start()
+        self.wait_serving(node)
+        self.assertEqual(node.control("PUT", "/v1/kv/k", b"secret").status, 200)
+        return node
+
+    def reload(self, node: Node, **settings: Any) -> None:
+        """Change settings of a running node."""
+        node.configure(**settings)
+        response = node.control("POST", "/v1/reload")
+        self.assertEqual((response.status, response.json.get("restart")), (200, []), response.body)
+
+
+class SingleNodeTests(MachinesTestCase):
+    workers = 0
+
+    def test_plain_text(self) -> None:
+        """Without further settings, a node serves its machine, and only health checks to others. Waivers add them."""
+        node = self.serve(self.node_on("n1", httpWorkers=self.workers))
+        self.assertIn("secret", self.curl("/v1/kv/k", host="n1"))
+        self.assertEqual([line.split()[0] for line in self.native(host="n1")], ["served"] * 2)
+        for path in ("/v1/kv/k", "/v1/snapshots/latest", "/metrics"):
+            self.assertIn("tls.mode: plaintext", self.curl(path))
+        self.assertIn('"ready"', self.curl("/health/ready"))
+        self.assertIn("<html", self.curl("/", "-H", "Accept: text/html"))
+        self.assertEqual(["tls.mode: plaintext" in line for line in self.native()], [True] * 2)
+        raft_port = f"http://{self.addresses['n1']}:8082"
+        self.assertIn("tls.mode: plaintext", self.output("client", "curl", "-sS", "--noproxy", "*", raft_port))
+        etcdctl = (etcd_program("etcdctl"), "--endpoints", f"{self.addresses['n1']}:8080", "get", "k")
+        self.assertIn("tls.mode: plaintext", self.output("client", *etcdctl))
+
+        self.reload(node, tls={"mode": "plaintext"})
+        self.assertIn("auth.anonymous: true", self.curl("/v1/kv/k"))
+        self.assertIn("auth.anonymous: true", self.output("client", *etcdctl))
+        self.assertEqual(["auth.anonymous: true" in line for line in self.native()], [True] * 2)
+
+        self.reload(node, auth={"anonymous": True})
+        self.assertIn("secret", self.curl("/v1/kv/k"))
+        self.assertIn("secret", self.output("client", *etcdctl))
+        self.assertEqual([line.split()[0] for line in self.native()], ["served"] * 2)
+
+    def test_tls(self) -> None:
+        """With TLS, another machine needs a certificate; the node's own does not."""
+        self.serve(self.with_tls(self.node_on("n1", httpWorkers=self.workers)))
+        self.assertIn("secret", self.curl("/v1/kv/k", host="n1", scheme="https"))
+        self.output("client", *RAFTKV, "certs", "user", "job")
+        certificate = ("--cert", "certs/users/job.crt", "--key", "certs/users/job.key")
+        self.assertIn("secret", self.curl("/v1/kv/k", *certificate, scheme="https"))
+        self.assertIn("auth.anonymous: true", self.curl("/v1/kv/k", scheme="https"))
+        outcomes = self.native(ca=self.certs.authority_path)
+        self.assertEqual(["auth.anonymous: true" in line for line in outcomes], [True] * 2)
+
+    def test_foreign_host(self) -> None:
+        """A node on all interfaces refuses a foreign name, and accepts that of its machine."""
+        self.serve(self.node_on("n1", httpWorkers=self.workers))
+        name = self.output("n1", "uname", "-n").strip()
+        self.assertIn("secret", self.curl("/v1/kv/k", "-H", f"Host: {name}:8080", host="n1"))
+        for agent in ("Mozilla/5.0", "curl"):
+            self.assertIn("httpHosts", self.curl("/v1/kv/k", "-H", "Host: other.example", "-A", agent, host="n1"))
+
+
+class WorkerTests(SingleNodeTests):
+    workers = 1
+
+
+class MemberTests(MachinesTestCase):
+    def test_join(self) -> None:
+        """A node of another machine cannot join a cluster that has not waived TLS."""
+        first = self.serve(self.node_on("n1"))
+        joiner = self.node_on("n2", join=[f"{self.addresses['n1']}:8081"])
+        joiner.start(first_path=released_program())
+        self.wait_until(lambda: "only with TLS" in joiner.log() or "has caught up" in joiner.log(), "an answer")
+        self.assertEqual([member["id"] for member in first.control("GET", "/v1/cluster").json["members"]], ["n1"])
+
+    def test_members_only_in_the_data(self) -> None:
+        """A node whose file names no member keeps its waiver at a reload, and needs it at a start."""
+        waivers: dict[str, Any] = {"auth": {"anonymous": True}}
+        first, joiner = (
+            self.node_on("n1", **waivers),
+            self.node_on("n2", join=[f"{self.addresses['n1']}:8081"], **waivers),
+        )
+        for node in (first, joiner):
+            node.configure(tls={"mode": "plaintext"})
+            node.start()
+            self.wait_serving(node)
+        first.configure(tls=None)
+        self.assertIn("tls.mode: plaintext", first.control("POST", "/v1/reload").json["error"]["message"])
+        first.stop()
+        first.start()
+        self.assertEqual(first.wait(), 1)
+        self.assertIn(f"the member at {self.addresses['n2']}:8082 is on another machine", first.log())
+
+    def test_upgrade(self) -> None:
+        """An upgrade without the new settings stops at its first node. With them, clients are served throughout."""
+        nodes = [self.node_on(host, peers=HOSTS) for host in HOSTS]
+        for node in nodes:
+            node.start(first_path=released_program())
+        self.wait_serving(*nodes)
+        first = nodes[0]
+        self.assertEqual(first.control("PUT", "/v1/kv/k", b"secret").status, 200)
+        first.stop()
+        self.assertIn("tls.mode: plaintext", self.output("n1", *RAFTKV, "config", "check", first.path))
+        first.start()
+        self.assertEqual(first.wait(), 1)
+        self.assertIn("tls.mode: plaintext", first.log().splitlines()[-1])
+
+        first.configure(tls={"mode": "plaintext"})
+        first.start()
+        self.wait_until(lambda: "auth.anonymous: true" in self.curl("/health/ready"), "the reason")
+        self.wait_logged(first, "this node is not ready: the cluster is open")
+        self.assertIn("n1 is not ready", self.output("n1", *RAFTKV, "doctor"))
+        self.reload(first, auth={"anonymous": True})
+        self.wait_serving(first)
+        for leader in ("n2", "n1"):
+            self.assertEqual(first.control("POST", "/v1/cluster/transfer-leadership", {"to": leader}).status, 200)
+            for host in HOSTS:
+                self.assertIn(
+                    "revision", self.output("client", *RAFTKV, "set", "a", "b", "--json", "-a", self.addresses[host])
+                )
+
+        for node in nodes[1:]:
+            node.stop()
+            node.configure(tls={"mode": "plaintext"}, auth={"anonymous": True})
+            node.start()
+            self.wait_serving(node)
+        self.assertIn("secret", self.curl("/v1/kv/k"))
+        checks = json.loads(self.output("client", *RAFTKV, "doctor", "--json", "-a", self.addresses["n2"]))["checks"]
+        named = [
+            check["message"].partition(": ")[2].partition(":")[0] for check in checks if check["check"] == "access"
+        ]
+        self.assertEqual(named, ["plaintext on n1, n2 and n3", "true on n1, n2 and n3"])
+        warnings = json.loads(self.output("n1", *RAFTKV, "config", "check", "--json", first.path))["warnings"]
+        self.assertEqual([warning["key"] for warning in warnings], ["tls.mode", "auth.anonymous"])
