@@ -140,6 +140,7 @@ class EntryExecution:
         self.is_ending_leases = False
         self.last_number_before = 0
         self._grown_revision = 0
+        self._is_awaited = True
         self._entry: tuple[int, int, list[Result]] = (0, 0, [])
         self._digest_before: _Sums | str = ""
         # Likewise the time, author and quota of the current command, and a cache of the last two.
@@ -172,11 +173,12 @@ class EntryExecution:
         self.applied_index = index
         self._change_entries += 1
 
-    def begin(self, index: int, payload: bytes) -> list[Result] | None:
+    def begin(self, index: int, payload: bytes, is_awaited: bool) -> list[Result] | None:
         """Run the first step of an entry; return its results if it is complete."""
         if index <= self.applied_index or self.remaining_steps is not None:
             self.check_next(index)
         results: list[Result] = []
+        self._is_awaited = is_awaited
         self._digest_before = self._sums()
         self.last_number_before = self._leases_and_locks.last_number
         try:
@@ -238,7 +240,7 @@ class EntryExecution:
 
     def _execute_run(self, run: Sequence[Command], results: list[Result]) -> Steps[Result] | None:
         """Execute commands of one author and append their results; stop at one that pauses, and return its steps."""
-        put, other = self._records.put, self._execute
+        put, other = self._records.put, self._execute if self._is_awaited else self._execute_unawaited
         try:
             if self._records.reads_much:
                 put = other = self._execute_in_time
@@ -254,13 +256,16 @@ class EntryExecution:
             return paused.steps
         return None
 
+    def _execute_unawaited(self, command: Command) -> Result:
+        return self._execute(command)[:1]
+
     def _execute_in_time(self, command: Command) -> Result:
         """Execute a command; in the next step, if the previous ones have read much from the disk."""
         budget = self._leases_and_locks.budget
         budget.note_reads(self._records.read_work)
         if budget.left <= 0:
             raise _Paused(self._execute_later(command))
-        return self._execute(command)
+        return self._execute(command) if self._is_awaited else self._execute_unawaited(command)
 
     def _execute_later(self, command: Command) -> Steps[Result]:
         budget = self._leases_and_locks.budget
@@ -280,7 +285,8 @@ class EntryExecution:
         while paused is not None:
             self.is_ending_leases = innermost(commands[len(results)])[0] not in (TXN, DELETE_RANGE, COMPACT)
             yield
-            results.append((yield from paused))
+            result = yield from paused
+            results.append(result if self._is_awaited else result[:1])
             paused = self._execute_run(commands[len(results) : stop], results)
 
     def _execute_authored(self, commands: Sequence[Command], authors: AuthorRuns, results: list[Result]) -> Steps[None]:

@@ -83,21 +83,23 @@ class Store:
 
     # -- the log -------------------------------------------------------------------------------------------------
 
-    def apply(self, index: int, payload: bytes) -> list[Result]:
+    def apply(self, index: int, payload: bytes, *, is_awaited: bool = True) -> list[Result]:
         """Apply the commands of one entry and return their results.
 
         :param index: the entry's index in the log.
         :param payload: a batch of commands, see :func:`raftkv.kvstore.commands.pack_batch`.
+        :param is_awaited: false if no client waits for the results. They may then have only their codes, since the
+            records in them could exceed the memory. Sessions still keep whole answers.
         :raises InvariantViolation: the entry was applied before (B39), is malformed, or has an unknown command or
             format version. Then the node must stop: if one node skipped a command that others apply, their states would
             differ.
         """
-        results = self._state.begin(index, payload)
+        results = self._state.begin(index, payload, is_awaited)
         while results is None:
             results = self._state.resume()
         return results
 
-    def begin(self, index: int, payload: bytes, step_keys: int = 0) -> list[Result] | None:
+    def begin(self, index: int, payload: bytes, step_keys: int = 0, *, is_awaited: bool = True) -> list[Result] | None:
         """Do the same, but return ``None`` if the work of one step is done first. Then :meth:`resume` must follow.
 
         :param step_keys: begin a step that reads or deletes about so many keys of ranges and leases; 0 to continue the
@@ -105,7 +107,7 @@ class Store:
         """
         if step_keys:
             self._leases_and_locks.budget.begin_step(step_keys)
-        return self._state.begin(index, payload)
+        return self._state.begin(index, payload, is_awaited)
 
     def resume(self) -> list[Result] | None:
         """Run the next step of an entry; otherwise like :meth:`begin`."""

@@ -533,7 +533,7 @@ def _replay(
             is_time_confirmed = True
             rebuilt.last_time_ms = made_ms
             if target.revision is None:
-                store.apply(entry.index, entry.payload)
+                store.apply(entry.index, entry.payload, is_awaited=False)
             else:
                 _apply_part(store, entry, target.revision)
         else:

@@ -94,7 +94,7 @@ def apply_log(store: Store, storage: Storage, last_index: int, progress: Progres
             raise InvariantViolation(f"the log lacks entry {store.applied_index + 1}")
         for entry in entries:
             if entry.kind is EntryKind.COMMANDS:
-                store.apply(entry.index, entry.payload)
+                store.apply(entry.index, entry.payload, is_awaited=False)
             else:
                 store.skip(entry.index)
         progress("applying the log", store.applied_index - first_index, last_index - first_index)

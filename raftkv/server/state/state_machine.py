@@ -45,6 +45,7 @@ class StateMachine:
     :param step_seconds: time between two such turns; only simulations wait, so that faults can happen meanwhile.
     :ivar store: the current state; replaced as a whole when a snapshot is restored.
     :ivar awaits_history: see :attr:`Store.awaits_history`. Reads wait meanwhile.
+    :ivar is_awaited: returns whether the results of an entry are needed; see :meth:`Store.apply`.
     :ivar throttle: if set, it returns for how many seconds further entries wait; asked after each slice and pause.
     """
 
@@ -66,6 +67,7 @@ class StateMachine:
         self.awaits_history = False
         self.applied_entries = 0
         self.applied_commands = 0
+        self.is_awaited: Callable[[Entry], bool] = lambda entry: True
         self.throttle: Callable[[], float] | None = None
         self._clock = clock
         self._load = load
@@ -235,9 +237,10 @@ class StateMachine:
         is_recorded = not entry.index % self._digest_interval
         if entry.kind == EntryKind.COMMANDS:
             try:
-                outcome = (
-                    self.store.resume() if self._is_paused else self.store.begin(entry.index, entry.payload, step_keys)
-                )
+                if self._is_paused:
+                    outcome = self.store.resume()
+                else:
+                    outcome = self.store.begin(entry.index, entry.payload, step_keys, is_awaited=self.is_awaited(entry))
             except BaseUnreadable as error:
                 self.suspend()
                 self._unreadable(error)

@@ -139,6 +139,7 @@ class SimulatedCluster:
         node.incarnation = replica.identity.incarnation
         for observer in self.observers:
             observer.node_started(name, replica.driver.node, life.storage.recovered)
+        replica.state_machine.is_awaited = lambda entry: True  # observers check the results of each node
         replica.state_machine.on_applied(partial(self._entry_applied, name))
         if keys := self.settings.first_table_keys:
             replica.state_machine.on_applied(

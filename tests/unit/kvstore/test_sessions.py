@@ -111,6 +111,26 @@ class LargeAnswerTests(SynchronousTestCase):
         self.assertEqual((sizes, counted), ([2, 1, 0, 1, 0], (0, 0, 0)))
 
 
+class UnawaitedTests(SynchronousTestCase):
+    """Entries for whose results no client waits."""
+
+    def test_only_codes(self):
+        """No records are kept, also of repeats and long commands; the session still has the whole answer."""
+        read = commands.transaction([], [commands.put(b"k", b"1"), commands.range_of(b"a", b"b", 1000, 0)])
+        batch = [read, *[commands.in_session(b"c", 1, read)] * 2]
+        stores, results = (Store(), Store()), []
+        for store, is_awaited in zip(stores, (True, False), strict=True):
+            apply(store, *[commands.put(b"a%d" % number, b"v") for number in range(100)])
+            outcome = store.begin(2, commands.pack_batch(0, 0, batch), 150, is_awaited=is_awaited)
+            self.assertIsNone(outcome)
+            while outcome is None:
+                outcome = store.resume()
+            results.append(outcome)
+        self.assertEqual(results[1], [(commands.OK,)] * 3)
+        self.assertEqual(stores[1].digest(), stores[0].digest())
+        self.assertEqual(apply(stores[1], batch[1]), [results[0][1]])
+
+
 class WindowTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.store = Store()
