@@ -15,7 +15,7 @@ def frame(*message: object) -> bytes:
 
 def hello(purpose: str, cluster_id: str = "", node_id: str = "") -> bytes:
     """Return the first message."""
-    return frame(0, "raftkv", 1, 1, purpose, cluster_id, node_id, "0" * 32, "", "", "", 2)
+    return frame(0, "raftkv", 5, 5, purpose, cluster_id, node_id, "0" * 32, "", "", "", 2)
 
 
 def ask(connection: socket.socket, data: bytes) -> Any:

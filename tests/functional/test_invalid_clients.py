@@ -42,7 +42,7 @@ class IdleClientTests(FunctionalTestCase):
             node.start()
         self.wait_ready(*nodes)
         self.wait_logged(nodes[0], "less than limits.maxConnections (12000)")
-        hello = msgpack.packb((0, "raftkv", 1, 1, "client", "", "", "", "", "", "")) + b"\n"
+        hello = msgpack.packb((0, "raftkv", 5, 5, "client", "", "", "", "", "", "")) + b"\n"
         for node in nodes:
             ports = ((node.rpc_port, hello, 150), (node.http_port, b"", 260), (node.raft_port, b"", 50))
             for port, first, count in ports:
@@ -77,7 +77,7 @@ class InvalidInputTests(FunctionalTestCase):
         """Malformed input closes the connection, is logged at a limited rate, and does not affect the cluster."""
         nodes = self.make_cluster(limits={"headerTimeout": 3}, **STEADY)
         node = nodes[0]
-        hello = msgpack.packb((0, "raftkv", 1, 1, "raft", "f" * 32, "stranger", "e" * 32, "h:1", "h:2", "h:3")) + b"\n"
+        hello = msgpack.packb((0, "raftkv", 5, 5, "raft", "f" * 32, "stranger", "e" * 32, "h:1", "h:2", "h:3")) + b"\n"
         offers = [
             Random(1).randbytes(4096),
             b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
