@@ -448,6 +448,7 @@ class MemoryMonitor:
         least_bytes = max(min(least_bytes, (limit - other_bytes) / _REQUEST_GROWTH), least_bytes / 2)
         size_bytes = int(max(left_bytes, least_bytes)) if limit else sys.maxsize
         self.account.resize(size_bytes, has_workers=self._has_workers)
+        self.account.is_exhausted = bool(limit) and left_bytes + self._reusable_bytes <= 0
 
     def _unapplied_bytes(self) -> int:
         return self._storage.log_bytes_behind(max(self._state_machine.store.applied_index, self._node.snapshot_index))

@@ -15,6 +15,7 @@ SHORTAGE: Final = "what is left of limits.maxMemoryBytes"  #: for messages
 PLENTY_BYTES: Final = 1024**3  #: of an account whose shares exceed the default limits of the ports
 SMALL_BYTES: Final = 4096  #: of a request that passes larger ones
 
+_FEW_CONNECTIONS: Final = 2000  # are accepted even without room, for operators, members and health checks
 _SMALL_FACTOR: Final = 4  # by which small requests may exceed their share
 _LEAST_SMALL_BYTES: Final = 64 * 1024  # so that deletes pass even if the limit is far too low
 
@@ -91,16 +92,21 @@ class MemoryAccount:
     :ivar requests: those that arrive, or wait for their turn.
     :ivar writes: those that wait to be applied.
     :ivar is_short: whether it has less than :data:`PLENTY_BYTES`.
+    :ivar is_exhausted: whether the node's other memory leaves it nothing but its least size.
     """
 
     def __init__(self) -> None:
         self.responses, self.requests, self.writes = Share(), Share(), Share()
         self.size_bytes = sys.maxsize
-        self.is_short = False
+        self.is_short = self.is_exhausted = False
 
     def held_bytes(self) -> int:
         """Return the total of all shares."""
         return self.responses.held_bytes() + self.requests.held_bytes() + self.writes.held_bytes()
+
+    def admits_connection(self, open_count: int) -> bool:
+        """Return whether there is memory for a client's connection beside so many. With TLS, one takes up to 54 KiB."""
+        return not self.is_exhausted or open_count < _FEW_CONNECTIONS
 
     def resize(self, size_bytes: int, *, has_workers: bool = False) -> None:
         """Set how much requests may hold together, including what they hold now. It releases nothing.

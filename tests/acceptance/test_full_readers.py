@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from tests.acceptance import full_node_cases as cases
@@ -68,10 +67,6 @@ def ways_of(number: int, turn: int) -> Sequence[str]:
 
 def is_committing(node: Node) -> bool:
     return len([*family(node.process.pid)]) > 1 + node.settings.get("httpWorkers", 0)
-
-
-def processor_ticks(node: Node) -> int:
-    return sum(map(int, Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
 
 
 def ask(node: Node, operation: str, request: Any) -> Any:
@@ -150,15 +145,6 @@ class FullReaderTests(SupervisedTestCase):
 
     def count(self) -> int:
         return ask(self.nodes[0], f"{KV}Range", {**cases.WHOLE, "count_only": True}).count
-
-    def settle(self, nodes: Sequence[Node], most_seconds: float = 5) -> None:
-        """Wait until the nodes have done what they can."""
-        give_up, before = time.monotonic() + most_seconds, -100
-        while time.monotonic() < give_up and not self.supervisor.killed:
-            if (ticks := sum(map(processor_ticks, nodes))) - before <= 2 * len(nodes):
-                return
-            before = ticks
-            time.sleep(0.3)
 
     # -- one step ------------------------------------------------------------------------------------------------
 

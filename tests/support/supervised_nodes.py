@@ -11,6 +11,7 @@ import re
 import signal
 import subprocess
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -49,6 +50,10 @@ def overwrite(node: Node, number: int, lease: int = 0) -> Response:
     value = base64.b64encode(random.Random(number).randbytes(750)).decode()
     puts = [{"op": "put", "key": f"data/busy/{each}", "value": value, "lease": lease} for each in range(SMALL_KEYS)]
     return node.request("POST", "/v1/txn", {"success": puts}, limit=60)
+
+
+def processor_ticks(node: Node) -> int:
+    return sum(map(int, Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
 
 
 class Supervisor(threading.Thread):
@@ -116,12 +121,16 @@ class SupervisedTestCase(MixedClusterTestCase):
             self.make_node(name, peers=peers, limits=limits, **{**TIMING, **settings, **own.get(name, {})}).start()
         self.numbers = itertools.count()
         self.acknowledged: list[int] = []
+        self.supervise()
+        return self.nodes
+
+    def supervise(self) -> None:
+        """Watch the started nodes, and wait until they are ready."""
         self.supervisor = Supervisor(self.nodes)
         self.supervisor.start()
         self.addCleanup(self.supervisor.join)
         self.addCleanup(self.supervisor.ended.set)
         self.wait_ready(*self.nodes)
-        return self.nodes
 
     def leaked_secrets(self) -> list[str]:
         """There are none, and searching gigabytes takes minutes."""
@@ -134,6 +143,15 @@ class SupervisedTestCase(MixedClusterTestCase):
                 return condition()
 
         return super().wait_until(while_alive, what, PATIENCE_SECONDS)
+
+    def settle(self, nodes: Sequence[Node], most_seconds: float = 5) -> None:
+        """Wait until the nodes have done what they can."""
+        give_up, before = time.monotonic() + most_seconds, -100
+        while time.monotonic() < give_up and not self.supervisor.killed:
+            if (ticks := sum(map(processor_ticks, nodes))) - before <= 2 * len(nodes):
+                return
+            before = ticks
+            time.sleep(0.3)
 
     def report(self, step: str) -> None:
         keys = max(node.status(60)["keys"] for node in self.nodes if node.is_running)

@@ -110,7 +110,10 @@ class RpcService(Service):
         return len(self._port.connections)
 
     def build_connection(self) -> RpcServerProtocol | None:
-        """Create the protocol of a new connection; ``None`` if there is no spare file descriptor."""
+        """Create the protocol of a new connection; ``None`` if no descriptor or no memory is left."""
+        if not self._totals.account.admits_connection(self._quota.open_count):
+            self._warnings.warn("refused a connection: limits.maxMemoryBytes leaves no room for it")
+            return None
         if not self._quota.has_room():
             self._warnings.warn("refused a connection: the limit of open files is reached")
             return None

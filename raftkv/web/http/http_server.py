@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Final
 
 from twisted.application.service import Service
+from twisted.internet.address import UNIXAddress
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IAddress, IDelayedCall, IListeningPort, IReactorTime, IStreamServerEndpoint
 from twisted.internet.protocol import Factory
@@ -87,7 +88,11 @@ class ApiSite(Factory):
         self._drained: list[Deferred[None]] = []
 
     def buildProtocol(self, addr: IAddress | None) -> HttpConnection | None:
-        """Create a connection; return ``None``, which closes the socket, if there is no spare file descriptor."""
+        """Create a connection; return ``None``, which closes the socket, if no descriptor or no memory is left."""
+        if not (self.api.account.admits_connection(self._quota.open_count) or isinstance(addr, UNIXAddress)):
+            self._limit_log.noted(f"{self._quota.open_count} connections are open; {SHORTAGE} allows no more")
+            self._close_idle_for_others()
+            return None
         return HttpConnection(self) if self._quota.has_room() else None
 
     # -- called by connections ----------------------------------------------------------------------------------------

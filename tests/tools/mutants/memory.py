@@ -253,6 +253,20 @@ MUTANTS = (
         hints=("tests.unit.protocols.test_member_limits",),
     ),
     Mutant(
+        name="keeps-unawaited-results",
+        rule="A node keeps no records in results that no client awaits.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit("raftkv/kvstore/entry_execution.py", "self._is_awaited = is_awaited", "self._is_awaited = True"),),
+        hints=("tests.unit.kvstore.test_sessions",),
+    ),
+    Mutant(
+        name="connections-beyond-memory",
+        rule="A node that is about to be exhausted accepts no further connections beside many others.",
+        reference="docs/decisions/full-memory.md",
+        edits=(Edit(MONITOR, "is_exhausted = bool(limit) and", "is_exhausted = False and"),),
+        hints=("tests.unit.server.test_memory_monitor",),
+    ),
+    Mutant(
         name="previous-values-beyond-the-account",
         rule="The events of a large revision get previous values only as far as the account has room.",
         reference="docs/decisions/full-memory.md",

@@ -107,6 +107,14 @@ class MemoryTests(MemoryTestCase):
             self.use(0.82, [self.follower])
             self.assertEqual(self.cluster.nodes[self.follower].raft.memory is Memory.EXHAUSTED, lags, unread_share)
 
+    def test_connections(self):
+        """Only a node that is about to be exhausted refuses connections, and only beside many others."""
+        account = self.replica(self.follower).account
+        for share, is_admitted in ((0.8, True), (0.86, False), (0.8, True)):
+            self.use(share, [self.follower])
+            self.assertEqual(account.admits_connection(2000), is_admitted, share)
+            self.assertTrue(account.admits_connection(1999))
+
     def test_account_near_the_limit(self):
         """The least account shrinks to its half near the limit, which leaves room for the copies of requests."""
         for share, expected in ((0.8, 0.06), (0.85, 0.05), (0.95, 0.03)):
