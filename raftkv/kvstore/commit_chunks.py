@@ -25,7 +25,6 @@ from raftkv.kvstore import digest
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.history import SEGMENT_BYTES, SEGMENT_REVISIONS, History
 from raftkv.kvstore.leases import Leases
-from raftkv.kvstore.namespaces import NamespaceUsage
 from raftkv.kvstore.overlay import EmptyBase, Overlay, OverlayLayer, RecordBase
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.revision_slots import (
@@ -69,7 +68,6 @@ class OverlayRecords(Records):
         self.overlay = Overlay()
         # The overlay has the methods of both that reads and commands use. All other users are overridden here.
         self._by_key = self._keys = cast(Any, self.overlay)
-        self._usage = NamespaceUsage()
 
     def memory_bytes(self) -> int:
         return self.overlay.size_bytes
