@@ -1,4 +1,4 @@
-"""Starts a closed cluster of one with the account ``shop`` of the production guide."""
+"""Starts a closed cluster of one with the account ``shop`` of ``docs/accounts.md``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from raftkv.client.sync import KVClient
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import run_here
-from tests.functional.processes import ROOT
+from tests.functional.manual_commands import shop_account
 
 
 class ShopTestCase(ClosedNodeTestCase):
@@ -22,8 +22,7 @@ class ShopTestCase(ClosedNodeTestCase):
         node.start()
         self.wait_ready(node)
         self.variables = {"RAFTKV_ADDRESSES": node.url}
-        guide = (ROOT / "docs/production.md").read_text()
-        for command in re.findall(r"raftkv ((?:role|user|token) add shop[^>\n]*)", guide):
+        for command in shop_account():
             done = run_here(node.data_dir, *command.split(), "-a", "unix:control.sock")
             self.assertEqual(done.returncode, 0, done.stderr)
         self.variables["RAFTKV_TOKEN"] = done.stdout.strip()

@@ -1,6 +1,6 @@
 """Runs each recipe and example in three processes, of which one fails and one is killed.
 
-They use the account of the production guide on a closed cluster, and the times to live of the examples.
+They use the manual's account ``shop`` on a closed cluster, and the times to live of the examples.
 """
 
 from __future__ import annotations

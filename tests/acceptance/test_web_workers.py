@@ -1,6 +1,6 @@
 """Runs ``every`` and ``settings`` in web servers that replace their workers, while the cluster's leader is killed.
 
-The workers have the account of the production guide, in a namespace. Each test counts runs and failed requests.
+The workers have the manual's account ``shop``, in a namespace. Each test counts runs and failed requests.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ import contextlib
 import http.client
 import json
 import os
-import re
 import signal
 import sys
 import time
@@ -20,8 +19,8 @@ from raftkv.client.sync import KVClient
 from tests.acceptance.example_programs import Program
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import run_here
-from tests.functional.manual_commands import blocks
-from tests.functional.processes import ROOT, free_port
+from tests.functional.manual_commands import blocks, shop_account
+from tests.functional.processes import free_port
 
 PERIOD_SECONDS = 3
 _PATIENCE_SECONDS = 180
@@ -97,7 +96,7 @@ class WebWorkerTests(ClosedNodeTestCase):
     def setUp(self) -> None:
         super().setUp()
         first = self.make_cluster(3, tls=True, electionTimeout=1, heartbeatInterval=0.1)[0]
-        guide = re.findall(r"raftkv ((?:role|user|token) add shop[^>\n]*)", (ROOT / "docs/production.md").read_text())
+        guide = shop_account()
         for command in ("namespace add shop", f"{guide[0]} --namespace shop", *guide[1:]):
             done = run_here(first.data_dir, *command.split(), "-a", "unix:control.sock")
             self.assertEqual(done.returncode, 0, done.stderr)

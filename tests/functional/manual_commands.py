@@ -60,6 +60,11 @@ def blocks(page: str, heading: str, language: str) -> list[str]:
     return [textwrap.dedent(each) for each in re.findall(rf"(?s)```{language}\n(.*?) *```", section)]
 
 
+def shop_account() -> list[str]:
+    """Return the arguments of the commands that create the role, the user and the token of ``shop``."""
+    return re.findall(r"raftkv ([^>\n]*)", blocks("accounts.md", "Applications in one namespace", "sh")[0])
+
+
 def guide(page: str, *headings: str) -> list[str]:
     """Return the commands in some sections of a page."""
     text = (ROOT / "docs" / page).read_text()

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import CommandTestCase, run_here
-from tests.functional.manual_commands import blocks
-from tests.functional.processes import RAFTKV, ROOT, environment, require_package
+from tests.functional.manual_commands import blocks, shop_account
+from tests.functional.processes import RAFTKV, environment, require_package
 
 
 def flags(value: str) -> str:
@@ -22,13 +22,13 @@ def flags(value: str) -> str:
 
 
 class AccountTests(CommandTestCase, ClosedNodeTestCase):
-    """A closed cluster with TLS, and the account ``shop`` of the production guide."""
+    """A closed cluster with TLS, and the account ``shop`` of ``docs/accounts.md``."""
 
     def start(self, *namespace: str) -> None:
         node = self.closed_node()
         if namespace:
             self.as_admin("namespace", "add", namespace[-1])
-        role, user, token = re.findall(r"raftkv (\w+ add shop[^>\n]*)", (ROOT / "docs/production.md").read_text())
+        role, user, token = shop_account()
         self.as_admin(*role.split(), *namespace)
         self.as_admin(*user.split())
         self.variables = {
@@ -50,7 +50,7 @@ class AccountTests(CommandTestCase, ClosedNodeTestCase):
     def assert_ends_with(self, text: str, end: str) -> None:
         self.assertEqual(text[-len(end) :], end, text)
 
-    def test_production_role(self) -> None:
+    def test_role_with_a_prefix(self) -> None:
         """The role suffices for a prefix below ``shop/``, also under a lock. For other prefixes, the advice helps."""
         self.start()
         done = self.raftkv("lock", "shop/deploy", "--", *RAFTKV, "apply", "-", "shop/settings/", data="a: 1")
