@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 import subprocess
 
 import yaml
@@ -38,11 +39,14 @@ class InitTests(FunctionalTestCase):
         self.assertEqual(done.returncode, status, done.stdout)
         return done.stdout
 
+    def node_id(self, name: str) -> str:
+        return self.hosts[name].replace(":", "_")
+
     def set_up(self, *names: str) -> None:
         """Write the folders of some machines, and run their nodes there."""
         self.shell(f"raftkv init {' '.join(self.hosts[name] for name in names)}")
         for name in names:
-            folder = self.folder / "raftkv-cluster" / self.hosts[name].replace(":", "_")
+            folder = shutil.copytree(self.folder / "raftkv-cluster" / self.node_id(name), self.folder / f"etc-{name}")
             text = (folder / "node.yaml").read_text().replace("/var/lib/raftkv", f"data/{name}")
             node = self.make_node(name)
             node.configure(
@@ -68,3 +72,17 @@ class InitTests(FunctionalTestCase):
         self.set_up("d", "e")
         self.assertEqual(self.shell("raftkv get k -a [fd00::5]"), "v")
         self.assertIn("all 5 nodes answer", self.shell("raftkv doctor || true"))
+
+    def test_new_authority(self) -> None:
+        """A second folder replaces the CA of a running cluster, and a machine from that folder joins."""
+        self.set_up("a", "b", "c")
+        self.shell(f"raftkv set k v; raftkv init --dir new-certs {' '.join(self.hosts[name] for name in 'abc')}")
+        self.shell("cat raftkv-cluster/ca.crt new-certs/ca.crt > both.crt")
+        for step in ("both.crt {etc}/ca.crt", "new-certs/{id}/tls.* {etc}", "new-certs/ca.crt {etc}"):
+            for name in "abc":
+                self.shell("cp " + step.format(id=self.node_id(name), etc=f"etc-{name}"))
+                self.shell(f"raftkv reload -a unix:data/{name}/control.sock")
+        self.shell("raftkv get k --ca both.crt --timeout 3s", status=1)
+        self.shell(f"mv raftkv-cluster old-certs; mv new-certs raftkv-cluster; raftkv init {self.hosts['a']}")
+        self.set_up("d")
+        self.assertEqual(self.shell(f"raftkv get k -a {self.hosts['d']}"), "v")
