@@ -58,7 +58,7 @@ class ProxyScenarios:
             "".join(f"{address} {host}.example\n" for host, address in addresses.items())
         )
         # This process cannot resolve the proxy's name, so the certificates also get its address.
-        creation = blocks("network.md", "Proxies", "console")[0].replace("kv.example", f"kv.example,{addresses['kv']}")
+        creation = blocks("network.md", "Proxies", "console")[0] + f" --proxy {addresses['kv']} --dir certs"
         self.patch(certificate_authority, "_LOCAL_HOSTS", ())  # those of a user's own CA are not valid for localhost
         self.assertEqual(run_here(self.folder, *creation.split()[2:]).returncode, 0)
         self.url, self.ca = f"https://{addresses['kv']}:8080", str(self.certs.authority_path)
@@ -82,9 +82,10 @@ class ProxyScenarios:
         return process
 
     def start_member(self, name: str) -> Node:
-        node, peers = self.make_node(name), {each: f"{self.network.addresses[each]}:8082" for each in NODES}
-        raft = {"nodeID": name, "bindAddr": peers[name], "dataDir": f"data/{name}", "peers": peers}
-        node.configure(httpAddr=":8080", rpcAddr=":8081", tls={"dir": f"certs/{name}"}, raft=raft)
+        node, node_id = self.make_node(name), f"{name}.example"
+        peers = {f"{each}.example": f"{self.network.addresses[each]}:8082" for each in NODES}
+        raft = {"nodeID": node_id, "bindAddr": peers[node_id], "dataDir": f"data/{name}", "peers": peers}
+        node.configure(httpAddr=":8080", rpcAddr=":8081", tls={"dir": f"certs/{node_id}"}, raft=raft)
         node.configure(auth={"anonymous": True})
         return self.start_on(name, node)
 
