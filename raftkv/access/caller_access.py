@@ -221,7 +221,7 @@ class Access:
                     break
         elif records_writes and outcome.outcome == "unknown":
             for command in commands:
-                self.rights.record(WRITE, command_fields(command), "unknown")
+                self.rights.record(WRITE, command_fields(self.rights.caller, command), "unknown")
         if self._scheduler.must_wait(count):
             self._scheduler.add(partial(done, outcome))
         else:
@@ -231,10 +231,12 @@ class Access:
         """Record the leader's decision, and return the result that the client gets."""
         rights = self.rights
         if result[0] in REFUSALS:
-            error = rights.refused(rights.for_client(error_of_refusal(result)), WRITE, command_fields(command))
+            error = rights.refused(
+                rights.for_client(error_of_refusal(result)), WRITE, command_fields(rights.caller, command)
+            )
             return (UNAUTHENTICATED, rights.caller.user) if isinstance(error, Unauthenticated) else result
         if self._journal.records_writes:
-            rights.record(WRITE, command_fields(command))
+            rights.record(WRITE, command_fields(rights.caller, command))
         return result
 
     # -- reads -------------------------------------------------------------------------------------------------------

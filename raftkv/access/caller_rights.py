@@ -18,7 +18,7 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.accounts import Accounts
-from raftkv.kvstore.authorization import MOVED, refusal_of, required_rights
+from raftkv.kvstore.authorization import MOVED, refusal_of, rights_for
 from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
 from raftkv.kvstore.command_table import leases_of
 from raftkv.kvstore.commands import error_of_result, missing_right, range_fields
@@ -36,9 +36,9 @@ def error_of_refusal(result: Result) -> RaftKVError:
     return error
 
 
-def command_fields(command: Command) -> dict[str, object]:
+def command_fields(caller: Caller, command: Command) -> dict[str, object]:
     """Return the fields of the audit file for a command, which never include values."""
-    needs = [{"right": right, **range_fields(start, end)} for right, start, end in required_rights(command)]
+    needs = [{"right": right, **range_fields(start, end)} for right, start, end in rights_for(caller, command)]
     return {"needs": needs, "leases": leases} if (leases := leases_of(command)) else {"needs": needs}
 
 

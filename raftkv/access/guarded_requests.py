@@ -18,7 +18,7 @@ from raftkv.watches import NO_RECEIVER, IWatch, WatchEvent, WatchReceiver, Watch
 def recorded_refusal(rights: CallerRights, command: Command) -> RaftKVError | None:
     """Record and return why a write that waits for a lock may not continue, according to this node's state."""
     refusal = rights.command_refusal(command)
-    return refusal and rights.refused(refusal, LOCK, command_fields(command))
+    return refusal and rights.refused(refusal, LOCK, command_fields(rights.caller, command))
 
 
 def _basis_of(rights: CallerRights) -> object:

@@ -93,7 +93,7 @@ class PermittedState:
 
     def read_transaction(self, command: Command) -> Steps[Result]:
         rights = self._rights
-        rights.enforce(rights.command_refusal(command), READ, command_fields(command))
+        rights.enforce(rights.command_refusal(command), READ, command_fields(rights.caller, command))
         namespace = rights.existing_namespace()
         result = yield from self._store.read_transaction(stored_command(namespace, rights.caller.user, command))
         return client_result(namespace, command, result)

@@ -30,7 +30,7 @@ from raftkv.web.http.response_body import StreamedResponse
 from raftkv.web.http_api import Api
 from raftkv.web.json_documents import record_document
 from raftkv.web.key_routes import KEY_ROUTE, RAW_HEADERS, REVALIDATED
-from raftkv.web.request_credentials import credentials_of
+from raftkv.web.request_credentials import credentials_of, split_namespace
 from raftkv.web.request_parameters import CONSISTENCIES, percent_decoded, session_of, wants_raw_bytes
 from raftkv.web.store_access import raise_refusal, staleness_header
 
@@ -130,7 +130,11 @@ class PlainKeys:
             self._is_raw = is_plain and b"accept" in headers and wants_raw_bytes(headers)
             host, hosts = headers.get(b"host", b""), self._api.hosts
             self._is_foreign = host not in hosts.own and hosts.is_foreign(self._peer, host)
-        if self._credentials is None or (found := self._match(target)) is None:
+        namespace, found = DEFAULT_NAMESPACE, self._match(target)
+        if found is None:
+            namespace, target = split_namespace(target)
+            found = self._match(target)
+        if self._credentials is None or found is None:
             return False
         if self._is_foreign and not self._api.hosts.serves_program(has_credentials=bool(self._credentials.token)):
             return False
@@ -148,7 +152,7 @@ class PlainKeys:
             session = session_of(headers) if b"x-client-id" in headers or b"x-request-seq" in headers else None
         except (RaftKVError, UnicodeDecodeError):
             return False
-        access = api.authorizer.readmit(self._peer, self._credentials, DEFAULT_NAMESPACE)
+        access = api.authorizer.readmit(self._peer, self._credentials, namespace)
         if access is None:
             return False
         request = self.pending = self, key, text, api.seconds(), access, len(body)

@@ -1,8 +1,8 @@
 """The recorded costs of the nodes and the clients. ``python -m tests.unit.costs.budgets`` records them again.
 
-``budgets.csv`` has a column for each request, and ``client_budgets.csv`` for each call. Their first rows are the
-budgets; the others are the instructions of each function, and only serve to explain a failure. A commit that raises a
-budget gives the reason.
+``budgets.csv`` and ``batch_budgets.csv`` have a column for each request, and ``client_budgets.csv`` for each call.
+Their first rows are the budgets; the others are the instructions of each function, and only serve to explain a failure.
+A commit that raises a budget gives the reason.
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from tests.unit.costs import client_calls, ordinary_requests
+from tests.unit.costs import batched_requests, client_calls, ordinary_requests
 from tests.unit.costs.ordinary_requests import TOTALS
 
 PYTHON = (3, 11)  #: other versions compile the same code to other instructions
 _TOLERANCE = 1.03
 _FILES = {
     Path(__file__).with_name("budgets.csv"): ordinary_requests.measure,
+    Path(__file__).with_name("batch_budgets.csv"): batched_requests.measure,
     Path(__file__).with_name("client_budgets.csv"): client_calls.measure,
 }
 _NAMED_FUNCTIONS = 8
@@ -66,7 +67,7 @@ def _record(path, costs):
     before = _read(path)
     for request, cost in costs.items():
         old = before.get(request, Counter())
-        print(f"{request:15}", *(f"{total} {old[total]:7g} -> {cost[total]:<7g}" for total in TOTALS))
+        print(f"{request:22}", *(f"{total} {old[total]:7g} -> {cost[total]:<7g}" for total in TOTALS))
     functions = sorted({name for cost in costs.values() for name in +cost}.difference(TOTALS))
     with path.open("w", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")

@@ -94,7 +94,7 @@ FIXED = {
         "Store._capture Records._preserved Sessions._preserved"
     ),
     "an engine's commits empty it, see raft.engineOverlayBytes": "OverlayRecords.overlay",
-    "it is no table": "Accounts.version LeasesAndLocks.accounts",
+    "it is no table": "Accounts.version LeasesAndLocks.accounts EntryExecution.origin",
 }
 
 
