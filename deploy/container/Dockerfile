@@ -3,6 +3,10 @@ FROM docker.io/library/python:3.11-slim AS build
 COPY LICENSE README.md constraints.txt pyproject.toml setup.cfg setup.py /usr/src/raftkv/
 COPY raftkv /usr/src/raftkv/raftkv
 COPY twisted /usr/src/raftkv/twisted
+# The package links to these files, for "raftkv init".
+COPY deploy/prometheus/alerts.yml /usr/src/raftkv/deploy/prometheus/alerts.yml
+COPY deploy/prometheus/prometheus.yml /usr/src/raftkv/deploy/prometheus/prometheus.yml
+COPY deploy/systemd /usr/src/raftkv/deploy/systemd
 RUN python3 -m venv /opt/raftkv \
     && PIP_CONSTRAINT=/usr/src/raftkv/constraints.txt PIP_BUILD_CONSTRAINT=/usr/src/raftkv/constraints.txt \
     /opt/raftkv/bin/pip install --no-cache-dir '/usr/src/raftkv[lmdb,rocksdb]'

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 from contextlib import chdir
@@ -87,6 +88,14 @@ class FirstRunTests(InitTestCase):
         initial_commands(self.folder / "node1.example/accounts.yaml", self.fail)
         settings = files["node1.example/node.yaml"].decode().partition("\n")[2]
         self.assertIn(settings, (ROOT / "docs/deployment.md").read_text())
+
+    def test_files_in_the_image(self) -> None:
+        """The image's build gets the targets of the package's links, since pip silently omits a link without one."""
+        dockerfile = (ROOT / "deploy/container/Dockerfile").read_text()
+        copied = re.findall(r"(?m)^COPY (\S+) /usr/src/raftkv/\1$", dockerfile)
+        for file in (ROOT / "raftkv/cli/init_files").iterdir():
+            source = file.resolve().relative_to(ROOT)
+            self.assertTrue(any(map(source.is_relative_to, copied)), f"the Dockerfile does not copy {source}")
 
     def test_keys(self) -> None:
         """Only the owner can read keys, and the folder of a machine has no key but its own."""
