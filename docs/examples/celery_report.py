@@ -11,5 +11,5 @@ client = KVClient.from_env()
 
 @app.task(autoretry_for=[LockHeld], retry_backoff=True)
 def make_report(day):
-    with client.lock("shop/reports", wait=10) as lock:
-        client.set("shop/reports/last", day, lock=lock)
+    with client.lock("shop/reports", wait=10):
+        client.set("shop/reports/last", day)

@@ -11,8 +11,8 @@ client = KVClient.from_env(timeout=30)  # one for the program; each worker gets 
 
 
 def next_invoice(request):
-    with client.lock("shop/invoices") as lock:
-        record = client.update("shop/invoices/last", lambda text: str(int(text or 0) + 1), lock=lock)
+    with client.lock("shop/invoices"):
+        record = client.update("shop/invoices/last", lambda text: str(int(text or 0) + 1))
     return HttpResponse(record.text)
 
 

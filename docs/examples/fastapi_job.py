@@ -10,7 +10,7 @@ from raftkv.client.aio import KVClient
 @asynccontextmanager
 async def lifespan(app):
     async def send_mail(leadership):
-        await client.increment("shop/mails", lock=leadership)
+        await client.increment("shop/mails")
 
     async with KVClient.from_env() as client, client.election("shop/mailer").every(3600, send_mail):
         yield

@@ -15,7 +15,7 @@ class Settings:
 
 @inlineCallbacks
 def send_mail(leadership):
-    yield client.increment("shop/mails", by=settings.current.batch_size, lock=leadership)
+    yield client.increment("shop/mails", by=settings.current.batch_size)
 
 
 client = KVClient.from_env()

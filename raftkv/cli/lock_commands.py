@@ -15,10 +15,11 @@ import click
 
 from raftkv.cli.argument_parsing import Duration, ProgramArguments, check_text
 from raftkv.cli.child_program import POLL_SECONDS, caught_signals, check_program, run_while
-from raftkv.cli.client_calls import LOCK_VARIABLE, ClusterCalls, cluster_command
+from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import counted, one_line, value_fields
 from raftkv.client import Leader, LeaseInfo, LockInfo, SemaphoreInfo
+from raftkv.client.environment import lock_variables
 from raftkv.client.handles import LockHandle
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL
 from raftkv.client.programs.semaphore_program import semaphore_of
@@ -278,7 +279,8 @@ def _hold(
     status: int | None = None  # if the lock was lost
     try:
         if program:
-            variables = {**calls.variables(), LOCK_VARIABLE: fence, "RAFTKV_LOCK_TOKEN": str(held.token)}
+            variables = calls.variables()
+            variables |= lock_variables(held.fence, variables)
             margin_seconds = grace_seconds + 2 * POLL_SECONDS
             status = run_while(
                 lambda: held.remaining > margin_seconds,

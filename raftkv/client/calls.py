@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from raftkv.client import operations
-from raftkv.client.key_calls import KeyCalls, page_limit
+from raftkv.client.key_calls import Fencing, KeyCalls, page_limit
 from raftkv.client.model import (
     EventType,
     FenceLike,
@@ -85,10 +85,15 @@ class Calls(KeyCalls):
         return BulkProgram(self._runtime(), send, progress).collect(parts_of_keys(keys))
 
     def _put_many(
-        self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
+        self,
+        pairs: Iterator[Pair],
+        lease: int | None,
+        fence: Fencing,
+        progress: OnProgress | None,
+        timeout: float | None,
     ) -> Awaitable[list[Written]]:
         def send(part: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
-            return self._send_until(operations.put_together(part, self._fence, lease), timeout, stop)
+            return self._send_until(operations.put_together(part, fence(), lease), timeout, stop)
 
         return BulkProgram(self._runtime(), send, progress).collect(parts_of_pairs(pairs))
 
@@ -256,6 +261,9 @@ class Calls(KeyCalls):
         timeout: float | None = None,
     ) -> LockProgram:
         """Make a lock that is acquired at the start of a ``with`` block, kept alive, and released at its end.
+
+        This client's writes within the block are fenced, also those of tasks that it starts: they fail with
+        :exc:`~raftkv.errors.LockNotHeld` once the lock is lost. ``acquire()`` fences nothing; pass ``lock=`` then.
 
         A held lock is ``lost`` if an operator releases it or revokes its lease, or if the cluster is recovered from the
         loss of its majority. It is also lost if it cannot be renewed, as with a full cluster or quota, or a revoked

@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from functools import partial
-from typing import Any
+from typing import Any, Final
+from urllib.parse import quote
 
+from raftkv.client.addresses import parse_addresses, split_namespace
 from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import Fence
@@ -16,6 +18,8 @@ from raftkv.node_urls import DEFAULT_ADDRESSES, node_url, variables_for_tests
 # A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
 _GROUPS = (("addresses", "discover"), ("token", "user", "password"))
 _FILES = ("ca", "cert", "key")
+# Where RAFTKV_LOCK is held. A program under "raftkv lock" may change the other variables, as by loading a .env file.
+_LOCK_PLACES: Final = "RAFTKV_LOCK_PLACES"
 
 
 def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -23,8 +27,44 @@ def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> d
 
     :param given: the caller's keywords, which have priority.
     """
-    variables = variables_for_tests(variables)
+    keywords = _connection_keywords(variables_for_tests(variables), given)
+    lock, text = given.get("lock"), variables.get("RAFTKV_LOCK", "")
+    if lock is None and text:
+        if not isinstance(addresses := keywords.get("addresses", ()), str):
+            keywords["addresses"] = list(addresses)  # it may be an iterator
+        places = variables.get(_LOCK_PLACES, "").split() or _places(_connection_keywords(variables, {}))
+        lock = not _places(keywords).isdisjoint(places)
+    if lock is True:
+        try:
+            keywords["lock"] = parse_fence(text)
+        except ValueError as error:
+            raise ValueError(f"RAFTKV_LOCK: {error}") from None
+    return keywords
 
+
+def lock_variables(fence: Fence, variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables for a program that runs under a lock.
+
+    :param variables: those that lead to the cluster and the namespace of the lock.
+    """
+    return {
+        "RAFTKV_LOCK": f"{fence.name}={fence.token}",
+        "RAFTKV_LOCK_TOKEN": str(fence.token),
+        _LOCK_PLACES: " ".join(sorted(_places(_connection_keywords(variables, {})))),
+    }
+
+
+def _places(keywords: Mapping[str, Any]) -> set[str]:
+    """Return each node and source of a client with its namespace. Clients that share one have the same locks."""
+    addresses, source = keywords.get("addresses"), keywords.get("discover")
+    nodes, namespace = split_namespace(parse_addresses(addresses) if addresses else (), keywords.get("namespace"))
+    names = [node.rpartition("://")[2] for node in nodes]
+    if source is not None:
+        names.append(source.source if isinstance(source, Discovery) else source)
+    return {quote(f"{name}/ns/{namespace or 'default'}", safe="/:[]", errors="surrogateescape") for name in names}
+
+
+def _connection_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> dict[str, Any]:
     def variable(name: str) -> str | None:
         return variables.get(f"RAFTKV_{name.upper()}", "").strip() or None
 
@@ -41,11 +81,6 @@ def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> d
     else:
         addresses = addresses or [url.removeprefix("http://") for url in DEFAULT_ADDRESSES]
         found["addresses"] = [node_url(address, scheme) for address in addresses]
-    if given.get("lock") is True:
-        try:
-            given = {**given, "lock": parse_fence(variables.get("RAFTKV_LOCK", ""))}
-        except ValueError as error:
-            raise ValueError(f"RAFTKV_LOCK: {error}") from None
     replaced = {name for group in _GROUPS if not given.keys().isdisjoint(group) for name in group}
     return {name: value for name, value in found.items() if value is not None and name not in replaced} | dict(given)
 

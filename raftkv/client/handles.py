@@ -25,6 +25,7 @@ from raftkv.client.calls import Calls
 from raftkv.client.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.discovered_route import ClientSource, Discovery, client_source
 from raftkv.client.environment import client_keywords
+from raftkv.client.fencing import Scope
 from raftkv.client.http_call import Core
 from raftkv.client.model import Fence, FenceLike
 from raftkv.client.process import is_importing
@@ -315,6 +316,15 @@ class LockHandle(Handle[LockProgram]):
         """Whether the lock may have another holder. Once true, it stays true."""
         return self._program.keeper.is_lost
 
+    def _new_scope(self) -> Scope:
+        """Make the scope of a ``with`` block."""
+        return Scope(self._engine, is_shared=self._program.is_shared)
+
+    def _exit_scope(self) -> None:
+        """End the fence of a ``with`` block in the caller's context."""
+        if (scope := self._program.scope) is not None:
+            scope.exit()
+
     def __del__(self) -> None:
         if hasattr(self, "_program"):
             self._program.forget()
@@ -387,6 +397,9 @@ class CallsHandle(Handle[Calls]):
     @classmethod
     def from_env(cls, **keywords: Any) -> Self:
         """Make a client from the variables of the ``raftkv`` command, such as ``RAFTKV_ADDRESSES``.
+
+        Under ``raftkv lock`` or ``raftkv elect``, its writes are fenced with ``RAFTKV_LOCK`` if it uses the command's
+        namespace, and one of its addresses. ``lock=False`` ignores that variable, and ``lock=True`` requires it.
 
         :param keywords: of the constructor. They have priority over the variables.
         """

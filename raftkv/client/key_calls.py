@@ -14,6 +14,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
+from raftkv.client.fencing import SCOPES, chosen_fence
 from raftkv.client.model import (
     ANY_REVISION,
     AnyRevision,
@@ -58,7 +59,6 @@ from raftkv.client.validation import (
     Reading,
     checked_addend,
     checked_condition,
-    checked_fence,
     checked_keys,
     checked_pairs,
     checked_reading,
@@ -74,6 +74,7 @@ from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
+Fencing = Callable[[], CheckedFence]  #: returns the fence for the next write of a call
 
 # A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
 _UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_seconds=0.25)
@@ -134,7 +135,17 @@ class KeyCalls:
 
     _encoder: Encoder
     _sender: Any
-    _fence: CheckedFence = None  # of writes that name no lock
+    _fence: CheckedFence = None  # the client's keyword `lock`
+
+    def _fence_for(self, lock: FenceLike | None) -> CheckedFence:
+        """Return the fence of a write. With the blocking client, a coroutine would not see the caller's blocks."""
+        return chosen_fence(lock, SCOPES.get(), self._sender, self._fence)
+
+    def _fencing(self, lock: FenceLike | None) -> Fencing:
+        """Likewise, for a call with several writes, between which a lock can be lost or released."""
+        fence = partial(chosen_fence, lock, SCOPES.get(), self._sender, self._fence)
+        fence()  # raises before the call has done anything
+        return fence
 
     def _update_queues(self) -> UpdateQueues:
         raise NotImplementedError
@@ -156,7 +167,12 @@ class KeyCalls:
         raise NotImplementedError
 
     def _put_many(
-        self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
+        self,
+        pairs: Iterator[Pair],
+        lease: int | None,
+        fence: Fencing,
+        progress: OnProgress | None,
+        timeout: float | None,
     ) -> Awaitable[list[Written]]:
         raise NotImplementedError
 
@@ -233,7 +249,8 @@ class KeyCalls:
         :param if_absent: only if the key does not exist.
         :param lease: a lease, or its ID. The key is deleted when the lease ends.
         :param ttl: delete the key after so many seconds, with a new lease for this key only.
-        :param lock: a lock (or a leadership) that must still be held.
+        :param lock: a lock (or a leadership) that must still be held. ``None``: that of the surrounding ``with`` block
+            or leader's job of this client, if any. ``False``: none. The same holds for all writes of keys.
         :raises raftkv.errors.PreconditionFailed: the condition does not hold.
         :raises raftkv.errors.LeaseNotFound: the lease does not exist, or has ended.
         :raises raftkv.errors.LockNotHeld: the lock is free, or has another holder.
@@ -246,7 +263,7 @@ class KeyCalls:
             checked_condition(if_mod_revision, if_exists, if_absent),
             None if lease is None else lease_number(lease),
             checked_ttl(ttl),
-            checked_fence(lock) or self._fence,
+            self._fence_for(lock),
         ).send(self._sender, timeout)
 
     def delete(
@@ -269,9 +286,7 @@ class KeyCalls:
         if if_mod_revision == 0:
             raise BadRequest("if_mod_revision: found 0, which means a missing key; there would be nothing to delete")
         condition = checked_condition(if_mod_revision, if_exists)
-        return self._encoder.delete(key_bytes(key), condition, checked_fence(lock) or self._fence).send(
-            self._sender, timeout
-        )
+        return self._encoder.delete(key_bytes(key), condition, self._fence_for(lock)).send(self._sender, timeout)
 
     def increment(
         self,
@@ -289,9 +304,7 @@ class KeyCalls:
         :param lock: a lock that must still be held.
         :raises raftkv.errors.Conflict: the value is not a number, or the sum exceeds 64 bits.
         """
-        request = self._encoder.increment(
-            key_bytes(key), checked_addend(by), checked_ttl(ttl), checked_fence(lock) or self._fence
-        )
+        request = self._encoder.increment(key_bytes(key), checked_addend(by), checked_ttl(ttl), self._fence_for(lock))
         return request.send(self._sender, timeout)
 
     def update(
@@ -315,10 +328,10 @@ class KeyCalls:
         if timeout is not None:
             check_timeout(timeout)
         # No coroutine, since that of the blocking client would not run in the context of its caller.
-        return self._update_in_turn(key_bytes(key), function, lock, timeout, is_nested=IS_NESTED.get())
+        return self._update_in_turn(key_bytes(key), function, self._fencing(lock), timeout, is_nested=IS_NESTED.get())
 
     async def _update_in_turn(
-        self, key: bytes, function: Change, lock: FenceLike | None, timeout: float | None, *, is_nested: bool
+        self, key: bytes, function: Change, fence: Fencing, timeout: float | None, *, is_nested: bool
     ) -> Record:
         runtime, (policy, _) = self._runtime(), self._retrying()
         seconds = timeout or policy.timeout_seconds
@@ -329,10 +342,10 @@ class KeyCalls:
                     reason = f"this client's earlier updates of the key did not end within {seconds:g} s"
                     raise RequestTimeout(f"update of {decode_key(key)!r}: {reason}", "not_applied")
                 timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
-            return await self._update(key, function, lock, timeout, deadline)
+            return await self._update(key, function, fence, timeout, deadline)
 
     async def _update(
-        self, key: bytes, function: Change, lock: FenceLike | None, timeout: float | None, deadline: float
+        self, key: bytes, function: Change, fence: Fencing, timeout: float | None, deadline: float
     ) -> Record:
         runtime, (_, random), conflicts = self._runtime(), self._retrying(), 0
         while True:
@@ -342,9 +355,9 @@ class KeyCalls:
             text = old.text if old.version else None
             value = value_bytes(await runtime.interruptible(partial(call_marked, function, text), Flag()))
             try:
-                written = await self.set(
-                    key, value, if_mod_revision=old.mod_revision, lease=old.lease or None, lock=lock, timeout=timeout
-                )
+                written = await self._encoder.put(
+                    key, value, old.mod_revision, lease=old.lease or None, ttl=None, fence=fence()
+                ).send(self._sender, timeout)
             except (PreconditionFailed, LeaseNotFound) as error:  # the key ends with its lease
                 conflicts += 1
                 pause = _UPDATE_POLICY.backoff_seconds(conflicts, random)
@@ -383,6 +396,7 @@ class KeyCalls:
         items: KeysAndValues,
         *,
         lease: LeaseLike | None = None,
+        lock: FenceLike | None = None,
         progress: OnProgress | None = None,
         timeout: float | None = None,
     ) -> Awaitable[list[Written]]:
@@ -391,10 +405,12 @@ class KeyCalls:
         It is not atomic, unlike :meth:`transaction`: it fails with the first error, and other keys may have been set.
 
         :param lease: attach all keys to this lease.
+        :param lock: a lock that must still be held, for each request.
         :param progress: called after each request, with the number of finished keys and the number of all keys.
         :param timeout: seconds for each request; ``None``: the client's.
         """
-        return self._put_many(checked_pairs(items), None if lease is None else lease_number(lease), progress, timeout)
+        number = None if lease is None else lease_number(lease)
+        return self._put_many(checked_pairs(items), number, self._fencing(lock), progress, timeout)
 
     def export_lines(
         self,
@@ -428,10 +444,10 @@ class KeyCalls:
         :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
         :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
         """
-        fence = checked_fence(lock) or self._fence
+        fence = self._fencing(lock)
 
         def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
-            return self._send_until(self._encoder.put_together(pairs, fence), timeout, stop)
+            return self._send_until(self._encoder.put_together(pairs, fence()), timeout, stop)
 
         return BulkProgram(self._runtime(), send, progress).stream(parts_of_lines(lines))
 
@@ -457,7 +473,7 @@ class KeyCalls:
         :raises raftkv.errors.AnswerNotKept: it was applied, but its result was lost.
         """
         whole = Transaction(compare=compare, success=success, failure=failure)
-        return self._encoder.transaction(whole, checked_fence(lock) or self._fence).send(self._sender, timeout)
+        return self._encoder.transaction(whole, self._fence_for(lock)).send(self._sender, timeout)
 
     def compact(self, revision: int, *, timeout: float | None = None) -> Awaitable[int]:
         """Discard the history before a revision; return the oldest revision that can still be read.
@@ -648,7 +664,7 @@ class KeyCalls:
         :param lock: a lock that must still be held.
         """
         edges = deleted_edges("prefix", prefix, None, None)
-        return self._encoder.delete_range(edges, checked_fence(lock) or self._fence).send(self._sender, timeout)
+        return self._encoder.delete_range(edges, self._fence_for(lock)).send(self._sender, timeout)
 
     def delete_range(
         self,
@@ -663,7 +679,7 @@ class KeyCalls:
         :param lock: a lock that must still be held.
         """
         edges = deleted_edges("prefix", None, start, end)
-        return self._encoder.delete_range(edges, checked_fence(lock) or self._fence).send(self._sender, timeout)
+        return self._encoder.delete_range(edges, self._fence_for(lock)).send(self._sender, timeout)
 
     # -- leases --------------------------------------------------------------------------------------------------------
 

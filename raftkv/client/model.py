@@ -346,4 +346,5 @@ class HasFence(Protocol):
 
 
 LeaseLike: TypeAlias = int | HasLease  #: the ID of a lease, or an object that has one
-FenceLike: TypeAlias = HasFence  #: a held lock, the leadership of an election, or a :class:`Fence`
+#: A held lock, the leadership of an election, or a :class:`Fence`; ``False`` for no fence, even within a block.
+FenceLike: TypeAlias = HasFence | Literal[False]

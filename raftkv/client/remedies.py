@@ -77,6 +77,7 @@ _SORTED: Final[Mapping[Remedy, tuple[type[errors.RaftKVError], ...]]] = {
         errors.TooLarge,
         errors.UnsupportedMediaType,
         results.ClientClosed,
+        results.FenceLost,
         results.SemaphoreFull,
         results.ValueNotText,
     ),

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from raftkv.errors import BadRequest, LockHeld, Outcome, OutcomeUnknown, RaftKVError
+from raftkv.errors import BadRequest, LockHeld, LockNotHeld, Outcome, OutcomeUnknown, RaftKVError
 from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, encode_key
 
 Consistency = Literal["linearizable", "lease", "stale"]
@@ -44,6 +44,14 @@ class SemaphoreFull(LockHeld):
 
     def __str__(self) -> str:
         return f"all slots of the semaphore {self.name.decode()!r} are held"
+
+
+class FenceLost(LockNotHeld):
+    """The client has not sent a write, since the lock of its block or job is lost. Its ``token`` is 0."""
+
+    def __str__(self) -> str:
+        lost = f"the lock {self.name.decode()!r} is not held any more, and this write comes from its block or job"
+        return f"{lost}; pass lock=False if the write does not depend on the lock"
 
 
 class StaleCache(RaftKVError):

@@ -9,6 +9,8 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 _CAMPAIGN: Final = """
+The client's writes in ``work``, and in the tasks that it starts, are fenced with the leadership, also after its end.
+
 It campaigns again if an operator releases the leadership or revokes its lease, and after an outage longer than ``ttl``,
 a full cluster or quota, a revoked token or role, or a recovery from the loss of the majority. Closing the client stops
 it too, but the next leader then waits for ``ttl``.

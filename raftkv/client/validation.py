@@ -221,8 +221,10 @@ def checked_condition(if_mod_revision: int | AnyRevision, if_exists: bool, if_ab
 
 def checked_fence(lock: FenceLike | None) -> CheckedFence:
     """Check the lock that a write depends on."""
-    if lock is None:
+    if lock is None or lock is False:
         return None
+    if not hasattr(lock, "fence"):
+        raise TypeError(f"lock: found {lock!r}, expected a lock, a leadership, a Fence, or False for none")
     fence = lock.fence
     return name_bytes(fence.name, "lock"), positive("token", fence.token)
 

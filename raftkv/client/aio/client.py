@@ -6,7 +6,7 @@ import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from datetime import time, timedelta
 from types import FunctionType, MethodType, TracebackType
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 
 from raftkv.client.aio.runtime import AsyncioRuntime
 from raftkv.client.call_hook import hooked
@@ -160,17 +160,34 @@ class Registration(Handle[RegistrationProgram]):
     __aexit__ = coroutine(RegistrationProgram.leave)
 
 
-class Lock(LockHandle):
+class _Block(LockHandle):
+    """The ``with`` block of a lock or a leadership, which fences the writes within it."""
+
+    _enter = coroutine_self(LockProgram.enter)
+    _leave = coroutine(LockProgram.leave)
+
+    async def __aenter__(self) -> Self:
+        scope = self._new_scope()
+        await self._enter(scope)
+        scope.enter()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._exit_scope()
+        await self._leave(kind, error, traceback)
+
+
+class Lock(_Block):
     """A lock, or a slot of a semaphore, that is held during an ``async with`` block."""
 
     acquire = coroutine_self(LockProgram.acquire)
     release = coroutine(LockProgram.release)
     when_lost = coroutine(LockProgram.when_lost)
-    __aenter__ = coroutine_self(LockProgram.enter)
-    __aexit__ = coroutine(LockProgram.leave)
 
 
-class Leadership(LeadershipHandle):
+class Leadership(LeadershipHandle, _Block):
     """The leadership of an election, held during an ``async with`` block."""
 
     campaign = coroutine_self(LockProgram.acquire)
@@ -178,8 +195,6 @@ class Leadership(LeadershipHandle):
     resign = coroutine(LockProgram.release)
     wait_for_stop = coroutine(LockProgram.wait_for_stop)
     when_lost = coroutine(LockProgram.when_lost)
-    __aenter__ = coroutine_self(LockProgram.enter)
-    __aexit__ = coroutine(LockProgram.leave)
 
 
 class Leaders(ClosingHandle[ObserveProgram], _Iterator[Leader | None]):

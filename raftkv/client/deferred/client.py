@@ -9,16 +9,18 @@ from datetime import time, timedelta
 from functools import partial
 from random import Random
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from raftkv.client.call_hook import OnCall, hooked
 from raftkv.client.calls import Calls
 from raftkv.client.client_credentials import ClientCredentials, SecretSource
+from raftkv.client.deferred.fenced_callbacks import in_present_scopes
 from raftkv.client.deferred.http_transport import Requester
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.discovered_route import Discovery, client_source
+from raftkv.client.fencing import SCOPES
 from raftkv.client.handles import (
     CacheHandle,
     CallsHandle,
@@ -63,7 +65,8 @@ def deferred(
         return await hooked(self, method.__name__, method)(self._use(), *args, **kwargs)
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
-        return Deferred.fromCoroutine(run(self, *args, **kwargs))
+        running = Deferred.fromCoroutine(run(self, *args, **kwargs))
+        return in_present_scopes(running) if SCOPES.get() else running
 
     return documented(call, method, "Deferred[{}]")
 
@@ -74,9 +77,8 @@ def deferred_self(
     """Likewise, but the Deferred fires with the method's object."""
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[S]:
-        return Deferred.fromCoroutine(hooked(self, method.__name__, method)(self._use(), *args, **kwargs)).addCallback(
-            lambda _: self
-        )
+        running = Deferred.fromCoroutine(hooked(self, method.__name__, method)(self._use(), *args, **kwargs))
+        return (in_present_scopes(running) if SCOPES.get() else running).addCallback(lambda _: self)
 
     return documented(call, method, "Deferred[Self]")
 
@@ -164,17 +166,33 @@ class Registration(Handle[RegistrationProgram]):
     __aexit__ = deferred(RegistrationProgram.leave)
 
 
-class Lock(LockHandle):
+class _Block(LockHandle):
+    """The ``with`` block of a lock or a leadership, which fences the writes within it."""
+
+    _enter = deferred_self(LockProgram.enter)
+    _leave = deferred(LockProgram.leave)
+
+    def __aenter__(self) -> Deferred[Self]:
+        scope = self._new_scope()
+        scope.enter()  # now, since the acquisition ends in another context
+        return self._enter(scope)
+
+    def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Deferred[None]:
+        self._exit_scope()
+        return self._leave(kind, error, traceback)
+
+
+class Lock(_Block):
     """A lock, or a slot of a semaphore, that is held during an ``async with`` block."""
 
     acquire = deferred_self(LockProgram.acquire)
     release = deferred(LockProgram.release)
     when_lost = deferred(LockProgram.when_lost)
-    __aenter__ = deferred_self(LockProgram.enter)
-    __aexit__ = deferred(LockProgram.leave)
 
 
-class Leadership(LeadershipHandle):
+class Leadership(LeadershipHandle, _Block):
     """The leadership of an election, held during an ``async with`` block."""
 
     campaign = deferred_self(LockProgram.acquire)
@@ -182,8 +200,6 @@ class Leadership(LeadershipHandle):
     resign = deferred(LockProgram.release)
     wait_for_stop = deferred(LockProgram.wait_for_stop)
     when_lost = deferred(LockProgram.when_lost)
-    __aenter__ = deferred_self(LockProgram.enter)
-    __aexit__ = deferred(LockProgram.leave)
 
 
 class Leaders(ClosingHandle[ObserveProgram], _Iterator[Leader | None]):
@@ -234,7 +250,8 @@ class Election(ElectionHandle):
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
         program: LeadProgram[T] = self._lead(work, value, ttl=ttl, label=label, timeout=timeout)
-        return Deferred.fromCoroutine(self._engine.runtime.cancellable(program.lead))
+        # The job's last step can end it, and must not pass its fence on.
+        return in_present_scopes(Deferred.fromCoroutine(self._engine.runtime.cancellable(program.lead)))
 
     @with_doc(RUN)
     def run(
@@ -312,8 +329,7 @@ class KVClient(CallsHandle):
     :param user: log in with ``password``, which can be a function, at the first call and whenever the login has ended.
     :param token: a token, or a function that returns one and is called again after it was refused.
     :param namespace: of all keys, leases and locks.
-    :param lock: a lock that must still be held for each write of keys that names no other one; not for
-        ``register``.
+    :param lock: a lock that must still be held for each write of keys, as if its block surrounded them all.
     :param label: names this program as the holder of its locks; ``""``: no label; ``None``: host and process id.
     :param on_call: called with a :class:`~raftkv.client.CallReport` at the end of each call, in the caller's context.
     :param treq_client: a treq client to send requests with, such as :class:`treq.testing.StubTreq` in tests.

@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.client.deferred.client import Election, Leadership
+from raftkv.client.fencing import SCOPES, call_within
 
 _log = Logger("raftkv.client")
 
@@ -24,6 +25,9 @@ class ElectedService(MultiService):
     If a child's start raises an exception, or the function of a ``TimerService`` fails, it stops all children, logs the
     error, resigns, and campaigns again after a pause. It notices no other failure. So use ``strports.service`` for a
     port: a plain ``StreamServerEndpointService`` only logs that it cannot listen. It leaves the client open.
+
+    The client's writes are fenced in the start and stop of a child, and in the function of a ``TimerService``. Others,
+    such as those of a port's connections, have to pass ``lock=``.
 
     :param value: as for the election's ``run``; likewise ``ttl``, ``label`` and ``timeout``.
     :ivar leadership: of the latest term, for ``lock=``; ``None`` before the first. It stays after the term, so that a
@@ -108,6 +112,7 @@ class _Term:
         self.children: list[IService] = []
         self.failed: Deferred[None] = Deferred()
         self._failure: Failure | None = None
+        self._scopes = SCOPES.get()  # of the leader's job; the reactor calls a timer without them
 
     def start(self, child: IService) -> None:
         """Start a child, unless another one has failed."""
@@ -119,8 +124,8 @@ class _Term:
         for timer, call in calls:
             timer.call = (self._call, call, {})
         try:
-            child.privilegedStartService()
-            child.startService()
+            call_within(self._scopes, child.privilegedStartService)
+            call_within(self._scopes, child.startService)
         except Exception:
             self._fail(Failure())
         finally:
@@ -139,7 +144,7 @@ class _Term:
             self._failure.raiseException()
 
     def _call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Deferred[Any]:
-        return maybeDeferred(partial(function, *args, **kwargs)).addErrback(self._fail)
+        return maybeDeferred(partial(call_within, self._scopes, function, *args, **kwargs)).addErrback(self._fail)
 
     def _fail(self, failure: Failure) -> None:
         if self._failure is not None:

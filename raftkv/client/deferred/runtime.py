@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.client.answers import Answer
+from raftkv.client.deferred.fenced_callbacks import keep_scopes_from
 from raftkv.client.deferred.http_transport import BodyStream, HTTPTransport, Requester
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.process import this_process
@@ -77,7 +78,9 @@ class TwistedRuntime:
 
     @cached_property
     def _reactor(self) -> Any:
-        return own_reactor(self._given_reactor)
+        reactor = own_reactor(self._given_reactor)
+        keep_scopes_from(reactor)
+        return reactor
 
     @cached_property
     def _transport(self) -> HTTPTransport:

@@ -20,7 +20,7 @@ from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
 from raftkv.client.handles import documented, returns
-from raftkv.client.key_calls import KeyCalls, Request
+from raftkv.client.key_calls import Fencing, KeyCalls, Request
 from raftkv.client.model import (
     FenceLike,
     LeaseInfo,
@@ -84,7 +84,7 @@ class NativeClient:
 
     Keys, ranges, transactions and leases work as with :class:`raftkv.client.KVClient`, with the same results, errors
     and retries. Only ``KVClient`` has watches, locks, elections, leases that are kept alive, and the status of nodes
-    and members. Its locks and elections can fence writes of this client.
+    and members. Its locks and elections fence a write of this client only if it names them in ``lock=``.
 
     :param addresses: the nodes' ``rpcAddr``: a string such as ``"localhost:8081"``, several separated by commas,
         several strings, or a list.
@@ -286,9 +286,14 @@ class _NativeCalls(KeyCalls):
         )
 
     def _put_many(
-        self, pairs: Iterator[Pair], lease: int | None, progress: OnProgress | None, timeout: float | None
+        self,
+        pairs: Iterator[Pair],
+        lease: int | None,
+        fence: Fencing,
+        progress: OnProgress | None,
+        timeout: float | None,
     ) -> Deferred[list[Written]]:
-        slices = slices_of_commands(encoding.put_commands(pairs, lease))
+        slices = encoding.fenced_slices(slices_of_commands(encoding.put_commands(pairs, lease)), fence())
         return self._sender.submit_many(slices, None, decoding.written, None, timeout, progress)
 
 

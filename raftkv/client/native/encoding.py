@@ -81,6 +81,11 @@ def put_commands(pairs: Iterable[Pair], lease: int | None) -> list[Command]:
     return made
 
 
+def fenced_slices(slices: list[tuple[Command, ...]], fence: CheckedFence) -> list[tuple[Command, ...]]:
+    """Add a fence to each put of a bulk write."""
+    return slices if fence is None else [tuple(commands.fenced(*fence, each) for each in part) for part in slices]
+
+
 def put_together(pairs: Sequence[Pair], fence: CheckedFence) -> Request[list[Written]]:
     """Set different keys in one transaction."""
     command = commands.transaction((), [commands.plain_put(key, value) for key, value in pairs], ())

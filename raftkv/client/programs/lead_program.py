@@ -12,10 +12,12 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
+from inspect import isawaitable
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.call_hook import ATTEMPTS
+from raftkv.client.fencing import SCOPES, Scope
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.lock_program import CampaignProgram
 from raftkv.client.programs.recovery import Recovery
@@ -71,8 +73,9 @@ class LeadProgram(Generic[T]):
                 lock = self._campaign()
                 lock.recovery = self._recovery
                 handle = self._leadership(self._engine, lock)  # kept here, since its collection ends the keepalives
+                scope = Scope(self._engine, is_job=True)
                 with self._settling:
-                    if await self._is_elected(lock) and (results := await self._serve(lock, handle)):
+                    if await self._is_elected(lock, scope) and (results := await self._serve(lock, scope, handle)):
                         return results[0]
         except _EXITS as error:
             if self._persists:  # the process may continue
@@ -83,10 +86,10 @@ class LeadProgram(Generic[T]):
                 self._recovery.ended(error)
             raise
 
-    async def _is_elected(self, lock: CampaignProgram) -> bool:
+    async def _is_elected(self, lock: CampaignProgram, scope: Scope) -> bool:
         """Wait for the election; return ``False`` after the pause that follows an error."""
         try:
-            await lock.enter()
+            await lock.enter(scope)
         except Exception as error:
             is_stop = isinstance(error, self._engine.runtime.cancellation) or self._engine.closing.is_set
             # Forbidden also at the start: the credentials are valid, and a role can be granted.
@@ -96,11 +99,11 @@ class LeadProgram(Generic[T]):
             return False
         return True
 
-    async def _serve(self, lock: CampaignProgram, handle: object) -> list[T]:
+    async def _serve(self, lock: CampaignProgram, scope: Scope, handle: object) -> list[T]:
         """Run the function for one term, and resign; return its result, or nothing if it has to start again."""
         self.term = lock
         try:
-            task: Task[T] = self._engine.runtime.start_work(partial(self._call, handle))
+            task: Task[T] = self._engine.runtime.start_work(partial(self._call, scope, handle))
             cancellation = await self._wait_for_end(task, lock)
         finally:
             self.term = None
@@ -122,13 +125,19 @@ class LeadProgram(Generic[T]):
             return task.results
         return []
 
-    def _call(self, handle: object) -> Awaitable[T] | T:
+    def _call(self, scope: Scope, handle: object) -> Awaitable[T] | T:
         self._handled = sys.exception()
         self.thread = _thread.get_ident()
+        result = None
         try:
-            return self._work(handle)
+            scope.enter()
+            result = self._work(handle)
+            return result
         finally:
             self.thread = None
+            # The blocking client runs this in the caller's context. The others await the result in one of its own.
+            if not isawaitable(result):
+                scope.exit()
 
     async def _wait_for_end(self, task: Task[T], lock: CampaignProgram) -> BaseException | None:
         """Wait for the function, and pass on each reason to stop. Return the cancellation of ``lead``, if any."""
@@ -277,6 +286,7 @@ class CandidateProgram:
 
     async def _run(self) -> None:
         ATTEMPTS.set(None)  # its requests are no attempts of the call that has started it
+        SCOPES.set(())  # it outlives the block or job that has started it
         await self._lead.lead()  # which logs each end that the program has not asked for
 
 

@@ -55,6 +55,7 @@ class LeaseKeeper:
     :ivar ended: set when the keeper was stopped, or the loss is reported.
     :ivar over: set when the keeper has sent its last request. Waiting for it does not report a loss, unlike waiting for
         the others.
+    :ivar is_reported: whether the loss was reported to the user's program. Unlike ``is_lost``, reading it reports none.
     :ivar is_gone: whether the cluster reported that the lease does not exist.
     :ivar failure: why the last keepalive has failed, for the log; empty after a success.
     """
@@ -69,7 +70,7 @@ class LeaseKeeper:
         self._process = this_process()
         self._persists = persists
         self._stop = Flag()
-        self._is_reported = False  # to the user's program, as lost
+        self.is_reported = False
         self.is_gone = False
         self.failure = ""
         self._valid_until = sent + granted.ttl
@@ -79,9 +80,9 @@ class LeaseKeeper:
     @property
     def is_lost(self) -> bool:
         """Whether the lease may have ended. Does not depend on timers; once true, it stays true."""
-        if not self._is_reported and not self._stop.is_set and self._engine.runtime.now() >= self._valid_until:
-            self._is_reported = True
-        return self._is_reported or self.is_of_parent
+        if not self.is_reported and not self._stop.is_set and self._engine.runtime.now() >= self._valid_until:
+            self.is_reported = True
+        return self.is_reported or self.is_of_parent
 
     @property
     def is_of_parent(self) -> bool:
@@ -91,7 +92,7 @@ class LeaseKeeper:
     @property
     def remaining_seconds(self) -> float:
         """Seconds for which the lease certainly exists without another keepalive; 0 if it is lost."""
-        if self._is_reported or self.is_of_parent:
+        if self.is_reported or self.is_of_parent:
             return 0.0
         return max(0.0, self._valid_until - self._engine.runtime.now())
 
@@ -142,7 +143,7 @@ class LeaseKeeper:
         while not self._stop.is_set and not self.is_gone:
             now = self._engine.runtime.now()
             is_expired = now >= self._valid_until
-            if self._is_reported or (is_expired and (self.lost.is_awaited or self.ended.is_awaited)):
+            if self.is_reported or (is_expired and (self.lost.is_awaited or self.ended.is_awaited)):
                 self._report()
                 if not self._persists:
                     return
@@ -186,7 +187,7 @@ class LeaseKeeper:
     def _report(self) -> None:
         """Report the loss to the user's program, unless the program ended the lease itself."""
         if not self._stop.is_set or self._engine.closing.is_set:
-            self._is_reported = True
+            self.is_reported = True
             self.lost.set()
             self.ended.set()
 

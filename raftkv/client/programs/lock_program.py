@@ -23,6 +23,7 @@ from types import TracebackType
 from typing import Final
 
 from raftkv.client import operations
+from raftkv.client.fencing import Scope
 from raftkv.client.model import ElectionInfo, Fence, GrantedLease, HeldLock, Leader, LeaseLike
 from raftkv.client.operations import Operation
 from raftkv.client.operations.operation import ELECTIONS
@@ -67,8 +68,11 @@ class LockProgram:
     :ivar held: the lock with its token; ``None`` before it was acquired.
     :ivar is_in_use: whether it is requested, or was acquired and not released.
     :ivar stopping: set when ``lead`` asks its function to stop.
+    :ivar scope: of the latest block or job that has held it.
     """
 
+    is_shared = False  #: whether it can have several holders
+    scope: Scope | None = None
     _not_taken = "the lock has not been acquired yet; use 'with', or acquire() first"
     _in_use = "the lock is held or requested already; release it first, or make another one"
 
@@ -144,14 +148,22 @@ class LockProgram:
         """
         await self._take(persists=False)
 
-    async def enter(self) -> None:
-        """Likewise, for a ``with`` block, which is certain to call :meth:`leave`."""
-        await self._take(persists=True)
+    async def enter(self, scope: Scope) -> None:
+        """Likewise, for a ``with`` block, which is certain to call :meth:`leave`.
+
+        :param scope: fences from now on. Only the caller can enter it, since this may run in another context.
+        """
+        try:
+            await self._take(persists=True, scope=scope)
+        except BaseException:
+            scope.abandon()
+            raise
 
     async def release(self) -> bool:
         """Release the lock, or resign; return whether it was held until now. It can be acquired again."""
         held = self.taken
         self.is_in_use = False
+        scope = self.scope if self.scope is not None and self.scope.releasing() else None
         if self._process is not this_process():
             return False  # the parent holds it
         was_lost = self._keeper is not None and self._keeper.is_lost
@@ -161,7 +173,9 @@ class LockProgram:
         try:
             await give_back(self._engine, lambda: self._give_back(held.token), timeout_seconds=self._timeout)
         except (LockNotHeld, LeaseNotFound):
-            return False
+            was_lost = True
+        if scope is not None and self.held is held:  # otherwise the block has acquired it again
+            scope.released(was_held=not was_lost)
         return not was_lost
 
     async def release_at_exit(self) -> None:
@@ -226,6 +240,8 @@ class LockProgram:
         traceback: TracebackType | None = None,
     ) -> None:
         """End a ``with`` block. An error of its body has priority; else an error reports that the lock was lost."""
+        if self.scope is not None:
+            self.scope.is_closed = True
         try:
             was_held = await self.release()
         except RaftKVError:
@@ -239,8 +255,10 @@ class LockProgram:
         """Stop the keepalives if the ``with`` block has disappeared without calling :meth:`leave`."""
         if self._keeper is not None:
             self._keeper.forget()
+        if self.scope is not None and not self.scope.is_closed:
+            self.scope.abandon()
 
-    async def _take(self, *, persists: bool) -> None:
+    async def _take(self, *, persists: bool, scope: Scope | None = None) -> None:
         if self.is_in_use and self._process is this_process():
             raise Conflict(self._in_use)
         self.is_in_use = True
@@ -251,6 +269,10 @@ class LockProgram:
         except BaseException:
             self.is_in_use = False
             raise
+        # A block that has released its lock can acquire it again.
+        self.scope = scope or (None if self.scope is None or self.scope.is_closed else self.scope)
+        if self.scope is not None:
+            self.scope.acquired(self._lock_name, self.taken.token, self._keeper or self._owners_keeper)
         self._engine.runtime.if_lost(partial(self._revert, self.taken))
 
     async def _revert(self, held: HeldLock) -> None:

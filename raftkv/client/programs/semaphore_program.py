@@ -92,6 +92,7 @@ class _QueueCopy:
 class SemaphoreProgram(LockProgram):
     """One slot of a semaphore. Once it is acquired, it is the lock of its place in the queue."""
 
+    is_shared = True
     _in_use = "this slot is held or requested already; call semaphore() again for each task or thread"
 
     def __init__(

@@ -186,17 +186,42 @@ class Registration(Handle[RegistrationProgram]):
     __exit__ = blocking_end(RegistrationProgram.leave)
 
 
-class Lock(LockHandle):
+class _Block(LockHandle):
+    """The ``with`` block of a lock or a leadership, which fences the writes within it."""
+
+    _enter = blocking_self(LockProgram.enter)
+
+    def __enter__(self) -> Self:
+        scope = self._new_scope()
+        try:
+            scope.enter()  # first, since no exception may come between the acquisition and the block
+            return self._enter(scope)
+        except BaseException:
+            scope.abandon()
+            scope.exit()
+            raise
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        engine, program, scope = self._engine, self._program, self._program.scope
+        try:
+            # No call before this one, since an exception in it would leave the lock held.
+            leave(engine, lambda: program.leave(kind, error, traceback), lambda make: _hooked(self, "leave", make))
+        finally:
+            if scope is not None:
+                scope.exit()
+
+
+class Lock(_Block):
     """A lock, or a slot of a semaphore, that is held during a ``with`` block."""
 
     acquire = blocking_self(LockProgram.acquire)
     release = blocking(LockProgram.release)
     when_lost = blocking(LockProgram.when_lost)
-    __enter__ = blocking_self(LockProgram.enter)
-    __exit__ = blocking_end(LockProgram.leave)
 
 
-class Leadership(LeadershipHandle):
+class Leadership(LeadershipHandle, _Block):
     """The leadership of an election, held during a ``with`` block."""
 
     campaign = blocking_self(LockProgram.acquire)
@@ -204,8 +229,6 @@ class Leadership(LeadershipHandle):
     resign = blocking(LockProgram.release)
     wait_for_stop = blocking(LockProgram.wait_for_stop)
     when_lost = blocking(LockProgram.when_lost)
-    __enter__ = blocking_self(LockProgram.enter)
-    __exit__ = blocking_end(LockProgram.leave)
 
 
 class Leaders(ClosingHandle[ObserveProgram], _Iterator[Leader | None]):

@@ -10,7 +10,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.connection_settings import ConnectionSettings
-from raftkv.client import Discovery, Fence, LockNotHeld, Put, Unauthenticated, sync
+from raftkv.client import Discovery, Fence, LockNotHeld, Put, Unauthenticated, environment, sync
 from raftkv.client.environment import client_keywords
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
@@ -45,10 +45,31 @@ class KeywordTests(SynchronousTestCase):
         self.assertEqual(keywords(given, addresses="b", token="rkv_a", ca="f"), given)
 
     def test_lock(self) -> None:
-        """The lock of the command counts only on request, and must then be there."""
-        self.assertNotIn("lock", keywords(lock="a"))
-        self.assertEqual(keywords({"lock": True}, lock="a=b=7")["lock"], Fence(name="a=b", token=7))
+        """The lock of the command counts by default. It can be ignored, or required."""
+        self.assertEqual(keywords(lock="a=b=7").get("lock"), Fence(name="a=b", token=7))
+        self.assertIs(keywords({"lock": False}, lock="a")["lock"], False)
+        self.assertNotIn("lock", keywords(lock=""))
+        self.assertIn("RAFTKV_LOCK", str(self.assertRaises(ValueError, keywords, lock="a")))
         self.assertIn("RAFTKV_LOCK", str(self.assertRaises(ValueError, keywords, {"lock": True})))
+
+    def test_lock_elsewhere(self) -> None:
+        """Keywords for another cluster or namespace leave the lock out, unlike other spellings of its own."""
+        variables = {"lock": "a=7", "addresses": "a,b", "namespace": "shop"}
+        for given in ({"addresses": "http://c:8080"}, {"namespace": "other"}, {"discover": "dns:a.test"}):
+            self.assertNotIn("lock", keywords(given, **variables))
+        for given in ({"addresses": "http://b:8080/ns/shop"}, {"namespace": "shop"}, {"timeout": 1}):
+            self.assertIn("lock", keywords(given, **variables))
+        self.assertIn("lock", keywords({"discover": "dns:a.test"}, lock="a=7", discover="dns:a.test"))
+        found = keywords({"addresses": iter(["http://a:8080"])}, **variables)
+        self.assertEqual(found["addresses"], ["http://a:8080"])
+
+    def test_lock_after_changed_variables(self) -> None:
+        """So do variables that the program under the command has changed."""
+        for own in ({"RAFTKV_ADDRESSES": "a"}, {"RAFTKV_DISCOVER": "dns:a.test"}):
+            inherited = own | environment.lock_variables(Fence(name="job", token=7), own)
+            self.assertIn("lock", client_keywords(inherited, {}))
+            self.assertNotIn("lock", client_keywords(inherited | {"RAFTKV_ADDRESSES": "b"}, {}))
+            self.assertNotIn("lock", client_keywords(inherited | {"RAFTKV_NAMESPACE": "other"}, {}))
 
     def test_invalid(self) -> None:
         """An invalid address is refused, without its password."""
@@ -95,7 +116,7 @@ class ClientTests(FlavouredTestCase):
         variables = {"RAFTKV_ADDRESSES": self.cluster.addresses[0], "RAFTKV_LOCK": f"job={lock.token}"}
         options = {"reactor": self.driver.reactor} if hasattr(self.driver, "reactor") else {}
         with mock.patch.dict(os.environ, variables, clear=True):
-            client = type(self.client).from_env(lock=True, **options)
+            client = type(self.client).from_env(**options)
         self.addCleanup(self.run_call, client.close)
         writes = (
             *(lambda: client.set("k", "1"), lambda: client.increment("k"), lambda: client.update("k", lambda _: "3")),

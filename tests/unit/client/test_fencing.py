@@ -1,0 +1,480 @@
+"""The fence that a write takes from the blocks and the job around it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import os
+import warnings
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+from urllib.parse import unquote
+
+from twisted.application.internet import TimerService
+from twisted.internet.asyncioreactor import AsyncioSelectorReactor
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.client import ElectedService, Fence, KVClient, LockHeld, LockNotHeld, Put
+from raftkv.kvstore import commands
+from raftkv.testing import MemoryStore
+from tests.unit.client import native_cases
+from tests.unit.client.fakecluster import GUARD_SECONDS
+from tests.unit.client.flavour_drivers import BlockingDriver, DeferredDriver, awaited, in_all_flavours
+from tests.unit.client.logged_case import LoggedTestCase
+
+
+@contextlib.asynccontextmanager
+async def block(held: Any) -> Any:
+    """The ``with`` block of any flavour. Its end reports no loss."""
+    with contextlib.suppress(_Left):
+        if hasattr(held, "__aenter__"):
+            async with held:
+                yield held
+                raise _Left
+        with held:
+            yield held
+            raise _Left
+
+
+class _Left(Exception):
+    """Ends a block without the error for a lost lock, which a test could mistake for that of a write."""
+
+
+class FencingTestCase(LoggedTestCase):
+    """Runs a coroutine function as a task, or as plain code of a thread."""
+
+    def as_function(self, body: Any) -> Any:
+        def blocking(*arguments: Any) -> Any:
+            try:
+                body(*arguments).send(None)
+            except StopIteration as end:
+                return end.value
+            raise AssertionError("it has waited")
+
+        return blocking if self.is_blocking else body
+
+    def play(self, body: Any) -> Any:
+        return self.run_call(self.as_function(body))
+
+    async def sent(self, client: Any = None, **options: Any) -> str | None:
+        """Write; return the name of the lock in the request, or ``"refused"``."""
+        try:
+            await awaited(lambda: (client or self.client).set("k", "v", **options))
+        except LockNotHeld:
+            return "refused"
+        return self.last_fence()
+
+    def last_fence(self) -> str | None:
+        headers = [each for each in self.cluster.seen if each.line == "PUT /v1/kv/k"][-1].request.headers
+        return unquote(headers.get("x-lock", "").partition("=")[0]) or None
+
+    def sent_later(self, context: Any) -> str | None:
+        """Likewise, from a task that has inherited a context."""
+        if self.driver_class is BlockingDriver:
+            return context.run(self.as_function(self.sent))
+        start = Deferred.fromCoroutine if self.driver_class is DeferredDriver else asyncio.ensure_future
+        return self.run_call(lambda: context.run(start, self.sent()))
+
+    def take_away(self, name: str) -> None:
+        self.cluster.apply(commands.unlock(name.encode()))
+
+    def writes(self) -> list[Any]:
+        client = self.client
+        return [
+            lambda **more: client.set("k", "1", **more),
+            lambda **more: client.increment("k", **more),
+            lambda **more: client.update("k", lambda _: "3", **more),
+            lambda **more: client.put_many({"k": "4"}, **more),
+            lambda **more: client.import_lines(['{"key": "k", "value": "5"}'], **more),
+            lambda **more: client.transaction(success=[Put("k", "6")], **more),
+            lambda **more: client.delete("k", **more),
+            lambda **more: client.delete_prefix("k", **more),
+            lambda **more: client.delete_range(start="k", end="l", **more),
+        ]
+
+
+class BlockTests(FencingTestCase):
+    """Locks, semaphores and campaigns."""
+
+    def test_all_writes(self) -> None:
+        """Each write succeeds while its lock is held, and afterwards only with ``lock=False``."""
+
+        async def body(held: Any) -> None:
+            async with block(held):
+                for write in self.writes():
+                    await awaited(write)
+                self.take_away(held.fence.name)
+                self.store("k", "150")
+                for write in self.writes():
+                    with self.assertRaises(LockNotHeld):
+                        await awaited(write)
+                self.assertEqual(self.stored("k"), "150")
+                for write in self.writes():
+                    await awaited(partial(write, lock=False))
+            self.assertIsNone(await self.sent())
+
+        for held in (self.client.lock("a"), self.client.semaphore("s", 2), self.client.election("e").campaign("me")):
+            self.play(partial(body, held))
+
+    def test_not_fenced(self) -> None:
+        """No fence comes from ``acquire()``, from another client's block, or from a block that has not begun."""
+        other = self.make()
+
+        async def body() -> None:
+            await awaited(self.client.lock("a").acquire)
+            self.assertIsNone(await self.sent())
+            async with block(other.lock("b")):
+                self.assertIsNone(await self.sent())
+            with self.assertRaises(LockHeld):
+                async with block(self.client.lock("a", wait=0)):
+                    pass
+            self.assertIsNone(await self.sent())
+
+        self.play(body)
+
+    def test_other_task(self) -> None:
+        """A task or thread that runs beside the block has no fence."""
+
+        async def body() -> None:
+            async with block(self.client.lock("a")):
+                self.assertEqual(await self.sent(), "a")
+                self.assertIsNone(await awaited(lambda: before.run(start)))
+
+        before = copy_context()
+        starts = {
+            BlockingDriver: self.as_function(self.sent),
+            DeferredDriver: lambda: Deferred.fromCoroutine(self.sent()),
+        }
+        start = starts.get(self.driver_class, lambda: asyncio.ensure_future(self.sent()))
+        self.play(body)
+
+    def test_tasks_that_outlive_it(self) -> None:
+        """They write without a fence after a release, and not at all after a loss."""
+
+        async def body(is_lost: bool) -> Any:
+            async with block(self.client.lock("a")):
+                if is_lost:
+                    self.take_away("a")
+                contexts.append(copy_context())
+
+        contexts: list[Any] = []
+        self.play(partial(body, False))
+        self.play(partial(body, True))
+        self.assertEqual(list(map(self.sent_later, contexts)), [None, "refused"])
+
+    def test_during_the_release(self) -> None:
+        """A task that writes while the release is under way has no fence, unless the lease is overdue."""
+        found: list[str | None] = []
+
+        async def body(is_overdue: bool) -> None:
+            async with block(self.client.lock("a")) as lock:
+                context = copy_context()
+                self.cluster.before["DELETE /v1/locks/a"] = lambda _: found.append(context.run(fence))
+                if is_overdue:
+                    lock._program.keeper._valid_until = 0.0
+
+        def fence() -> Any:
+            try:
+                return self.client._program._fence_for(None)
+            except LockNotHeld:
+                return "refused"
+
+        self.play(partial(body, False))
+        self.play(partial(body, True))
+        self.assertEqual(found, [None, "refused"])
+
+    def test_released_within(self) -> None:
+        """A block that releases its lock has no fence until it acquires it again."""
+
+        async def body() -> None:
+            async with block(self.client.lock("a")) as lock:
+                await awaited(lock.release)
+                self.assertIsNone(await self.sent())
+                await awaited(lock.acquire)
+                self.assertEqual(await self.sent(), "a")
+                context = copy_context()
+            await awaited(lock.acquire)
+            return context
+
+        self.assertIsNone(self.sent_later(self.play(body)))
+
+    def test_nested(self) -> None:
+        """The innermost lock is sent, a semaphore only if there is no lock, and a named one in any case."""
+
+        async def body() -> None:
+            async with block(self.client.semaphore("s", 1)), block(self.client.semaphore("t", 1)):
+                self.assertRegex(await self.sent() or "", "^t.semaphore")
+                async with block(self.client.lock("a")) as outer:
+                    async with block(self.client.lock("b")), block(self.client.semaphore("u", 1)):
+                        self.assertEqual(await self.sent(), "b")
+                        self.assertEqual(await self.sent(lock=outer), "a")
+                    self.assertEqual(await self.sent(), "a")
+
+        self.play(body)
+
+    def test_lock_of_the_client(self) -> None:
+        """The client's keyword counts as the outermost lock."""
+        client = self.make(lock=self.run_call(self.client.lock("a").acquire).fence)
+
+        async def body() -> None:
+            async with block(client.semaphore("s", 1)):
+                self.assertEqual(await self.sent(client), "a")
+            async with block(client.lock("b")):
+                self.assertEqual(await self.sent(client), "b")
+            self.assertIsNone(await self.sent(client, lock=False))
+
+        self.play(body)
+
+    def test_outer_lock_lost(self) -> None:
+        """The write fails without a request, and the error names that lock and the remedy."""
+
+        async def body() -> None:
+            async with block(self.client.lock("a")) as outer, block(self.client.lock("b")):
+                outer._program.keeper._valid_until = 0.0  # as after a pause of the process
+                with self.assertRaises(LockNotHeld) as caught:
+                    await awaited(lambda: self.client.set("k", "v"))
+                self.assertRegex(str(caught.exception), "'a'.*lock=False")
+
+        self.play(body)
+        self.assertNotIn("PUT /v1/kv/k", [each.line for each in self.cluster.seen])
+
+    def test_overdue_lease(self) -> None:
+        """The cluster decides about the lock that is sent, so a write does not end one that has survived an outage."""
+
+        async def body() -> None:
+            async with block(self.client.lock("a")) as lock:
+                lock._program.keeper._valid_until = 0.0
+                self.assertEqual(await self.sent(), "a")
+                self.assertTrue(lock.lost)
+                self.assertEqual(await self.sent(), "refused")
+
+        self.play(body)
+
+    def test_lost_during_update(self) -> None:
+        """A loss counts up to the moment of the write."""
+
+        async def body() -> None:
+            async with block(self.client.lock("a")) as outer, block(self.client.lock("b")):
+                with self.assertRaises(LockNotHeld):
+                    await awaited(lambda: self.client.update("k", lambda _: outer._program.keeper.lose() or "v"))
+
+        self.play(body)
+
+    def test_own_writes(self) -> None:
+        """Leases, registrations, further locks and background jobs work within the block of a lost lock."""
+        found: list[str | None] = []
+        self.store("e", "0")
+
+        async def job(_: object) -> None:
+            found.append(await self.sent())
+
+        candidate = self.client.election("e").every(3600, self.as_function(job))
+
+        async def body() -> None:
+            async with block(self.client.lock("a")) as lock:
+                lock._program.keeper.lose()
+                async with block(self.client.register("member", "v")), block(self.client.semaphore("s", 1)):
+                    self.assertEqual(self.stored("member"), "v")
+                await awaited(candidate.start)
+
+        self.play(body)
+        self.addCleanup(self.run_call, candidate.stop)
+        self.cluster.wait_for(lambda: self.stored("e") != "0")
+        self.assertEqual(found, ["elections/e"])
+
+    def test_invalid(self) -> None:
+        """``lock=True`` names no lock."""
+        self.assertIn("or False", str(self.fails(TypeError, lambda: self.client.set("k", "v", lock=True))))
+
+
+class JobTests(FencingTestCase):
+    """The functions of ``lead``, ``run`` and ``every``."""
+
+    def test_deposed(self) -> None:
+        """The job of a former leader cannot write."""
+        found: list[str | None] = []
+        self.store("e", "0")
+
+        async def job(_: object) -> None:
+            if len(found) % 2 == 0:
+                found.append(await self.sent())
+                self.take_away("elections/e")
+                found.append(await self.sent())
+
+        election = self.client.election("e")
+        for make in (election.run, partial(election.every, 3600)):
+            candidate = self.run_call(make(self.as_function(job)).start)
+            self.cluster.wait_for(lambda: len(found) >= 2)
+            self.run_call(candidate.stop)
+            self.assertEqual(found[:2], ["elections/e", "refused"])
+            found.clear()
+
+    def test_tasks_that_outlive_it(self) -> None:
+        """They stay fenced after the leader has resigned, unlike the caller of ``lead``."""
+
+        async def job(_: object) -> Any:
+            return copy_context()
+
+        async def body() -> Any:
+            context = await awaited(lambda: self.client.election("e").lead(self.as_function(job)))
+            self.assertIsNone(await self.sent())
+            return context
+
+        self.assertEqual(self.sent_later(self.play(body)), "refused")
+
+    def test_within_a_lock(self) -> None:
+        """``lead`` is part of the block around it."""
+
+        async def body() -> Any:
+            async with block(self.client.lock("a")) as lock:
+
+                async def job(_: object) -> Any:
+                    first = await self.sent()
+                    lock._program.keeper.lose()
+                    return first, await self.sent()
+
+                found = await awaited(lambda: self.client.election("e").lead(self.as_function(job)))
+                self.assertEqual(found, ("elections/e", "refused"))
+
+        self.play(body)
+
+
+class CallbackTests(FencingTestCase):
+    """Twisted without coroutines."""
+
+    driver_class = DeferredDriver
+
+    def test_chain(self) -> None:
+        """The callbacks of a job's calls are fenced, and those of ``lead`` are not."""
+        found = []
+
+        def write(_: object) -> Any:
+            return Deferred.fromCoroutine(self.sent()).addCallback(found.append)
+
+        def job(leadership: Any) -> Any:
+            return self.client.get("k").addCallback(write).addCallback(lambda _: leadership.resign())
+
+        self.run_call(lambda: self.client.election("e").lead(job).addCallback(write))
+        self.assertEqual(found, ["elections/e", None])
+
+    def test_cancelled(self) -> None:
+        """A call within a block can be cancelled, also if it takes time to end."""
+        self.run_call(self.make().lock("b").acquire)
+
+        async def body() -> None:
+            async with self.client.lock("a"):
+                waiting = self.client.lock("b").acquire()
+                await deferLater(self.driver.reactor, 0.05)
+                waiting.cancel()
+                with self.assertRaises(CancelledError):
+                    await waiting
+
+        self.play(body)
+
+    def test_elected_service(self) -> None:
+        """Each call of a timer is fenced, not only the first."""
+        found: list[str | None] = []
+        elected = ElectedService(self.client.election("e"))
+        timer = TimerService(0.01, lambda: Deferred.fromCoroutine(self.sent()).addCallback(found.append))
+        timer.clock = self.driver.reactor
+        timer.setServiceParent(elected)
+        self.run_call(elected.startService)
+        self.cluster.wait_for(lambda: len(found) >= 3)
+        self.run_call(elected.stopService)
+        self.assertEqual(found[:3], ["elections/e"] * 3)
+
+
+class MemoryTests(SynchronousTestCase):
+    """Clients of a store in memory."""
+
+    def setUp(self) -> None:
+        self.store = MemoryStore()
+        self.client = self.store.client()
+        self.addCleanup(self.client.close)
+
+    def test_paused_holder(self) -> None:
+        """A holder whose lock has expired does not overwrite the write of the next one."""
+        with self.assertRaises(LockNotHeld), self.client.lock("account"):
+            self.store.advance(11)
+            with self.store.client() as other, other.lock("account"):
+                other.set("balance", "150")
+            self.client.set("balance", "101")
+        self.assertEqual(self.client.get("balance"), "150")
+
+    def test_block_without_an_end(self) -> None:
+        """The fence ends if the lock is collected, as after an exception that has prevented the call of its end."""
+        self.client.lock("a").__enter__()
+        gc.collect()
+        self.client.unlock("a")
+        self.client.set("k", "v")
+        self.assertEqual(self.client.get("k"), "v")
+
+    def test_reactor_for_asyncio(self) -> None:
+        """A timer that has nothing to do with a job does not get its fence from that reactor."""
+        loop = asyncio.new_event_loop()
+        self.addCleanup(loop.close)
+        reactor = AsyncioSelectorReactor(loop)
+        self.addCleanup(reactor.waker.connectionLost, None)
+        client = self.store.client(KVClient, reactor=reactor)
+
+        written: Deferred[Any] = Deferred()
+        written.addCallback(lambda _: client.set("k", "v"))
+        unrelated = copy_context()
+
+        async def job(leadership: Any) -> None:
+            await leadership.resign()
+            unrelated.run(reactor.callLater, 0.01, written.callback, None)
+            await deferLater(reactor, 0.001)
+            await deferLater(reactor, 0.05)
+
+        async def main() -> None:
+            async with client:
+                await client.election("e").lead(job)
+                await written
+
+        loop.run_until_complete(asyncio.wait_for(Deferred.fromCoroutine(main()).asFuture(loop), GUARD_SECONDS))
+        self.assertEqual(self.client.get("k"), "v")
+
+
+class ForkTests(FencingTestCase):
+    """The child of a fork within a block."""
+
+    driver_class = BlockingDriver
+    skip = None if hasattr(os, "fork") else "this system has no fork"
+
+    def test_child(self) -> None:
+        """It writes with the parent's fence."""
+        with self.client.lock("a"), warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # the process has threads
+            if (child := os.fork()) == 0:
+                try:
+                    self.client.set("k", "v")
+                finally:
+                    os._exit(0)
+            os.waitpid(child, 0)
+        self.assertEqual(self.last_fence(), "a")
+
+
+class BothPortsTests(native_cases.AgreementTestCase):
+    """The native client has no blocks."""
+
+    def test_put_many(self) -> None:
+        """``put_many`` takes a lock, or ``False``."""
+        for node in (self.node, self.other):
+            node.write([commands.lock(b"a", ttl_ms=60_000)], lambda _: None)
+        token = self.outcome_of(self.http.lock_info("a")).token
+        pairs = {"k": "1", "l": "2"}
+        self.assertEqual(
+            self.both(lambda client: client.put_many(pairs, lock=Fence(name="a", token=99)))[0], LockNotHeld
+        )
+        self.assertEqual(self.both(lambda client: client.count()), 0)
+        for client in (self.client, self.http):
+            for lock in (Fence(name="a", token=token), False):
+                self.assertEqual(len(self.outcome_of(client.put_many(pairs, lock=lock))), 2)
+
+
+in_all_flavours(globals(), BlockTests, JobTests)
