@@ -293,3 +293,68 @@ class RecentMistakeTests(ArchiveTestCase):
         self.start(self.cluster[1:])
         self.stop(self.cluster[1:])
         self.assert_restored(*self.options)
+
+
+class RestoredClusterTests(ArchiveTestCase):
+    """A restored cluster meets 0.10.0, and a node of an earlier attempt."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.start_cluster()
+        self.write(5)
+        self.backup()
+        self.stop(self.cluster)
+        shutil.rmtree(self.archive)
+        self.archive.mkdir()
+        self.restore_in_place(self.cluster)
+        self.start(self.cluster)
+        self.write(5)
+
+    def restore_in_place(self, nodes: Sequence[Node]) -> None:
+        for node in nodes:
+            shutil.rmtree(node.data_dir)
+            self.facts(self.run_command("restore", "backup", "--config", node.path.name, "--json"))
+
+    def assert_refused(self, node: Node) -> None:
+        before = len(node.log())
+        node.start(first_path=released_program("0.10.0"))
+        self.wait_until(lambda: not node.is_running, "the refusal")
+        self.assertIn("unknown format version 4", node.log()[before:])
+
+    def test_release_refuses(self) -> None:
+        """0.10.0 refuses the data after a crash, the archive, and the state as an empty member; nothing is lost."""
+        self.archive_all()
+        node = next(each for each in self.cluster[1:] if each is not self.leader(self.cluster))
+        node.kill()
+        self.assert_refused(node)
+        variables = environment(first_path=released_program("0.10.0"))
+        for command in (
+            ("recover", str(node.data_dir), "--force-new-cluster", "--node-id", node.name, "--yes"),
+            ("snapshot", "restore", "--archive", "archive", "--config", self.make_node("spare").path.name),
+        ):
+            done = subprocess.run([*RAFTKV, *command], cwd=self.folder, env=variables, capture_output=True, text=True)
+            self.assertEqual(done.returncode, 1, done.stdout)
+            self.assertIn("unknown format version 4", done.stderr)
+        self.start([node])
+        self.assert_same_state(self.cluster)
+        self.stop([node])
+        shutil.rmtree(node.data_dir)
+        self.assert_refused(node)
+        self.write(1)
+        self.start([node])
+        self.assert_same_state(self.cluster)
+
+    def test_node_of_the_first_attempt(self) -> None:
+        """A node that the second restore has missed has its cluster id, but adds no write of the first attempt."""
+        self.assert_same_state(self.cluster)
+        self.stop(self.cluster)
+        *restored, missed = self.cluster
+        self.restore_in_place(restored)
+        missed.start()
+        self.start(restored)
+        self.assertEqual([restored[0].get(key) for key in ("key5", "key6")], ["value", None])
+        self.wait_until(lambda: "other_history" in (missed.status() or {}).get("alarms", ()), "the alarm")
+
+
+class RestoredClusterWithEngineTests(RestoredClusterTests):
+    engine = "rocksdb"
