@@ -16,7 +16,6 @@ data:
       bindAddr: ":8082"
       advertisedAddr: ${POD_NAME}.raftkv-peers.${POD_NAMESPACE}.svc:8082
       dataDir: /var/lib/raftkv/data # the root of a volume belongs to root
-      foundingNeedsAllPeers: true # two lost volumes must not become a new, empty cluster
       # Before you add pods to a running cluster, replace "peers" by this line:
       # join: ["raftkv-0.raftkv-peers.${POD_NAMESPACE}.svc:8081", "raftkv-1.raftkv-peers.${POD_NAMESPACE}.svc:8081"]
       peers:

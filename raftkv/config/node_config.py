@@ -176,7 +176,7 @@ class NodeConfig:
     history_max_age_seconds: float = 0.0
     history_ceiling_bytes: int = GIB
     peers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
-    founding_needs_all_peers: bool = False
+    founding_needs_all_peers: bool = True
     join: tuple[str, ...] = ()
     discovery_source: str = ""
     discovery_expect: int = 0

@@ -400,8 +400,8 @@ SETTINGS: Final[tuple[Setting, ...]] = (
         key="raft.foundingNeedsAllPeers",
         field="founding_needs_all_peers",
         kind=Boolean(),
-        doc="Whether a new cluster starts only when all of `raft.peers` have answered, instead of a majority. Then "
-        "lost disks cannot become an empty cluster. Use the same value on all nodes.",
+        doc="Whether a new cluster starts only when all of `raft.peers` have answered. With `false`, a majority is "
+        "enough, so lost disks can become an empty cluster. Use the same value on all nodes.",
     ),
     Setting(
         key="raft.join",

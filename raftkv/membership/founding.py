@@ -2,8 +2,8 @@
 
 An empty data directory does not prove that a node is new: it may have voted and acknowledged entries, and lost its disk
 (B24). So the node asks the others in ``raft.peers``. If any of them has data (a term, a vote or a log), the cluster
-exists, and this node joins it as a learner. Otherwise it founds the cluster together with a majority of nodes without
-data, or with all of them, and records the incarnations of all that it has met. A node that refuses to answer may have
+exists, and this node joins it as a learner. Otherwise it founds the cluster together with all of them, or with a
+majority if that is allowed, and records the incarnations of all that it has met. A node that refuses to answer may have
 data, so it prevents the founding.
 """
 
@@ -92,7 +92,7 @@ def decide(
     *,
     silent: Mapping[str, str],
     patient: bool,
-    needs_all: bool = False,
+    needs_all: bool,
     obstacles: Mapping[str, str] = MappingProxyType({}),
 ) -> Found | Rejoin | Wait:
     """Decide how a node without data starts.
@@ -310,7 +310,7 @@ class Founding(ClusterSearch):
         ask: Callable[[str, str], Deferred[Standing]],
         clock: IReactorTime,
         patience_seconds: float,
-        needs_all: bool = False,
+        needs_all: bool,
         founded: Callable[[Joined], None],
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],

@@ -322,6 +322,7 @@ def _draw_settings(
         with_reserve(draw_leases(sources.reads, draw_cluster(sources.main)), storage_faults),
         spares=spares,
         asks_first=losses.asks_first,
+        founding_needs_all_peers=False,  # allows each start that the default does, and late founders too
         log_cache_bytes=draw_cache(sources.cache),
         first_table_keys=draw_first_table(sources.cache),
         **draw_history(sources.operations),

@@ -134,7 +134,6 @@ class SharedClusterTests(KubernetesTestCase):
             engine="rocksdb",
             encryption={"keyFile": "raftkv.keys", "readableKeyNames": True},
             auth={"initial": "accounts.yaml"},
-            foundingNeedsAllPeers=True,
             logLevel="info",
             **STEADY,
         )

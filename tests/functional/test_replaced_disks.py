@@ -110,7 +110,7 @@ class FirstStartTests(WipedTestCase):
         a voter.
         """
         peers = {name: f"127.0.0.1:{free_port()}" for name in ("n1", "n2", "n3")}
-        nodes = [self.make_node(name, peers=peers) for name in peers]
+        nodes = [self.make_node(name, peers=peers, foundingNeedsAllPeers=False) for name in peers]
         for node in nodes[:2]:
             node.start()
         self.wait_ready(*nodes[:2])
@@ -127,15 +127,16 @@ class FirstStartTests(WipedTestCase):
         nodes = [self.make_node(name, peers=peers) for name in peers]
         nodes[0].start()
         self.wait_until(lambda: "waiting for an answer of n2" in self.not_ready(nodes[0]), "it to say so")
-        self.assertIn("2 are needed to found the cluster", self.not_ready(nodes[0]))
+        self.assertIn("3 are needed to found the cluster", self.not_ready(nodes[0]))
         self.wait_logged(nodes[0], "n1 cannot start yet: waiting for an answer of n2")
         self.assertEqual(nodes[0].status()["role"], "joining")
         answer = nodes[0].set("k", "v")
         self.assertEqual((answer.status, answer.json["error"]["code"]), (503, "no_leader"))
         self.assertEqual(answer.json["error"]["outcome"], "not_applied")
         self.assertEqual(nodes[0].request("GET", "/health/live").status, 200)
-        nodes[1].start()
-        self.wait_ready(*nodes[:2])
+        for node in nodes[1:]:
+            node.start()
+        self.wait_ready(*nodes)
         self.assertEqual(nodes[0].stop(), 0)
 
     def test_wiped_and_alone(self) -> None:
@@ -165,9 +166,22 @@ class FirstStartTests(WipedTestCase):
 class LostMajorityTests(WipedTestCase, CommandTestCase):
     """Two of three disks are lost."""
 
+    def test_empty_disks_wait(self) -> None:
+        """By default, the empty nodes found no cluster, and say why."""
+        *lost, kept = self.make_cluster()
+        kept.kill()
+        for node in lost:
+            self.wipe(node)
+        for node in lost:
+            node.start()
+        self.wait_until(lambda: all(node.status() for node in lost), "both to run")
+        time.sleep(6 * lost[0].settings["raft"]["electionTimeout"])  # twice the wait for a node that is not needed
+        self.assertEqual(lost[0].request("GET", "/v1/kv/k").status, 503)
+        self.assertIn("3 are needed to found the cluster", self.not_ready(lost[0]))
+
     def test_doctor_names_the_way_out(self) -> None:
         """The empty nodes found another cluster. Both sides raise an alarm, and the advice restores the old data."""
-        *lost, kept = nodes = self.make_cluster()
+        *lost, kept = nodes = self.make_cluster(foundingNeedsAllPeers=False)
         self.assertEqual(kept.set("k", "old").status, 200)
         self.assert_same_state(nodes)
         kept.kill()

@@ -68,15 +68,15 @@ class LostMajorityTests(SynchronousTestCase):
         self.assertIsNotNone(self.replica(leader).state().get(key), outcomes)
 
     def test_founding_needs_all_peers(self) -> None:
-        """With the setting, the empty nodes found no cluster, neither alone nor after the others have returned."""
+        """By default, the empty nodes found no cluster, neither alone nor after the others have returned."""
         for seed in SEEDS:
-            self.begin(seed, founding_needs_all_peers=True)
+            self.begin(seed)
             for names in (self.lost, self.kept):
                 self.start(names)
                 self.assertEqual([name for name in self.lost if has_begun(self.cluster.nodes[name].disk)], [])
 
     def test_two_histories(self) -> None:
-        """Without it, both sides raise an alarm, and the old log stays, also beside a leader of a later term."""
+        """If a majority is enough, both sides raise an alarm, and the old log stays, also beside a later leader."""
         for seed in SEEDS:
             self.begin(seed, founding_needs_all_peers=False)
             self.start(self.kept)

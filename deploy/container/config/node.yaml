@@ -10,7 +10,6 @@ raft:
   bindAddr: ":8082"
   advertisedAddr: ${HOSTNAME}:8082
   dataDir: /var/lib/raftkv/data
-  foundingNeedsAllPeers: true # two lost volumes must not become a new, empty cluster
   peers:
     node1: node1:8082
     node2: node2:8082

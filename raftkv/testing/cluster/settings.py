@@ -18,6 +18,7 @@ class ClusterSettings:
     :ivar spares: number of additional machines, with empty disks.
     :ivar asks_first: whether the initial members start like real processes, by asking each other whether the cluster
         exists already. Otherwise all of them know that it is new.
+    :ivar founding_needs_all_peers: whether they then wait for each other, although a majority has answered.
     :ivar heartbeat_interval_seconds: also the length of a tick.
     :ivar election_timeout_seconds: the shortest one.
     :ivar snapshot_interval_seconds: time between two checks whether a snapshot is due.
@@ -44,6 +45,7 @@ class ClusterSettings:
     nodes: int = 3
     spares: int = 0
     asks_first: bool = False
+    founding_needs_all_peers: bool = True
     heartbeat_interval_seconds: float = 0.1
     election_timeout_seconds: float = 0.6
     snapshot_interval_seconds: float = 2.0
@@ -88,6 +90,7 @@ def make_config(settings: ClusterSettings, name: str, founders: Sequence[str], *
         join=() if founds else tuple(f"{each}:8081" for each in founders),
         tls_mode="plaintext",
         auth_anonymous=True,
+        founding_needs_all_peers=settings.founding_needs_all_peers,
         snapshot_interval_seconds=settings.snapshot_interval_seconds,
         snapshot_threshold_bytes=settings.snapshot_threshold_bytes,
         max_snapshots=settings.max_snapshots,

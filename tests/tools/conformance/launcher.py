@@ -55,7 +55,6 @@ def _run_raftkv(spec: Spec) -> None:
             "bindAddr": f"{host}:3380",
             "advertisedAddr": f"{host}:2380",
             "peers": {name: f"{each}:2380" for name, each in spec["Peers"].items()},
-            "foundingNeedsAllPeers": True,
             "electionTimeout": election,
             "heartbeatInterval": election / 10,
             "logSegmentBytes": "1MiB",

@@ -18,6 +18,13 @@ CLUSTER_TESTS = ("tests.unit.membership.test_cluster",)
 
 MUTANTS = (
     Mutant(
+        name="empty-majority-founds",
+        rule="By default, a majority with empty disks founds no cluster while another node is down.",
+        reference="B24",
+        edits=(Edit("raftkv/config/node_config.py", "all_peers: bool = True", "all_peers: bool = False"),),
+        hints=("tests.functional.test_replaced_disks",),
+    ),
+    Mutant(
         name="mixes-histories",
         rule="A node with a log refuses members that have founded the cluster again.",
         reference="B24",

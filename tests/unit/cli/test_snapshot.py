@@ -203,8 +203,7 @@ class RestoreTests(SnapshotCommandTestCase):
         done = self.run_command("restore", str(self.file), "--config", self.config("n1"), "--bump-revision", "50")
         for part in ("n1", "3 keys as of revision 3", "revision 53", "start all nodes", "save a backup"):
             self.assertIn(part, done.output)
-        self.assertIn("any backup that was saved before now", done.output)
-        self.assertRegex(done.output, "(?s)wait for their longest time to live.*start all nodes")
+        self.assertRegex(done.output, "(?s)above 10 s.*wait for the longest one.*start all nodes")
 
     def test_open_or_closed(self) -> None:
         """The restore says whether the new cluster is open, also in JSON, and so does the status of the backup."""

@@ -39,7 +39,7 @@ class DecideTests(SynchronousTestCase):
     def decide(self, *answers: Standing, patient: bool = False) -> Found | Rejoin | Wait:
         """Decide for node a of three."""
         given = {answer.identity.node_id: answer for answer in answers}
-        return decide(identity("a"), PEERS, given, silent={}, patient=patient)
+        return decide(identity("a"), PEERS, given, silent={}, patient=patient, needs_all=False)
 
     def test_all_empty(self) -> None:
         """Nodes that all hold nothing found a cluster that knows the incarnation of each."""
@@ -114,6 +114,7 @@ class FoundingTests(SynchronousTestCase):
             ask=self.ask,
             clock=self.clock,
             patience_seconds=3.0,
+            needs_all=False,
             founded=self.founded.append,
             rejoin=lambda: self.rejoined.append(self.service.addresses),
             failed=self.failed.append,
