@@ -1,8 +1,8 @@
 # A single node, with the most important settings.
 #     raftkv run conf/single.yaml
 
-# Address of the RPC server. ":8081" would listen on all interfaces; without TLS and accounts, use addresses that
-# only trusted machines can reach.
+# Address of the RPC server. ":8081" would listen on all interfaces. Other machines then need TLS and a login;
+# see docs/security.md.
 rpcAddr: "127.0.0.1:8081"
 
 # Address of the HTTP server.

@@ -1,4 +1,4 @@
-"""A cluster that is founded with ``auth.initial``."""
+"""Clusters whose nodes have ``auth.initial``."""
 
 from __future__ import annotations
 
@@ -30,3 +30,29 @@ class InitialAccountsTests(ClusterTestCase):
         self.assertEqual(
             [(e["user"], e["address"], e["key"]) for e in entries], [("alice", "127.0.0.1", n.name) for n in nodes]
         )
+
+    def test_cluster_with_data(self) -> None:
+        """The file closes a cluster that has keys but no users."""
+        (node,) = self.make_cluster(1)
+        node.set("k", "secret")
+        login = {"user": "alice", "password": PASSWORD}
+        node.stop()
+        path = self.folder.resolve() / "accounts.yaml"
+        path.write_text(f"users: {{alice: {{roles: [admin], password_hash: '{hash_password(PASSWORD)}'}}}}")
+        node.configure(auth={"initial": str(path)})
+        node.start()
+        self.wait_ready(node)
+        self.assertEqual(node.request("GET", "/v1/kv/k").status, 401)
+        self.assertEqual(node.request("POST", "/v1/auth/login", login).json["user"], "alice")
+
+    def test_login_without_users(self) -> None:
+        """Nobody can log in to a cluster without users."""
+        (node,) = self.make_cluster(1)
+        self.assertEqual(node.request("POST", "/v1/auth/login", {"user": "alice", "password": PASSWORD}).status, 409)
+
+    def test_opening(self) -> None:
+        """A node with the setting refuses to open its cluster, and names the setting."""
+        path = self.folder.resolve() / "accounts.yaml"
+        path.write_text("users: {alice: {roles: [admin]}}")
+        (node,) = self.make_cluster(1, auth={"initial": str(path)})
+        self.assertIn(b"auth.initial", node.control("POST", "/v1/auth/open").body)

@@ -30,7 +30,7 @@ class DrawTests(SynchronousTestCase):
     def test_all_pairs(self) -> None:
         """The mixed seeds have every pair of features, except the one that only its flag adds."""
         drawn = {pair for seed in MIXED for pair in combinations(features_of(seed), 2)}
-        self.assertEqual({*combinations([name for name in FEATURES if name != "deletes"], 2)} - drawn, set())
+        self.assertEqual({*combinations([name for name in FEATURES if FEATURES[name].SHARE], 2)} - drawn, set())
 
     def test_added(self) -> None:
         """An added feature joins the drawn ones."""

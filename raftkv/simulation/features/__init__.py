@@ -27,6 +27,7 @@ from raftkv.simulation.features.long_commands import LongCommands
 from raftkv.simulation.features.machine_replacements import Replacements
 from raftkv.simulation.features.memory_limits import MemoryLimits
 from raftkv.simulation.features.old_copies import OldCopies
+from raftkv.simulation.features.outsiders import Outsiders
 from raftkv.simulation.features.port_clients import Ports
 from raftkv.simulation.features.wrong_snapshots import WrongSnapshots
 
@@ -53,6 +54,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "replacements": Replacements,
     "old-copies": OldCopies,
     "late-writes": LateWrites,
+    "outsiders": Outsiders,
 }
 
 
@@ -62,6 +64,7 @@ def features_of(seed: int, added: Collection[str] = ()) -> list[str]:
     :raises ValueError: a name is unknown.
     """
     names = {*added, *(("engines",) if FIRST_ENGINE_SEED <= seed < FIRST_MIXED_SEED or "deletes" in added else ())}
+    names |= {"ports"} if "outsiders" in names else set()
     if unknown := names - FEATURES.keys():
         raise ValueError(f"unknown feature {min(unknown)!r}; expected some of {', '.join(FEATURES)}")
     if seed >= FIRST_MIXED_SEED:

@@ -69,6 +69,14 @@ class OtherMachineTests(DefaultsTestCase):
         self.assertEqual(self.rpc_outcomes(RpcPeer(self)), ["unauthenticated"] * 3)
         self.assertEqual(self.control(f"GET {KEY}")["value"], "secret")
 
+    def test_every_route(self) -> None:
+        """No route that needs a right serves another machine without a login."""
+        for route in self.node.api.routes:
+            for verb, method in route.methods.items():
+                line = f"{verb.decode()} {route.template.replace('{', '').replace('}', '')}"
+                if method.right != "public" and not line.endswith("/authenticate"):
+                    self.assertIn(b"auth.anonymous", self.ask(line, body={} if verb == b"POST" else b"").body, line)
+
     def test_own_machine(self) -> None:
         """A loopback address and the socket's own one need neither."""
         for peer in (LOCAL, ConnectionFacts(host="::1"), replace(PLAIN, is_own_address=True)):

@@ -1,0 +1,27 @@
+"""Seeds in which another machine sends requests without a login."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.access import caller_rights
+from raftkv.simulation.shrinking import Reduction
+from raftkv.simulation.simulation import run_seed
+from tests.seeds.seed_search import assert_caught
+
+run = partial(run_seed, features=["outsiders"], reduction=Reduction(seconds=10.0))
+
+
+class OutsiderTests(SynchronousTestCase):
+    def test_refused(self) -> None:
+        """Under faults, no node serves such a client, and the clients of its own machine continue."""
+        outcome = run(1)
+        self.assertEqual(outcome.details, "")
+        self.assertGreater(outcome.operations["outsiders_refused"], 0)
+
+    def test_caught(self) -> None:
+        """The simulator finds a node that serves it."""
+        self.patch(caller_rights, "default_refusal", lambda *arguments, **options: None)
+        assert_caught(self, run, "outsider served", start=1)
