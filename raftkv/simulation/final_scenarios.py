@@ -263,8 +263,10 @@ class ClusterShrinkage:
         cluster.start(survivor)
         self._campaign(rival)
         self._wait(lambda: self._raft(rival).role is Role.LEADER, seconds=0.3)
+        # The rival accepts no write before it has applied its first entry, and by then it is leaving the cluster.
+        self._wait(lambda: self._raft(survivor).role is Role.LEADER, seconds=0.1)
         for _ in range(3):
-            self._workload.write_to(rival)
+            self._workload.write_to(survivor)
         self._wait(lambda: self._workload.is_idle, seconds=0.1)
         for _ in range(5):
             self._workload.read_from(leader, "lease")
