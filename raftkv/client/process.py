@@ -11,7 +11,6 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
-from functools import cache
 from traceback import walk_stack
 from typing import Any, Protocol
 from weakref import ref
@@ -84,20 +83,23 @@ def on_fork(**hooks: Callable[[], object]) -> None:
 on_fork(after_in_child=_enter_child)
 
 
-@cache  # so that it warns once
-def warn_if_uwsgi_will_fork() -> None:
-    """Warn if uWSGI will fork this process, which has a thread of a client, without Python's hooks.
+def refuse_if_uwsgi_will_fork() -> None:
+    """Prevent a client's thread in a process that uWSGI will fork without Python's hooks.
 
     If that thread holds the interpreter's lock at the fork, the child hangs before any Python code could repair it.
+    Working without a thread would leave the locks of this process unrenewed.
+
+    :raises RuntimeError: this is such a process.
     """
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "opt") or uwsgi.worker_id():
         return
     will_fork = uwsgi.masterpid() == os.getpid() if uwsgi.masterpid() else uwsgi.numproc > 1
-    if will_fork and uwsgi.opt.get("py-call-uwsgi-fork-hooks", b"0") in (b"0", b"false", b"no", b"off"):
-        # Not with logging, which Django's settings can silence.
-        uwsgi.log(
-            "WARNING: raftkv: a client is used before uWSGI forks, so workers can hang; "
+    hooks = uwsgi.opt.get("py-call-uwsgi-fork-hooks", b"0")  # True without a value, and a list if it is repeated
+    last = hooks[-1] if isinstance(hooks, list) else hooks
+    if will_fork and isinstance(last, bytes) and last.lower() in (b"0", b"false", b"n", b"no", b"off"):
+        raise RuntimeError(
+            "raftkv: a client is used before uWSGI forks, so workers would hang; "
             "set the option lazy-apps, and use clients only in workers"
         )
 

@@ -19,7 +19,7 @@ from tests.tools.rehearsal.machine import family
 
 WORKERS = 4
 _REPLACING = ("--max-requests=1", "--min-worker-lifetime=0", "--forkbomb-delay=0")
-_WARNING = r"raftkv: .*lazy-apps"
+_REFUSAL = r"RuntimeError: raftkv: .*lazy-apps"
 
 
 def options_of_manual() -> list[str]:
@@ -66,7 +66,7 @@ class UwsgiTests(FunctionalTestCase):
             return int(response.headers["pid"]), response.read().decode()
 
     def test_replaced_workers(self) -> None:
-        """With the manual's options, each worker serves while a key changes and workers are replaced; none warns."""
+        """With the manual's options, each worker serves while a key changes and workers are replaced."""
         stop = threading.Event()
 
         def change() -> None:
@@ -89,28 +89,29 @@ class UwsgiTests(FunctionalTestCase):
                 stop.set()
             changing.result()
         self.assertGreater(self.output().count("Respawned uWSGI worker"), 40)
-        self.assertNotRegex(self.output(), f"{_WARNING}|DAMN|Traceback")
+        self.assertNotRegex(self.output(), f"{_REFUSAL}|DAMN|Traceback")
 
-    def test_warning(self) -> None:
-        """The log has one warning if uWSGI will fork the client's thread without hooks, and none otherwise."""
-        for options, count in (
-            (["--master", "--processes=2"], 1),
-            (["--master"], 1),
-            (["--processes=2"], 1),
-            (["--master", "--lazy-apps", "--shared-import=django_flags"], 1),
-            (["--master", "--set=py-call-uwsgi-fork-hooks=false"], 1),
-            ([], 0),
-            (["--master", "--lazy-apps"], 0),
-            (["--processes=2", "--lazy-apps"], 0),
-            (["--master", "--py-call-uwsgi-fork-hooks"], 0),
+    def test_refusal(self) -> None:
+        """The import fails if uWSGI would fork the client's thread without hooks, and only then."""
+        for options, is_refused in (
+            (["--master", "--processes=2"], True),
+            (["--master"], True),
+            (["--processes=2"], True),
+            (["--master", "--lazy-apps", "--shared-import=django_flags"], True),
+            (["--master", "--set=py-call-uwsgi-fork-hooks=false"], True),
+            (["--master", "--set=py-call-uwsgi-fork-hooks=OFF"], True),
+            ([], False),
+            (["--master", "--lazy-apps"], False),
+            (["--processes=2", "--lazy-apps"], False),
+            (["--master", "--py-call-uwsgi-fork-hooks"], False),
         ):
             (self.folder / "site/output.out").write_text("")
             self.serve("--enable-threads", *options)
-            self.wait_until(lambda: "WSGI app 0" in self.output() or "spawned uWSGI" in self.output(), "uWSGI", 120)
-            if not count:
+            self.wait_until(lambda: re.search("WSGI app 0|spawned uWSGI", self.output()), "uWSGI", 120)
+            if not is_refused:
                 self.wait_until(self.page, "a page", 120)
             self.program.kill()
-            self.assertEqual(len(re.findall(_WARNING, self.output())), count, (options, self.output()))
+            self.assertEqual(bool(re.search(_REFUSAL, self.output())), is_refused, (options, self.output()))
 
     def test_reload(self) -> None:
         """A reload, before which the master closes the client's descriptors, logs no error."""

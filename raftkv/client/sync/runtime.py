@@ -20,7 +20,7 @@ from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, WireStream
-from raftkv.client.process import this_process
+from raftkv.client.process import refuse_if_uwsgi_will_fork, this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
@@ -51,6 +51,7 @@ class BlockingRuntime:
         self._worker = Worker()
         self.now = self._worker.now
         self._process = this_process()
+        self._has_uwsgi = "uwsgi" in sys.modules
         self._connect_timeout_seconds = connect_timeout_seconds
         self._tls = tls or ClientTls()
         self._connections = Connections(self._dial, max_idle=max_connections, tls=self._tls)
@@ -71,6 +72,8 @@ class BlockingRuntime:
         :param make: makes the coroutine.
         :raises StopIteration: the coroutine raised :exc:`StopAsyncIteration`.
         """
+        if self._has_uwsgi:
+            refuse_if_uwsgi_will_fork()
         return Job(self._worker, make).result()
 
     async def wait(self, signal: Flag, timeout_seconds: float) -> bool:

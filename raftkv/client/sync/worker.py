@@ -31,7 +31,7 @@ from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 from raftkv.client.call_hook import ATTEMPTS
-from raftkv.client.process import on_fork, this_process, warn_if_uwsgi_will_fork
+from raftkv.client.process import on_fork, this_process
 from raftkv.client.reporting import LOGGER, write_to_logging
 from raftkv.client.runtime import monotonic_clock
 from raftkv.client.sync.waiting import (
@@ -129,7 +129,6 @@ class Worker:
                 # The previous thread may have finished the job, and the program may end next. Python before 3.11.6
                 # crashes if a thread begins during its shutdown.
                 begun.acquire(timeout=SECONDS_TO_END)
-                warn_if_uwsgi_will_fork()
         return not self._is_in_caller
 
     def mailbox(self) -> Mailbox:
