@@ -16,6 +16,7 @@ import yaml
 
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import one_line
+from raftkv.client.number_text import json_number
 from raftkv.file_kinds import NotUtf8, decode_text, other_kind
 
 MAX_ALIAS_BYTES: Final = 6 * 1024 * 1024  #: for all aliases together: the highest ``limits.maxTransactionBytes``
@@ -23,8 +24,8 @@ MAX_DEPTH: Final = 64  #: of lists and maps
 
 _LOADER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # the first is faster, and takes tabs between words
 _NULLS: Final = ("", "~", "null", "Null", "NULL")
-_BOOLEANS: Final = ("True", "TRUE", "False", "FALSE")  # of both YAML 1.1 and 1.2, beside those of JSON
-_JSON_WORD: Final = re.compile(r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_BOOLEANS: Final = ("true", "True", "TRUE", "false", "False", "FALSE")  # of both YAML 1.1 and 1.2
+_NOT_FINITE: Final = re.compile(r"[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)")
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[\[\]{}]|[^\s,:\[\]{}]+')
 _COMMENT: Final = r"//[^\n]*+|/\*(?>.*?\*/)"
 _JSON_START: Final = re.compile(rf'\s*\{{\s*["/]|(?:\s*+(?:{_COMMENT}))++\s*\{{', re.DOTALL)
@@ -68,19 +69,25 @@ class _Value:
             raise _Mistake(self.position, 'a name without a value; write "" for an empty text, or null')
         return b"null" if self.is_plain and self.content in _NULLS else self.content.encode()
 
+    def as_item(self) -> str:
+        """Return it as JSON within a list or map."""
+        if self.is_plain and isinstance(self.content, str) and _NOT_FINITE.fullmatch(self.content):
+            raise _Mistake(self.position, "a number that JSON lacks; write a finite one, or quote it for a text")
+        return self.as_json()
+
     def as_json(self) -> str:
         """Return it as JSON. Another spacing or order would make the next apply rewrite unchanged keys."""
         if self.shared_json:
             return self.shared_json
         if isinstance(self.content, list):
-            return "[" + ", ".join(item.as_json() for item in self.content) + "]"
+            return "[" + ", ".join(item.as_item() for item in self.content) + "]"
         if isinstance(self.content, dict):
-            return "{" + ", ".join(f"{_quoted(name)}: {item.as_json()}" for name, item in self.content.items()) + "}"
+            return "{" + ", ".join(f"{_quoted(name)}: {item.as_item()}" for name, item in self.content.items()) + "}"
         if self.is_plain and self.content in _NULLS:
             return "null"
         if self.is_plain and self.content in _BOOLEANS:
             return self.content.lower()
-        return self.content if self.is_plain and _JSON_WORD.fullmatch(self.content) else _quoted(self.content)
+        return (self.is_plain and json_number(self.content)) or _quoted(self.content)
 
 
 def values_in(data: bytes, file_name: str) -> dict[str, bytes]:

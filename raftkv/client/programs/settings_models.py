@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from copy import deepcopy
+from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import orjson
+
+from raftkv.client.number_text import json_number
 
 T = TypeVar("T")
 
@@ -35,27 +38,27 @@ class SettingsModel(Generic[T]):
     """A dataclass, or a model of pydantic 2.
 
     :ivar keys: those of its fields, without the prefix.
-    :ivar build: returns an instance, given the values of some keys. It raises whatever a validator raises.
     :raises TypeError: it is neither, has a field that is not supported, or cannot be built without stored values.
     """
 
     def __init__(self, model: type[T]) -> None:
-        self.build: Callable[[Mapping[str, bytes]], T]
+        self._build_with: Callable[[Mapping[str, bytes], Mapping[str, Any]], T]  # also takes the values of fields
         if isinstance(model, type) and hasattr(model, "model_validate_json"):
             fields = model.model_fields  # type: ignore[attr-defined]  # each model of pydantic has it
             required = [name for name, field in fields.items() if field.is_required()]
-            self.keys = {key for name, field in fields.items() for key in _pydantic_keys(model, name, field)}
-            self.build = partial(_build_pydantic, model)
+            self._names = {key: name for name, field in fields.items() for key in _pydantic_keys(model, name, field)}
             if hasattr(model, "settings_customise_sources"):  # a BaseSettings, which also reads the environment
                 required = []
-                if problem := _environment_problem(model):
+                if problem := _environment_problem(_checking_sources(model)):
                     raise TypeError(problem)
+            self._build_with = partial(_build_pydantic, model, _with_lasting_defaults(model))
         elif isinstance(model, type) and dataclasses.is_dataclass(model):
             given = [field for field in dataclasses.fields(model) if field.init]
             required = [each.name for each in given if each.default is each.default_factory is dataclasses.MISSING]
             hints = get_type_hints(model)
-            self.keys = {field.name for field in given}
-            self.build = partial(_build_dataclass, model, hints)
+            self._names = {field.name: field.name for field in given}
+            factories = {each.name: _once(each.default_factory) for each in given if callable(each.default_factory)}
+            self._build_with = partial(_build_dataclass, model, hints, factories)
             if other := [field.name for field in given if not _is_supported(hints[field.name])]:
                 raise TypeError(
                     f"{model.__name__}.{other[0]}: found {hints[other[0]]}, expected JSON's types, tuple[X, ...], "
@@ -64,11 +67,26 @@ class SettingsModel(Generic[T]):
         else:
             raise TypeError(f"model: found {model!r}, expected a dataclass or a model of pydantic 2, as a class")
         if required:
-            raise TypeError(f"{model.__name__}.{required[0]}: needs a default, for a start during an outage")
+            raise TypeError(f"{model.__name__}.{required[0]}: needs a default, which applies while its key is missing")
+        self.keys = set(self._names)
+
+    def build(self, values: Mapping[str, bytes]) -> T:
+        """Return an instance, given the values of some keys. It raises whatever a validator raises."""
+        return self._build_with(values, {})
+
+    def complete(self, values: Mapping[str, bytes], other: T, keys: Iterable[str]) -> T:
+        """Like :meth:`build`, but the fields of further keys have their values in another instance."""
+        return self._build_with(values, {self._names[key]: getattr(other, self._names[key]) for key in keys})
+
+
+def _once(factory: Callable[[], Any]) -> Callable[[], Any]:
+    """Return a factory of equal values, so that a random secret outlasts a change of another field."""
+    first = cache(factory)
+    return lambda: deepcopy(first()) if type(first()) in (list, dict, set) else first()  # a validator may fill it
 
 
 def _meanings(key: str, value: bytes) -> list[bytes]:
-    """Return what a value can mean, each as JSON: itself, its text, and a boolean."""
+    """Return what a value can mean, each as JSON: itself, its text, and a number such as ``.25`` or a boolean."""
     try:
         text = value.decode("utf-8-sig")  # editors on Windows can add a byte order mark
     except UnicodeDecodeError:
@@ -82,6 +100,8 @@ def _meanings(key: str, value: bytes) -> list[bytes]:
         else:
             meanings.append(text.encode())
     meanings.append(orjson.dumps(text))
+    if (number := json_number(text)) and number != text:
+        meanings.append(number.encode())
     if boolean := _BOOLEANS.get(text.strip().lower()):
         meanings.append(boolean)
     return meanings
@@ -90,8 +110,14 @@ def _meanings(key: str, value: bytes) -> list[bytes]:
 # -- dataclasses -------------------------------------------------------------------------------------------------------
 
 
-def _build_dataclass(model: Callable[..., T], hints: Mapping[str, Any], values: Mapping[str, bytes]) -> T:
-    arguments = {}
+def _build_dataclass(
+    model: Callable[..., T],
+    hints: Mapping[str, Any],
+    factories: Mapping[str, Callable[[], Any]],
+    values: Mapping[str, bytes],
+    given: Mapping[str, Any],
+) -> T:
+    arguments = {name: factory() for name, factory in factories.items()} | dict(given)
     for key, value in values.items():
         hint = hints[key]
         fitting = [each for meaning in _meanings(key, value) for each in _fits(orjson.loads(meaning), hint)]
@@ -148,6 +174,44 @@ def _pydantic_keys(model: Any, name: str, field: Any) -> Iterator[str]:
         yield choice if isinstance(choice, str) else choice.path[0]
 
 
+def _subclass(model: Any, **members: Any) -> Any:
+    return type(model)(model.__name__, (model,), {"__module__": model.__module__, **members})
+
+
+def _with_lasting_defaults(model: Any) -> Any:
+    """Return the model, or a subclass that calls each ``default_factory`` once. Validators then see that value too."""
+    names = [
+        name
+        for name, field in model.model_fields.items()
+        if field.default_factory not in (None, list, dict, set, tuple)
+        and not getattr(field, "default_factory_takes_validated_data", False)
+    ]
+    if not names:
+        return model
+    subclass = _subclass(model)
+    for name in names:
+        field = subclass.model_fields[name]  # a copy
+        field.default_factory = _once(field.default_factory)
+    subclass.model_rebuild(force=True)
+    return subclass
+
+
+def _checking_sources(model: Any) -> Any:
+    """Return a ``BaseSettings`` that raises ``TypeError`` if another source would override the stored values."""
+    if model.settings_customise_sources.__module__.startswith("pydantic_settings."):
+        return model
+
+    def checked(_: type, *arguments: Any, **sources: Any) -> Any:
+        chosen = tuple(model.settings_customise_sources(*arguments, **sources))
+        if not chosen or chosen[0] is not sources["init_settings"]:
+            raise TypeError(
+                f"{model.__name__}.settings_customise_sources: return init_settings first, which has the stored values"
+            )
+        return chosen
+
+    return _subclass(model, settings_customise_sources=classmethod(checked))
+
+
 def _environment_problem(model: Any) -> str | None:
     """Return why a ``BaseSettings`` cannot be built, if so. pydantic's own error quotes values, such as passwords."""
     try:
@@ -160,12 +224,23 @@ def _environment_problem(model: Any) -> str | None:
         path = [model.__name__, *map(str, problem["loc"] or unparsed)]
         if problem["type"] == "missing":
             path[2:-1] = "*" * len(path[2:-1])  # these can be the keys of a dict, which are part of a value
-            return f"{'.'.join(path)}: needs a value in the environment or a default, for a start during an outage"
+            return f"{'.'.join(path)}: needs a value in the environment or a default"
         return f"{'.'.join(path[:2])}: invalid in this environment ({problem['type']}); call {path[0]}() for details"
     return None
 
 
-def _build_pydantic(model: Any, values: Mapping[str, bytes]) -> Any:
+def _build_pydantic(model: Any, subclass: Any, values: Mapping[str, bytes], given: Mapping[str, Any]) -> Any:
+    instance = _validate(subclass, values)
+    object.__setattr__(instance, "__class__", model)
+    if given:  # as JSON, a secret would lose its value, and a field's validator would convert its own result
+        instance = instance.model_copy(update=given)
+        for validator in model.__pydantic_decorators__.model_validators.values():
+            if validator.info.mode == "after":
+                validator.func(instance)
+    return instance
+
+
+def _validate(model: Any, values: Mapping[str, bytes]) -> Any:
     """Validate the first meaning of each value, and then the next one of those that pydantic has refused."""
     meanings = {key: _meanings(key, value) for key, value in values.items()}
     first: list[Any] = []  # the problems of the first meanings

@@ -44,8 +44,20 @@ class ValueTests(FileTestCase):
     def test_types_within_lists(self):
         """JSON's numbers and words keep their types, and numbers also their spelling."""
         found = read("a: [1.10, -2e3, true, false, '1', no, 01, +1, 1., 12:30, 2026-01-02]")["a"]
-        expected = '[1.10, -2e3, true, false, "1", "no", "01", "+1", "1.", "12:30", "2026-01-02"]'
+        expected = '[1.10, -2e3, true, false, "1", "no", "01", 1, 1.0, "12:30", "2026-01-02"]'
         self.assertEqual(found, expected)
+
+    def test_numbers(self):
+        """Within a list or map, YAML's numbers get JSON's spelling. A key's whole value stays as written."""
+        found = read("a: [.25, -.5, 5., +3, 0x1F, +1.e2, '.25', 007, 1_000, ., +, 0x, 1.2.3]\nb: {.5: .5}\nc: .25")
+        items = '[0.25, -0.5, 5.0, 3, 31, 1.0e2, ".25", "007", "1_000", ".", "+", "0x", "1.2.3"]'
+        self.assertEqual(found, {"a": items, "b": '{".5": 0.5}', "c": ".25"})
+
+    def test_infinite_numbers(self):
+        """JSON has none, so they are refused within a list or map, unless they have quotes."""
+        for value in ("[.inf]", "{b: -.Inf}", "[[.nan]]"):
+            self.assertIn("a number that JSON lacks", str(self.assertRaises(Failure, read, f"a: {value}")))
+        self.assertEqual(read("a: ['.inf']\nb: .inf"), {"a": '[".inf"]', "b": ".inf"})
 
     def test_booleans(self):
         """Within a list or map, each boolean of YAML 1.2 is one. A name, or a key's whole value, stays as written."""

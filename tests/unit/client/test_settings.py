@@ -294,6 +294,12 @@ class MeaningTests(SynchronousTestCase):
         self.check(int, {"1": 1, "-50\n": -50, **dict.fromkeys(("5O", "1.5", "", "off", "[" * 100_000), INVALID)})
         self.check(float, {"1": 1.0, "1e3": 1000.0, "1,5": INVALID})
 
+    def test_other_spellings(self) -> None:
+        """A number can also have YAML's spelling, which stays as it is in a text."""
+        self.check(float, {".25": 0.25, "-.5\n": -0.5, "5.": 5.0, "+3": 3.0, "0x1F": 31.0, ".": INVALID})
+        self.check(int, {"+3": 3, "0x1F": 31, ".5": INVALID})
+        self.check(str, {".25": ".25", "+49": "+49"})
+
     def test_unions(self) -> None:
         """The first meaning that fits any member applies."""
         self.check(str | None, {"null": None, '"null"': "null", "5": "5"})
@@ -376,7 +382,7 @@ class ClassTests(SettingsTestCase):
     def test_no_default(self) -> None:
         """Each field needs a default."""
         for model in (make_dataclass("S", [("x", int)]), pydantic.create_model("S", x=(int, ...))):
-            self.assertEqual(self.refusal(model), "S.x: needs a default, for a start during an outage")
+            self.assertEqual(self.refusal(model), "S.x: needs a default, which applies while its key is missing")
         self.refusal(make_dataclass("S", [("x", InitVar[int])]))
 
     def test_other_types(self) -> None:
@@ -389,6 +395,33 @@ class ClassTests(SettingsTestCase):
         """An instance or another class is refused."""
         for model in (Plain(), Model(), dict, None):
             self.assertIn("expected a dataclass or a model of pydantic 2", self.refusal(model))
+
+    def test_factory_runs_once(self) -> None:
+        """A random default outlasts changes, also in validators. Instances have their class, and share no list."""
+
+        @dataclass
+        class Signed:
+            size: int = 0
+            secret: str = field(default_factory=secrets.token_hex)
+            seen: list[str] = field(default_factory=lambda: ["first"])
+
+            def __post_init__(self) -> None:
+                self.seen.append(self.secret)
+
+        class SignedModel(pydantic.BaseModel):
+            size: int = 0
+            secret: str = pydantic.Field(default_factory=secrets.token_hex)
+            seen: list[str] = pydantic.Field(default_factory=lambda: ["first"])
+
+            def model_post_init(self, _: object) -> None:
+                self.seen.append(self.secret)
+
+        for model in (Signed, SignedModel):
+            build = SettingsModel(model).build
+            first, second = build({}), build({"size": b"1"})
+            self.assertEqual(second, model(size=1, secret=first.secret))
+            self.assertEqual(build({"secret": b"stored"}).secret, "stored")
+            self.assertNotEqual(model().secret, first.secret)
 
     def test_computed_field(self) -> None:
         """A factory is a default, and a field that the constructor does not take is no key."""
@@ -468,8 +501,22 @@ class EnvironmentTests(SettingsTestCase):
         error = self.assertRaises(TypeError, self.client.settings, "s/", WithTokens)
         self.assertRegex(str(error), r"^WithTokens\.tokens\.\*\.name: needs a value")
 
+    def test_sources(self) -> None:
+        """A class is refused unless the stored values are its first source."""
+
+        class Chosen(Shop):
+            @classmethod
+            def settings_customise_sources(cls, settings_cls: Any, **sources: Any) -> Any:
+                return tuple(sources[f"{name}_settings"] for name in names)
+
+        for names in (["env"], ["env", "init"], []):
+            error = self.assertRaises(TypeError, self.client.settings, "s/", Chosen)
+            self.assertIn("return init_settings first", str(error), names)
+        names = ["init", "env"]
+        self.assertEqual(SettingsModel(Chosen).build({"host": b"stored"}).host, "stored")
+
     def test_built_again(self) -> None:
-        """Each change calls the factories and reads the file again. An unknown name there blocks the change."""
+        """Each change reads the file again, but calls no factory. An unknown name there blocks the change."""
         path = Path(self.mktemp()).resolve()
 
         class WithFile(Shop, env_file=path):
@@ -480,7 +527,7 @@ class EnvironmentTests(SettingsTestCase):
             path.write_text("SHOP_SIZE=30\n")
             self.write(settings, host="a")
             self.assertEqual(settings.current.size, 30)
-            self.assertNotEqual(settings.current.salt, first.salt)
+            self.assertEqual(settings.current.salt, first.salt)
             path.write_text("SHOP_OTHER=1\n")
             self.write(settings, host="b")
             self.assertEqual(settings.current.host, "a")
