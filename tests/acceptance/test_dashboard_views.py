@@ -149,7 +149,7 @@ class ViewTests(DashboardTestCase):
         self.click("Edit ci:Bob+1@example.org", "Disabled")
         self.administer("PUT", "/v1/auth/users/ci:Bob+1@example.org", {"roles": []})
         self.click("Save")
-        self.see("another client has changed this user")
+        self.see("this user was changed")
         self.inspect("user")
         self.click("Cancel")
         self.see("Discard your changes?")

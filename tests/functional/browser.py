@@ -103,6 +103,11 @@ class Browser:
             raise AssertionError(f"{script}: {answer['exceptionDetails']}")
         return answer["result"].get("value")
 
+    def run_in_each_page(self, script: str) -> None:
+        """Evaluate a script in the page, and before the scripts of each later page of the tab."""
+        self._call("Page.addScriptToEvaluateOnNewDocument", source=script)
+        self.run(script)
+
     def show(self, width: int, height: int, *, scheme: str = "light", scale: float = 1) -> None:
         """Set the size and the pixel density of the window, and whether the user prefers ``light`` or ``dark``."""
         is_phone = width < 600

@@ -72,6 +72,7 @@ class FolderTestCase(DashboardTestCase):
     def check_commands(self, shell: str, name: str) -> None:
         """Check that the commands on the page copy a folder with a name, and bring it back."""
         values = {f"{name}/{number}": f'"key":"{name}/' if name.isascii() else "" for number in range(LIMIT + 1)}
+        values[f"{name}/bin\udcfe"] = values.pop(f"{name}/0")
         self.put({**values, f"{name}0": "beside it"})
         expected = self.stored()
         self.administer(
@@ -80,15 +81,12 @@ class FolderTestCase(DashboardTestCase):
             {"key_base64": b64encode(os.fsencode(f"{name}/x")).decode(), "value": "", "ttl": 900},
         )
         self.go("folder", f"{name}/", f"{LIMIT + 2} keys")
-        target = "".join(filter(str.isprintable, f"copy of {name}/"))
+        target = "".join(filter(str.isprintable, f"{name} copy/"))
         self.copy(target)
         self.see("Nothing was copied", "limits.maxTransactionOperations", "It overwrites existing keys")
         self.assertEqual(len(self.stored()), len(expected) + 1)
-        if "\udcfd" in name:
-            self.see("There is no command for this copy")
-        else:
-            self.run_command(shell=shell)
-            expected |= {target + key.removeprefix(f"{name}/"): value for key, value in values.items()}
+        self.run_command(shell=shell)
+        expected |= {target + key.removeprefix(f"{name}/"): value for key, value in values.items()}
         self.click("Cancel", "Discard")
         self.wait_for("!document.querySelector('dialog')")
         self.click("Delete")
@@ -98,4 +96,5 @@ class FolderTestCase(DashboardTestCase):
         self.assertEqual(self.stored().keys(), expected.keys() - values.keys())
         self.run_command(shell=shell)
         self.assertEqual(self.stored(), expected)
-        self.administer("DELETE", "/ns/shop/v1/kv?prefix=")
+        for prefix in (name, target):
+            self.administer("DELETE", f"/ns/shop/v1/kv?prefix={quote(os.fsencode(prefix))}")

@@ -268,6 +268,16 @@ FORMS = {
 }
 
 _PATHS = {"user": "/v1/auth/users", "role": "/v1/auth/roles", "namespace": "/v1/namespaces"}
+_OTHER_WRITES = {
+    "key": ("/v1/kv/{}", b"other"),
+    "folder": ("/v1/kv/{}/to/other", b"other"),
+    "user": ("/v1/auth/users/{}", {"requests_per_second": 7}),
+    "role": ("/v1/auth/roles/{}", {"cluster": ["backup"]}),
+    "namespace": ("/v1/namespaces/{}", {"max_watches": 7}),
+}
+_REPEATED = {"key": "The key has this value already."} | dict.fromkeys(
+    ("folder", "user", "role", "namespace"), "Your earlier attempt may have been applied."
+)
 _REVISIONS = ("create_revision", "mod_revision", "version")
 _ARROWS = ("ArrowUp", "ArrowDown", "ArrowLeft", "ArrowRight")
 
@@ -324,6 +334,38 @@ class FormTestCase(DashboardTestCase):
                 self._idle_input(random)
             faults[f"{name}, {seed=}"] = self.finish(FORMS[name], before, {}, by_mouse=seed % 2 == 0)
         self._report(faults)
+
+    def check_lost_responses(self, names: Iterable[str]) -> None:
+        """Check that a lost response is called unknown, and that a repeat neither blames others nor changes more."""
+        for name in names:
+            form, edit = FORMS[name], FORMS[name].edits[0]
+            expected = {**self.begin(form), **(edit.changes or {})}
+            self.operate(edit.label, edit.keys, by_mouse=True)
+            self.lose_responses()
+            self.click(_button(form))
+            self.see("may have been applied")
+            self.pass_responses()
+            self.assertEqual(self.stored(form), expected, name)
+            if form.kind != "token":  # as the page has said, a repeat would create another one
+                self.click(_button(form))
+                self.see(_REPEATED[form.kind])
+                self.assertNotRegex(self.text(), "[Aa]nother client")
+                self.assertEqual(self.stored(form), expected, name)
+            self._leave(form)
+
+    def check_other_clients(self, names: Iterable[str]) -> None:
+        """Check that a save is refused if another client has written the object while the form was open."""
+        for name in names:
+            form, edit = FORMS[name], FORMS[name].edits[0]
+            self.begin(form)
+            self.operate(edit.label, edit.keys, by_mouse=True)
+            path, body = _OTHER_WRITES[form.kind]
+            self.administer("PUT", path.format(self.name), body)
+            expected = self.stored(form)
+            self.click(_button(form))
+            self.wait_for(f"/Nothing was|exists already/.test({_ERROR})")
+            self.assertEqual(self.stored(form), expected, name)
+            self._leave(form)
 
     def _report(self, faults: Mapping[str, str]) -> None:
         self.assertNotEqual(faults, {})
@@ -456,7 +498,7 @@ class FormTestCase(DashboardTestCase):
     def finish(self, form: Form, before: Document, changes: Document | None, *, by_mouse: bool) -> str:
         """Save, and return what is wrong with the result; an empty text if nothing is."""
         if form.way != "delete":  # its edit is the answer
-            self.operate("Copy" if form.kind == "folder" else "Save", by_mouse=by_mouse)
+            self.operate(_button(form), by_mouse=by_mouse)
         outcome = f"{_FORM} ? {_REFUSAL} || {_ERROR} : !document.querySelector('.detail .danger:disabled') && 'saved'"
         message = self.wait_until(lambda: self.browser.run(outcome), "the result of Save")
         found, expected = self.stored(form), {**before, **(changes or {})}
@@ -467,15 +509,18 @@ class FormTestCase(DashboardTestCase):
         ]
         if (message == "saved") != (changes is not None):
             faults.insert(0, message)
+        self._leave(form)
+        if form.kind in _PATHS and found:
+            self.administer("DELETE", f"{_PATHS[form.kind]}/{self.name}{'?force=true' * form.is_in_use}")
+        return "; ".join(faults)
+
+    def _leave(self, form: Form) -> None:
         self.browser.run(f"location.hash = 'locks@{form.namespace}'")
         self.wait_for(f"document.querySelector('dialog [value=yes]')?.click() ?? !{_FORM}")
         self.wait_for("document.title.startsWith('Locks')")
         if form.lacks:
             self.administer("PUT", "/v1/auth/users/alice", {"roles": ["admin"]})
             self.see("Cluster")
-        if form.kind in _PATHS and found:
-            self.administer("DELETE", f"{_PATHS[form.kind]}/{self.name}{'?force=true' * form.is_in_use}")
-        return "; ".join(faults)
 
     def stored(self, form: Form) -> Document:
         """Return the whole object without its revisions; an empty document if it does not exist."""
@@ -498,6 +543,10 @@ class FormTestCase(DashboardTestCase):
         if "grants" in found:  # a binary bound also has an escaped text
             found["grants"] = [_only(g, *(name for name in g if f"{name}_base64" not in g)) for g in found["grants"]]
         return found
+
+
+def _button(form: Form) -> str:
+    return "Copy" if form.kind == "folder" else "Save"
 
 
 def _latin_1(record: Document, field: str) -> str:

@@ -33,6 +33,20 @@ _FILL = f"""(label, value) => {{
     return field.value === value;
 }}"""
 
+#: Requests that match a pattern reach the node, but the page gets their responses only if `fate` resolves.
+_INTERCEPT = """(pattern, fate) => {
+    const real = (window.realFetch ??= fetch.bind(window));
+    window.fetch = (path, sent) => real(path, sent).then((response) =>
+        RegExp(pattern).test(`${sent?.method} ${path} ${sent?.body}`) ? fate().then(() => response) : response);
+}"""
+#: A report of success stays until the next one, instead of five seconds, so that a stalled test still sees it.
+_LASTING_REPORTS = """{
+    const real = setTimeout;
+    window.setTimeout = (call, ...more) => (call.name === "say" ? 0 : real(call, ...more));
+}"""
+#: Matches the requests that change something.
+WRITES = r'^(PUT|DELETE) |^POST v1/auth/|"op":"(put|delete)"'
+
 
 class DashboardTestCase(ClosedNodeTestCase):
     """A test with one page. Each action waits until it is possible."""
@@ -61,6 +75,7 @@ class DashboardTestCase(ClosedNodeTestCase):
             flags.append(f"--ignore-certificate-errors-spki-list={b64encode(digest).decode()}")
         self.browser = Browser(self.folder / "browser", node.url + "/", *flags)
         self.addCleanup(self.browser.close)
+        self.browser.run_in_each_page(_LASTING_REPORTS)
         return self.browser
 
     def text(self) -> str:
@@ -87,6 +102,29 @@ class DashboardTestCase(ClosedNodeTestCase):
     def wait_for(self, script: str) -> None:
         """Repeat a script until it returns a true value."""
         self.wait_until(lambda: self.browser.run(script), script)
+
+    def lose_responses(self, pattern: str = WRITES) -> None:
+        """Drop the responses to the requests whose method, path and body match."""
+        self.browser.run(f"({_INTERCEPT})({pattern!r}, () => Promise.reject(new TypeError('lost')))")
+
+    def hold_responses(self, pattern: str) -> None:
+        """Delay such responses until :meth:`pass_responses`."""
+        self.browser.run("void (window.gate = Promise.withResolvers())")
+        self.browser.run(f"({_INTERCEPT})({pattern!r}, () => gate.promise)")
+
+    def send_twice(self) -> None:
+        """Repeat each write and return the second response, as a browser does if a used connection breaks."""
+        self.browser.run(
+            f"""window.realFetch ??= fetch.bind(window);
+            window.fetch = async (path, sent) => {{
+                if (RegExp({WRITES!r}).test(`${{sent?.method}} ${{path}} ${{sent?.body}}`)) await realFetch(path, sent);
+                return realFetch(path, sent);
+            }}"""
+        )
+
+    def pass_responses(self) -> None:
+        """Let the delayed responses arrive, and all further ones."""
+        self.browser.run("window.fetch = realFetch, window.gate?.resolve()")
 
     def logs(self, lines: int = 10) -> str:
         page = f"\n--- the page\n{self.text()}\n{self.browser.problems[-3:]}" if hasattr(self, "browser") else ""

@@ -82,6 +82,10 @@ class PageTests(FolderTestCase):
         self.run_command(f"raftkv apply file.yaml a/b/ -a {self.node.url} --namespace shop")
         self.put({"a/b/constructor": "not from the file", "a.applied": "null", "a/b/deep.applied": "{"})
         self.go("keys", "a/b/deep/er", _MANAGED)
+        self.go("folder", "a/b/deep/", "raftkv apply manages keys of this folder")
+        self.click("Delete")
+        self.wait_for("document.querySelector('dialog')?.innerText.includes('will stop the next deploy')")
+        self.click("Cancel")
         self.go("keys", "a/b/payments", _MANAGED)
         self.click("Edit")
         self.fill("Value", "off")
@@ -145,8 +149,65 @@ class ChangeTests(FolderTestCase):
             self.click("Cancel", "Discard")
             self.wait_for("!document.querySelector('dialog')")
 
+    def test_command_only_for_unused_name(self) -> None:
+        """A folder that is too large gets no command for an existing name, or for another name than the form has."""
+        self.put({"prod/x": "", **{f"a/{number}": "" for number in range(LIMIT + 1)}})
+        self.go("folder", "a/", f"{LIMIT + 1} keys")
+        self.copy("prod/")
+        self.see("Nothing was copied")
+        self.assertNotIn("raftkv export", self.text())
+        self.see("exists already")
+        self.fill("Name of the copy", "staging/")
+        self.click("Copy")
+        self.see("--dest-prefix staging/")
+        self.fill("Name of the copy", "prod/")
+        self.see_no("raftkv export")
+
+    def test_way_back(self) -> None:
+        """The command that restores a folder is there after a reload, and on a click if the folder has a new key."""
+        self.put({"a/1": "one", "a/2": "two"})
+        self.go("folder", "a/", "2 keys")
+        self.click("Delete")
+        self.see("with 2 keys")
+        self.click("Delete")
+        self.see("2 keys were deleted")
+        self.browser.run("location.reload()")
+        self.see("The folder had 2 keys before the last delete in it")
+        self.put({"a/3": "three"})
+        self.click("Refresh", "Find deleted keys")
+        self.see("The folder had 2 keys")
+        self.run_command()
+        self.assertEqual(self.stored(), {"a/1": "one", "a/2": "two", "a/3": "three"})
+        self.administer("POST", "/v1/compact", {"revision": self.node.status()["revision"]})
+        self.go("folder", "a/", "3 keys")
+        self.click("Find deleted keys")
+        self.see("The history has no deleted key")
+
+    def test_leased_keys(self) -> None:
+        """The question says that a key with a lease cannot be restored, and its undo that the lease is lost."""
+        self.put({"a/1": ""})
+        lease = self.administer("PUT", "/ns/shop/v1/kv/a/leased?ttl=900", b"v")["lease"]
+        self.go("folder", "a/", "2 keys")
+        self.click("Delete")
+        self.see("1 key has a lease, and cannot be restored")
+        self.click("Delete")
+        self.see("2 keys were deleted")
+        self.go("keys", "a/leased", "Last value")
+        self.click("Edit from this value")
+        self.see(f"The key had lease {lease}, and comes back without it")
+
+    def test_key_of_other_namespace_during_question(self) -> None:
+        """The answer applies to the key of the question, even if the address has changed to another namespace."""
+        self.put({"k": "shop"})
+        self.go("keys", "k", "4 bytes")
+        self.click("Delete")
+        self.see("Delete this key?")
+        self.browser.run("location.hash = 'keys/k'")
+        self.click("Delete")
+        self.wait_until(lambda: not self.stored(), "the delete")
+
     def test_change_during_question(self) -> None:
-        """A key that is added or changed during the question prevents the delete, unless it is beside the folder."""
+        """A key that is added or changed during the question causes a new one, unless it is beside the folder."""
         self.put({"a/1": "", "a/2": ""})
         for key, count in (("a/1", 2), ("a/3", 2), ("a0", 3)):
             self.go("folder", "a/", f"{count} keys")
@@ -155,8 +216,10 @@ class ChangeTests(FolderTestCase):
             self.put({key: "new"})
             before = self.stored()
             self.click("Delete")
-            self.see("3 keys were deleted" if key == "a0" else "Nothing was deleted: another client")
+            self.see("3 keys were deleted" if key == "a0" else "It has changed since the question")
             self.assertEqual(self.stored(), {"a0": "new"} if key == "a0" else before)
+            self.browser.press("Escape")
+            self.wait_for("!document.querySelector('dialog')")
 
     def test_other_namespace_during_question(self) -> None:
         """The answer applies to the folder of the question, even after the browser's Back."""
@@ -185,13 +248,12 @@ class ChangeTests(FolderTestCase):
         self.assertEqual(self.stored(), {})
         self.browser.run("window.fetch = real")
         self.click("Delete")
-        self.see("the folder has no keys")
-        self.assertIn("It overwrites keys that were set since", self.text())
+        self.see("The folder has no keys", "It overwrites keys that were set since")
         self.run_command()
         self.assertEqual(self.stored(), {"a/1": "value"})
 
     def test_commands(self) -> None:
-        """The commands work for a name with characters that are special to the shell, to sed and to JSON."""
+        """The commands work for a name with characters that are special to the shell and to JSON."""
         self.check_commands("sh", AWKWARD_NAMES[0])
 
     def test_command_in_other_namespace(self) -> None:

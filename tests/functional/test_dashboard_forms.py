@@ -50,7 +50,7 @@ class AccountTests(FormTestCase):
             self.browser.run(f"({_AT_PUT})({both})")
             self.operate(label, by_mouse=True)
             self.click("Save")
-            self.see("Nothing was saved: another client has")
+            self.see(f"Nothing was saved: this {form.kind} was")
             emptied = {**before, "roles" if form.kind == "user" else "grants": []}
             self.assertEqual(self.stored(form), emptied if other["body"] else {})
             self.click("Cancel", "Discard")
@@ -240,21 +240,20 @@ class KeyTests(DashboardTestCase):
         self.assertEqual(self.browser.questions, [])
 
     def test_conflict_of_another_name(self) -> None:
-        """Neither a conflict nor the decision to overwrite applies to another name, even one of the same revision."""
+        """A conflict applies to no other name, even one of the same revision, and its button saves at once."""
         self.go("keys/", "New key")
         self.fill("Key", "a")
         self.fill("Value", "mine")
         self.click("Save")
-        self.see("Nothing was saved.", "of a")
+        self.see("Nothing was saved. A key with this name exists already.", "of a")
         self.fill("Key", "b")
         self.see_no("Nothing was saved.")
         self.click("Save")
         self.see("of b")
-        self.click("Replace this value with mine")
         self.fill("Key", "a")
         self.click("Save")
         self.see("Nothing was saved.", "of a")
-        self.click("Replace this value with mine", "Save")
+        self.click("Replace this value with mine")
         self.see("The value was saved.")
         self.assertEqual(self.node.get("a"), "mine")
         self.assertEqual(self.node.get("b"), "of b")

@@ -3,7 +3,7 @@
 import { DEFAULT_NAMESPACE } from "./address.js";
 import { changesOf, numberOf, readAccounts } from "./api.js";
 import { useAction, useRepeated } from "./live.js";
-import { DECIMAL, Dialog, Failure, mayDiscard, WHOLE } from "./widgets.js";
+import { DECIMAL, Dialog, Failure, mayDiscard, say, WHOLE } from "./widgets.js";
 import { html, useState } from "./vendor/preact.js";
 
 const RANGE_FORMS = { prefix: "with a prefix", key: "one key", start: "from start to end" };
@@ -139,7 +139,7 @@ export function TokenFields({ field, users, change }) {
 }
 
 /**
- * A dialog that edits a document. It stays open with the input if `onSave` fails.
+ * A dialog that edits a document. It stays open with the input if `onSave` fails, or resolves to false.
  *
  * @param Fields the controls; they also get all other properties.
  */
@@ -150,16 +150,18 @@ export function AccountForm({ title, action = "Save", initial, needsName, Fields
   const close = ({ target }) => target.closest("dialog")?.close();
   const submit = (event) => {
     event.preventDefault();
-    run(() => onSave(document).then(() => close(event)));
+    say();
+    run(async () => (await onSave(document)) !== false && close(event));
   };
+  const mayClose = () => !isBusy && mayDiscard(); // a request cannot be taken back
   return html`
-    <${Dialog} title=${title} mayClose=${mayDiscard} onClose=${onClose}>
+    <${Dialog} title=${title} mayClose=${mayClose} onClose=${onClose}>
       <form class="fields" data-edited=${Object.keys(changesOf(initial, document)).length > 0} onSubmit=${submit}>
         ${needsName && html`<${Field} label="Name" required ...${field("name")} />`}
         <${Fields} field=${field} change=${(fields) => setDocument({ ...document, ...fields })} ...${more} />
         <${Failure} error=${error} />
         <div class="actions">
-          <button type="button" onClick=${async (event) => (await mayDiscard()) && close(event)}>Cancel</button>
+          <button type="button" disabled=${isBusy} onClick=${async (event) => (await mayClose()) && close(event)}>Cancel</button>
           <button class="primary" disabled=${isBusy}>${action}</button>
         </div>
       </form>

@@ -2,7 +2,8 @@
 
 import { AccountForm, NamespaceFields, RoleFields, TokenFields, UserFields } from "./account_forms.js";
 import { DEFAULT_NAMESPACE, linkTo } from "./address.js";
-import { createToken, putAccount, readAccounts, readAudit, removeAccount } from "./api.js";
+import { accountRemoval, createToken, namespaceRemoval, putAccount, readAccounts, readAudit, tokenRemoval } from "./api.js";
+import { confirmed } from "./confirmation.js";
 import { bytes, moment, number, plural } from "./format.js";
 import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
 import { Range } from "./rights.js";
@@ -22,8 +23,10 @@ const Grant = ({ grant }) => html`
   </li>
 `;
 
+const grantList = ({ grants }) => (grants.length ? html`<ul>${grants.map((grant) => html`<${Grant} grant=${grant} />`)}</ul>` : "none");
+
 const RIGHTS = [
-  ["Keys", ({ grants }) => (grants.length ? html`<ul>${grants.map((grant) => html`<${Grant} grant=${grant} />`)}</ul>` : "none")],
+  ["Keys", grantList],
   ["Cluster", ({ cluster }) => listed(cluster)],
 ];
 
@@ -32,7 +35,7 @@ const KINDS = {
   user: {
     Fields: UserFields,
     builtIn: ["anonymous"],
-    loss: () => "Its password and all its tokens stop working.",
+    loss: ({ roles }) => `Its roles: ${listed(roles)}. Its password and all its tokens stop working.`,
     columns: [
       ["User", ({ name, disabled }) => html`${name} ${disabled && html`<span class="badge delete">disabled</span>`}`],
       ["Roles", ({ roles }) => listed(roles)],
@@ -44,13 +47,19 @@ const KINDS = {
   role: {
     Fields: RoleFields,
     fixed: ["admin", "all"],
-    loss: () => "This is possible only if no user has the role.",
+    loss: (role) => html`
+      <div>Rights to keys: ${grantList(role)}</div>
+      <p>Rights to the cluster: ${listed(role.cluster)}. A role can be removed only if no user has it.</p>
+    `,
     columns: [["Role", ({ name }) => name], ...RIGHTS],
   },
   namespace: {
     Fields: NamespaceFields,
     builtIn: [DEFAULT_NAMESPACE],
-    loss: ({ keys }) => (keys ? `${plural(keys, "key")} will be deleted with it. This cannot be undone.` : "It has no keys."),
+    loss: ({ keys, size, leases, locks }) =>
+      keys || leases || locks
+        ? `${plural(keys, "key")} will be deleted with it (${bytes(size)}), ${plural(leases, "lease")}, and ${plural(locks, "holder or waiter of a lock", "holders or waiters of locks")}. This cannot be undone.`
+        : "It is empty.",
     columns: [
       ["Namespace", ({ name }) => html`<a href=${linkTo("keys", undefined, name)}>${name}</a>`],
       ["Keys", (row) => usage(number, row.keys, row.max_keys), "numeric"],
@@ -65,7 +74,7 @@ const KINDS = {
 /** A table with a search. The API returns all rows, of which only the first matches are shown. */
 function Listing({ kind, rows, columns, onNew }) {
   const [search, setSearch] = useState("");
-  const found = rows?.filter(({ name, id, user, note, roles }) => [name, id, user, note, roles].join(" ").toLowerCase().includes(search.toLowerCase()));
+  const found = rows?.filter(({ name, id, user, note, roles }) => [name, id, user, note, roles].join(" ").toLowerCase().includes(search.trim().toLowerCase()));
   return html`
     <div class="toolbar">
       <input id="search" type="search" placeholder="Search" aria-label="Search" value=${search} onInput=${({ target }) => setSearch(target.value)} />
@@ -76,31 +85,38 @@ function Listing({ kind, rows, columns, onNew }) {
   `;
 }
 
+/** Resolves to whether to save a role. A new grant for a namespace that does not exist is probably a typing error. */
+async function maySave(before, role) {
+  const namesIn = ({ grants = [] }) => grants.map(({ namespace }) => namespace);
+  const known = ["*", ...namesIn(before), ...(await readAccounts("namespace")).map(({ name }) => name)];
+  const unknown = namesIn(role).find((name) => !known.includes(name));
+  return !unknown || ask("Save rights to an unknown namespace?", html`There is no namespace <${Text} value=${unknown} />.`, "Save anyway");
+}
+
 /** The users, roles or namespaces. */
 function Named({ kind }) {
   const { Fields, columns, loss, builtIn = [], fixed = [] } = KINDS[kind];
   const { data, error, reload } = useRepeated(() => readAccounts(kind), 5, []);
   const [edited, setEdited] = useState(null);
-  const removal = useAction();
   const save = async (document) => {
+    if (kind === "role" && !(await maySave(edited, document))) return false;
     await putAccount(kind, edited, document);
     say(`The ${kind} ${document.name} was saved.`);
   };
-  const remove = async (row) => {
-    if (!(await ask(`Remove the ${kind} ${row.name}?`, loss(row), "Remove"))) return;
-    await removeAccount(kind, row.name, row.keys ? { force: true } : {});
-    say(`The ${kind} ${row.name} was removed.`);
-    reload();
+  const remove = ({ name }) => {
+    const removal = kind === "namespace" ? namespaceRemoval(name) : accountRemoval(kind, name);
+    const report = () => `The ${kind} ${name} was removed.`;
+    confirmed(removal, { title: `Remove the ${kind} ${name}?`, action: "Remove", describe: loss, report, onChanged: reload });
   };
   const actions = (row) =>
     fixed.includes(row.name)
       ? html`<span class="note">built in</span>`
       : html`
           <button type="button" aria-label="Edit ${row.name}" onClick=${() => setEdited(row)}>Edit</button>${" "}
-          <button type="button" class="danger" aria-label="Remove ${row.name}" disabled=${builtIn.includes(row.name)} onClick=${() => removal.run(() => remove(row))}>Remove</button>
+          <button type="button" class="danger" aria-label="Remove ${row.name}" disabled=${builtIn.includes(row.name)} onClick=${() => remove(row)}>Remove</button>
         `;
   return html`
-    <${Failure} error=${removal.error ?? error} />
+    <${Failure} error=${error} />
     <${Listing} kind=${kind} rows=${data} columns=${[...columns, ["Action", actions, "action"]]} onNew=${() => setEdited({})} />
     ${edited &&
     html`<${AccountForm}
@@ -121,11 +137,10 @@ function Tokens({ self, isAdmin }) {
   const action = useAction();
   const open = async () =>
     setUsers(isAdmin ? (await readAccounts("user")).filter(({ name }) => name !== "anonymous") : [{ name: self.user, roles: self.roles }]);
-  const revoke = async ({ id, user }) => {
-    if (!(await ask(`Revoke this token of ${user}?`, "Clients that use it are refused at once.", "Revoke"))) return;
-    await removeAccount("token", id);
-    say("The token was revoked.");
-    reload();
+  const revoke = ({ id, user, note }) => {
+    const describe = () => html`Clients that use <code>${id}</code>${note && html` (<${Text} value=${note} />)`} are refused at once.`;
+    const report = () => "The token was revoked.";
+    confirmed(tokenRemoval(id), { title: `Revoke this token of ${user}?`, action: "Revoke", describe, report, onChanged: reload });
   };
   const columns = [
     ["Token", ({ id }) => html`<code>${id}</code>`],
@@ -133,7 +148,7 @@ function Tokens({ self, isAdmin }) {
     ["Note", ({ login, note }) => (login ? html`<span class="badge">login</span>` : html`<${Text} value=${note} />`)],
     ["Roles", ({ roles }) => (roles ? listed(roles) : "as the user")],
     ["Expires", ({ expires }) => (expires ? moment(expires) : "never")],
-    ["Action", (token) => html`<button type="button" class="danger" aria-label="Revoke ${token.note || token.id}" onClick=${() => action.run(() => revoke(token))}>Revoke</button>`, "action"],
+    ["Action", (token) => html`<button type="button" class="danger" aria-label="Revoke ${token.note || token.id}" onClick=${() => revoke(token)}>Revoke</button>`, "action"],
   ];
   return html`
     <${Failure} error=${action.error ?? error} />
@@ -189,7 +204,7 @@ function Audit({ revision }) {
   const [query, setQuery] = useState({ from_revision: first });
   const submit = (event) => {
     event.preventDefault();
-    setQuery(Object.fromEntries([...new FormData(event.target)].filter(([, value]) => value)));
+    setQuery(Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, value.trimEnd()]).filter(([, value]) => value)));
   };
   return html`
     <form class="fields filters" onSubmit=${submit}>

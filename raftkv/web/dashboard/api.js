@@ -4,9 +4,11 @@ import { DEFAULT_NAMESPACE, place } from "./address.js";
 import { keyField, rawOf, toUrl, withExactKeys } from "./binary_keys.js";
 
 const TIMEOUT_MS = 15_000;
-const MAX_POLLS = 20; // for the last delete of a key
+const OVERDUE_MS = 3200; // without a leader, a node refuses a request after 3 s, which is no silence
+const TOLERANCE_PATH = "v1/cluster/fault-tolerance"; // takes as long again if a voter lags
+const MAX_POLLS = 20; // for the last delete of a key or folder
 const LIMITED_PAUSE_MS = 2000; // within that search
-const NAMES_AT_ONCE = 2000; // of a folder that is copied
+const NAMES_AT_ONCE = 2000; // of a folder or a lease
 const RECONNECT_MS = 2000;
 const PROGRESS_SECONDS = 5; // of a watch, which is lost after a silence of TIMEOUT_MS
 const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
@@ -37,9 +39,20 @@ function urlOf(path, query) {
   return given.length ? `${path}?${given.map(([name, value]) => `${name}=${toUrl(String(value))}`).join("&")}` : path;
 }
 
+/** Return a message of the node without the places of fields in a request, which the user has not written. */
+const plain = (message) =>
+  message
+    .replace(/^(success|failure|compare)\[\d+\]\./, "")
+    .replace(/^grants\[(\d+)\]\.?/, (_, index) => `grant ${Number(index) + 1} `)
+    .replace(/^[\w ]+(?=: )/, (field) => field.replace("_base64", "").replaceAll("_", " ").trim());
+
+/** The requests whose response is overdue. */
+export const overdue = { requests: new Set(), onChange() {} };
+
 async function request(method, path, query = {}, body, isRead = method === "GET") {
   const outcome = isRead ? "not_applied" : "unknown"; // without a response of the node
   let response, text;
+  const timer = setTimeout(() => (overdue.requests.add(timer), overdue.onChange()), path === TOLERANCE_PATH ? 2 * OVERDUE_MS : OVERDUE_MS);
   try {
     // Relative, so that the page also works below a path of a proxy.
     response = await fetch(urlOf(path, query), {
@@ -51,6 +64,9 @@ async function request(method, path, query = {}, body, isRead = method === "GET"
     text = await response.text();
   } catch {
     throw new ApiError("The node does not answer.", { outcome });
+  } finally {
+    clearTimeout(timer);
+    if (overdue.requests.delete(timer)) overdue.onChange();
   }
   if (response.ok && path === "metrics") return text;
   let document;
@@ -61,7 +77,7 @@ async function request(method, path, query = {}, body, isRead = method === "GET"
   }
   if (response.ok) return document;
   const { message, ...error } = document.error ?? {};
-  throw new ApiError(message ?? `Error ${response.status}`, { status: response.status, ...error, document });
+  throw new ApiError(plain(message ?? `Error ${response.status}`), { status: response.status, outcome, ...error, document });
 }
 
 const get = (path, query) => request("GET", path, query);
@@ -84,7 +100,7 @@ async function readCluster() {
 }
 
 /** Return whether the cluster tolerates a failure. The node takes some seconds if a voter lags. */
-export const readFaultTolerance = () => get("v1/cluster/fault-tolerance");
+export const readFaultTolerance = () => get(TOLERANCE_PATH);
 
 /** Return the user, its namespaces, and the state of the cluster if the user may see it. */
 export async function readSession() {
@@ -103,12 +119,13 @@ export async function logIn(user, password) {
   if (session.user === "anonymous") throw new Error("The cluster has no users yet.");
 }
 
-export const logOut = () => request("POST", "v1/auth/logout");
+/** End the login in this browser, and return whether its token is revoked. Only with 403, a node's error keeps the cookie. */
+export const logOut = () =>
+  request("POST", "v1/auth/logout").then(() => true, (error) => (error.document.error && error.status !== 403 ? error.status === 401 : Promise.reject(error)));
 
 const accountPath = (kind, name) => `${ACCOUNT_PATHS[kind]}/${encodeURIComponent(name)}`;
 
 export const readAccounts = async (kind) => (await get(ACCOUNT_PATHS[kind]))[`${kind}s`];
-export const removeAccount = (kind, name, query) => request("DELETE", accountPath(kind, name), query);
 export const createToken = (document) => request("POST", ACCOUNT_PATHS.token, {}, document);
 
 /** Return the settings in which an account differs from an earlier state. An empty field is the same as a missing one. */
@@ -137,7 +154,7 @@ export async function putAccount(kind, before, document) {
     const current = (await readAccounts(kind)).find(({ name }) => name === document.name);
     if (!before.name && current) throw new Error(`This ${kind} exists already.`);
     if (before.name && (!current || Object.keys(changesOf(before, current)).length))
-      throw new Error(`Nothing was saved: another client has ${current ? "changed" : "removed"} this ${kind}. Cancel, and edit it again.`);
+      throw new Error(`Nothing was saved: this ${kind} was ${current ? "changed" : "removed"} since you began to edit. Cancel, and edit it again.`);
   };
   // A role is replaced as a whole; a user and a namespace keep the fields that are left out.
   const fields = kind === "role" ? roleFields(document) : changesOf(before, document);
@@ -171,9 +188,9 @@ export const readLocks = (query) => get(scoped("v1/locks"), query);
 export const readWatches = (query) => get(scoped("v1/watches"), query);
 
 /** Return a record, or null if there is none. */
-export async function readKey(key, revision) {
+export async function readKey(key, revision, path = scoped("get")) {
   try {
-    return await get(scoped("get"), { key, revision });
+    return await get(path, { key, revision });
   } catch (error) {
     if (error.code === "key_not_found") return null;
     throw error;
@@ -187,13 +204,14 @@ export async function readRecords(keys) {
 }
 
 /**
- * Search the history for the last delete of a key.
+ * Search the history for the last delete of a `{ key }`, or in a `{ prefix }`.
  *
- * @returns its `revision` and the `record` that it removed; neither if the history has none. `isTooLong` says that the
- *   search has ended before the history.
+ * @returns its `revision`, and the record or the `count` from `before` it; neither if the history has none. `isTooLong`
+ *   says that the search has ended before the history.
  */
-export async function readLastDelete(key) {
-  const poll = (from) => get(scoped("v1/watch"), { key, filter: "delete", prev_kv: false, poll: 0, from_revision: from });
+export async function readLastDelete(range) {
+  const readAt = (revision) => (range.key ? readKey(range.key, revision) : readKeys({ ...range, count_only: true, revision }));
+  const poll = (from) => get(scoped("v1/watch"), { ...range, filter: "delete", prev_kv: false, poll: 0, from_revision: from });
   const { revision: last } = await poll();
   let from = 1;
   let revision;
@@ -205,7 +223,7 @@ export async function readLastDelete(key) {
         revision = page.events.at(-1)?.kv.mod_revision ?? revision;
         from = page.revision + 1;
       }
-      if (from > last) return revision > 1 ? { revision, record: await readKey(key, revision - 1) } : {};
+      if (from > last) return revision > 1 ? { revision, before: await readAt(revision - 1) } : {};
     } catch (error) {
       if (error.status === 429 && refusals < MAX_POLLS) {
         refusals += 1;
@@ -220,33 +238,31 @@ export async function readLastDelete(key) {
   return { isTooLong: true };
 }
 
-/**
- * Change a key only if it is still at `revision`, 0 for a key that must not exist.
- *
- * @param operation the fields of a transaction's `put` or `delete`, without the key.
- * @returns null if the key was changed, or else the record that prevented it: `{ found }`, null for none.
- */
-async function changeKey(key, revision, operation) {
-  const answer = await request("POST", scoped("v1/txn"), {}, {
-    compare: [{ ...keyField(key), target: "mod_revision", op: "=", value: revision }],
-    success: [{ ...keyField(key), ...operation }],
-    failure: [{ op: "get", ...keyField(key) }],
-  });
-  return answer.succeeded ? null : { found: answer.results[0] };
-}
+const revokeLease = (lease) => request("DELETE", scoped(`v1/leases/${lease}`));
+const isAt = (key, revision) => ({ ...keyField(key), target: "mod_revision", op: "=", value: revision });
 
-/** Set a key; see `changeKey`. `lease` is 0 for none; `ttl` creates a lease of so many seconds. */
+/**
+ * Set a key only if it is still at `revision`, 0 for a key that must not exist.
+ *
+ * `lease` is 0 for none; `ttl` creates a lease of so many seconds.
+ *
+ * @returns null if the key was set, or else the record that prevented it: `{ found }`, null for none.
+ */
 export async function putKey(key, revision, value, { lease = 0, ttl = 0 } = {}) {
   const granted = ttl ? (await request("POST", scoped("v1/leases"), {}, { ttl })).lease : 0;
-  const conflict = await changeKey(key, revision, { op: "put", ...value, lease: granted || lease }).catch(async (error) => {
+  const answer = await request("POST", scoped("v1/txn"), {}, {
+    compare: [isAt(key, revision)],
+    success: [{ op: "put", ...keyField(key), ...value, lease: granted || lease }],
+    failure: [{ op: "get", ...keyField(key) }],
+  }).catch(async (error) => {
     if (granted && !error.isUnknown && !error.isTemporary) await revokeLease(granted);
     throw error;
   });
-  if (conflict && granted) await revokeLease(granted);
-  return conflict;
+  // A browser sends a request again if its connection breaks. The second one then finds the key of the first.
+  if (answer.succeeded || (granted && answer.results[0]?.lease === granted)) return null;
+  if (granted) await revokeLease(granted);
+  return { found: answer.results[0] };
 }
-
-export const deleteKey = (key, revision) => changeKey(key, revision, { op: "delete" });
 
 /**
  * Copy the keys without a lease in one transaction, unless the target has a key. Return their `count`, and that of the others.
@@ -256,6 +272,10 @@ export const deleteKey = (key, revision) => changeKey(key, revision, { op: "dele
  */
 export async function copyKeys(query, source, target) {
   const [list, txn] = [scoped("v1/kv"), scoped("v1/txn")]; // the address may change between the requests
+  const [[kind, name]] = Object.entries(target);
+  const exists = new Error(`Nothing was copied: a ${kind === "key" ? "key" : "folder"} with this name exists already.`);
+  // Before any refusal of the size, after which the page offers a command that would overwrite the folder.
+  if (kind === "prefix" && (await get(list, { prefix: name, count_only: true })).count) throw exists;
   const reads = [];
   let page, records;
   do {
@@ -265,37 +285,83 @@ export async function copyKeys(query, source, target) {
     records = reads.length ? (await request("POST", txn, {}, { success: reads }, true)).results : [];
   } while (page.continue);
   if (!records.length) throw new Error(`Nothing was copied: there is no key${page.count ? " without a lease" : ""}.`);
-  const [[kind, name]] = Object.entries(target);
   const { succeeded } = await request("POST", txn, {}, {
     compare: [{ ...keyField(name, kind), target: "version", op: "=", value: 0 }],
     success: records.map(({ key, value, value_base64 }) => ({ op: "put", ...keyField(name + key.slice(source.length)), value, value_base64 })),
   });
-  if (!succeeded) throw new Error(`Nothing was copied: a ${kind === "key" ? "key" : "folder"} with this name exists already.`);
+  if (!succeeded) throw exists;
   return { count: records.length, leased: page.count - records.length };
 }
 
-/**
- * Delete a folder, unless a key was added or changed since they were counted. Return their `count`, and the last
- * `revision` that has them. An error with an unknown outcome also has such a `revision`.
- *
- * @param confirm called with the number of keys; if it resolves to false, the result is null.
- */
-export async function deleteFolder(prefix, confirm) {
-  const txn = scoped("v1/txn"); // the address may change during the question
-  const { count, revision } = await readKeys({ prefix, count_only: true });
-  if (count && !(await confirm(count))) return null;
-  const answer = await request("POST", txn, {}, {
-    compare: [{ ...keyField(prefix, "prefix"), target: "mod_revision", op: "<", value: revision + 1 }],
-    success: [{ op: "delete", ...keyField(prefix, "prefix") }],
-  }).catch((error) => Promise.reject(Object.assign(error, { revision })));
-  if (!answer.succeeded) throw new Error("Nothing was deleted: another client has added or changed a key since the question.");
-  if (!answer.results[0].deleted) throw new Error("Nothing was deleted: the folder has no keys.");
-  return { count: answer.results[0].deleted, revision: answer.revision - 1 };
+export const readLease = (lease, limit) => get(scoped(`v1/leases/${lease}`), { limit });
+
+// Removals, for `confirmed`. `read` returns the facts of an object, and fails if the object is gone. `apply` gets the
+// confirmed facts, or null to remove the object in any state. It returns a result, or false if the node has found a change.
+// Each removal fixes its paths first, since the address may change during the question.
+
+const gone = (message) => Promise.reject(new Error(message));
+const falseFor = (code) => (error) => error.code !== code && Promise.reject(error);
+
+export function keyRemoval(key) {
+  const [path, txn] = [scoped("get"), scoped("v1/txn")];
+  const read = async () => (await readKey(key, null, path)) ?? gone("The key does not exist.");
+  const apply = async (shown) => {
+    const compare = shown ? [isAt(key, shown.mod_revision)] : [];
+    const { succeeded, results } = await request("POST", txn, {}, { compare, success: [{ op: "delete", ...keyField(key) }] });
+    return succeeded && results[0].deleted;
+  };
+  return { read, apply };
 }
 
-export const readLease = (lease, limit) => get(scoped(`v1/leases/${lease}`), { limit });
-export const revokeLease = (lease) => request("DELETE", scoped(`v1/leases/${lease}`));
-export const releaseLock = (name, token) => request("DELETE", scoped(`v1/locks/${encodeURIComponent(name)}`), { token });
+/** The result has the `count` of the deleted keys, and the last `revision` that has them. */
+export function folderRemoval(prefix) {
+  const [list, txn, range] = [scoped("v1/kv"), scoped("v1/txn"), keyField(prefix, "prefix")];
+  const read = async () => {
+    const { kvs, count, revision } = await get(list, { prefix, keys_only: true, limit: NAMES_AT_ONCE });
+    if (!count) return gone("The folder has no keys.");
+    return { names: kvs.map(({ key }) => key), leased: kvs.filter(({ lease }) => lease).length, count, revision };
+  };
+  const apply = async (shown) => {
+    const compare = shown ? [{ ...range, target: "mod_revision", op: "<", value: shown.revision + 1 }] : [];
+    const { succeeded, results, revision } = await request("POST", txn, {}, { compare, success: [{ op: "delete", ...range }] });
+    return succeeded && results[0].deleted > 0 && { count: results[0].deleted, revision: revision - 1 };
+  };
+  return { read, apply };
+}
+
+export function leaseRemoval(lease) {
+  const path = scoped(`v1/leases/${lease}`);
+  const read = () => get(path, { limit: NAMES_AT_ONCE }).then(({ keys, count }) => ({ keys, count }));
+  return { read, apply: () => request("DELETE", path) };
+}
+
+/** The facts name the holder, and in `next` the first waiter, if there is one. */
+export function lockRemoval(name) {
+  const path = scoped(`v1/locks/${encodeURIComponent(name)}`);
+  const read = async () => {
+    const { token, lease, label, waiters = [] } = await get(path);
+    return token ? { token, lease, label, next: waiters.slice(0, 1) } : gone("The lock has no holder.");
+  };
+  const apply = (shown) => request("DELETE", path, { token: shown?.token }).then(({ released }) => released, falseFor("lock_not_held"));
+  return { read, apply };
+}
+
+/** @param kind `user` or `role`. */
+export function accountRemoval(kind, name) {
+  const path = accountPath(kind, name);
+  return { read: () => get(path), apply: () => request("DELETE", path) };
+}
+
+/** The node checks that a namespace is still empty if it was shown so. */
+export function namespaceRemoval(name) {
+  const path = accountPath("namespace", name);
+  const read = () => get(path).then(({ keys, bytes, leases, locks }) => ({ keys, size: bytes, leases, locks }));
+  const apply = (shown) => (!shown || Object.values(shown).some(Boolean) ? request("DELETE", path, { force: true }) : request("DELETE", path).catch(falseFor("conflict")));
+  return { read, apply };
+}
+
+/** A token never changes. */
+export const tokenRemoval = (id) => ({ read: async () => ({}), apply: () => request("DELETE", accountPath("token", id)) });
 
 /**
  * Watch keys until the returned function is called. The page reconnects, since a browser gives up after a proxy's error.
@@ -311,7 +377,7 @@ export function watch({ from_revision: next, ...query }, onEvent) {
   const open = async () => {
     const present = next ? (await get(path, { ...query, poll: 0 })).revision : 0;
     if (isStopped) return;
-    next &&= Math.min(next, present + 1); // a restored cluster has an earlier revision
+    if (next > present + 1) onEvent("compacted", { next: (next = present + 1) }); // a restored cluster has an earlier revision
     source = new EventSource(urlOf(path, { ...query, from_revision: next, progress: PROGRESS_SECONDS }));
     source.onerror = lost;
     schedule(lost, TIMEOUT_MS);

@@ -71,7 +71,7 @@ function commonRuns(old, now) {
   return [[0, 0, head], ...runs.reverse()];
 }
 
-/** Return the rows to show: the `tag` del or ins with a `line` and its `counterpart` if any, an unchanged `line`, or a `gap`. */
+/** Return the rows to show: the `tag` del or ins with a `line` and its possible `counterparts`, an unchanged `line`, or a `gap`. */
 export function compare(before, after) {
   const [old, now] = [before, after].map((text) => (text ? text.split("\n") : []));
   const runs = commonRuns(old, now);
@@ -79,9 +79,10 @@ export function compare(before, after) {
   let [oldEnd, nowEnd] = [0, 0];
   runs.forEach(([x, y, length], place) => {
     const [removed, added] = [old.slice(oldEnd, x), now.slice(nowEnd, y)];
-    const isPaired = removed.length === added.length;
-    removed.forEach((line, index) => rows.push({ tag: "del", line, counterpart: isPaired ? added[index] : undefined }));
-    added.forEach((line, index) => rows.push({ tag: "ins", line, counterpart: isPaired ? removed[index] : undefined }));
+    // A long line is shown only in part, so it always needs a counterpart by which to find that part.
+    const counterparts = (line, index, others) => (line.length > 2 * CHANGED_CHARACTERS ? others : removed.length === added.length ? [others[index]] : []);
+    removed.forEach((line, index) => rows.push({ tag: "del", line, counterparts: counterparts(line, index, added) }));
+    added.forEach((line, index) => rows.push({ tag: "ins", line, counterparts: counterparts(line, index, removed) }));
     const [first, last] = [place ? CONTEXT_LINES : 0, place < runs.length - 1 ? CONTEXT_LINES : 0];
     const gap = length - first - last;
     const same = (start, end) => old.slice(x + start, x + end).map((line) => ({ line }));
@@ -101,16 +102,20 @@ function shortened(text, length) {
   return length < 0 ? `…${text.slice(place)}` : `${text.slice(0, place)}…`;
 }
 
-/** A line that was removed or added. If it has a counterpart, the part that differs is marked. */
-function Changed({ tag, line, counterpart }) {
-  const [head, tail] = counterpart === undefined ? [line.search(/[^ ]|$/), 0] : commonEnds(line, counterpart);
+/** A line that was removed or added. The part that differs from its most similar counterpart is marked. */
+function Changed({ tag, line, counterparts }) {
+  const [isWhole, setWhole] = useState(false);
+  const common = useMemo(() => counterparts.map((other) => commonEnds(line, other)).sort(([a, b], [c, d]) => c + d - (a + b))[0], [counterparts]);
+  const [head, tail] = common ?? [line.search(/[^ ]|$/), 0];
   const [start, end] = [head - isSecondHalf(line, head), line.length - tail + isSecondHalf(line, line.length - tail)];
   const part = line.slice(start, end);
-  const isLong = part.length > 2 * CHANGED_CHARACTERS;
-  const changed = html`<${Text} value=${isLong ? `${shortened(part, CHANGED_CHARACTERS)} ${shortened(part, -CHANGED_CHARACTERS)}` : part} />`;
+  const more = html`<button type="button" class="quiet" onClick=${() => setWhole(true)}>Show the middle</button>`;
+  const text = (value) => html`<${Text} value=${value} />`;
+  const isCut = part.length > 2 * CHANGED_CHARACTERS && !isWhole;
+  const changed = isCut ? [text(shortened(part, CHANGED_CHARACTERS)), more, text(shortened(part, -CHANGED_CHARACTERS))] : text(part);
   return html`
     <${tag}>
-      ${shortened(line.slice(0, start), -CONTEXT_CHARACTERS)}${counterpart === undefined ? changed : html`<mark>${changed}</mark>`}${shortened(line.slice(end), CONTEXT_CHARACTERS)}
+      ${shortened(line.slice(0, start), -CONTEXT_CHARACTERS)}${common ? html`<mark>${changed}</mark>` : changed}${shortened(line.slice(end), CONTEXT_CHARACTERS)}
     </${tag}>
   `;
 }

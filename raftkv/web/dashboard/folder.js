@@ -1,13 +1,15 @@
 // A folder: all keys below it with the start of their values, one page at a time.
 
 import { linkTo } from "./address.js";
-import { deleteFolder, readKeys, readRecords } from "./api.js";
+import { folderRemoval, readKeys, readLastDelete, readRecords } from "./api.js";
+import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
-import { bytes, plural } from "./format.js";
-import { useAction, usePages } from "./live.js";
+import { bytes, number, plural } from "./format.js";
+import { useAction, usePages, useRepeated } from "./live.js";
+import { useManagedNotice } from "./managed.js";
 import { RestoreCommand } from "./shell_commands.js";
 import { bytesOf } from "./values.js";
-import { ask, Failure, Message, Pager, Path, Table, Text } from "./widgets.js";
+import { Failure, Message, Names, Pager, Path, Table, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
 
 const UNASKED_BYTES = 2_000_000; // of values on a page
@@ -51,7 +53,26 @@ function Rows({ prefix, kvs }) {
   `;
 }
 
-function Contents({ prefix, onRefresh }) {
+/** @param revision the last one that has the deleted keys. */
+const WayBack = ({ prefix, revision, children }) => html`
+  <${Message} kind="warning">
+    <p>${children} Until the next compaction, this command brings back the keys that had no lease. It overwrites keys that were set since.</p>
+    <${RestoreCommand} prefix=${prefix} revision=${revision} />
+  </${Message}>
+`;
+
+function LastDelete({ prefix }) {
+  const { data, error } = useRepeated(() => readLastDelete({ prefix }), 0, []);
+  if (error) return html`<${Failure} error=${error} />`;
+  if (!data) return html`<p class="note">Searching the history…</p>`;
+  const { revision, before, isTooLong } = data;
+  if (!before) return html`<p class="note">${isTooLong ? "The history is too long to find deleted keys here." : "The history has no deleted key of this folder."}</p>`;
+  return html`<${WayBack} prefix=${prefix} revision=${revision - 1}>The folder had ${plural(before.count, "key")} before the last delete in it, at revision ${number(revision)}.</${WayBack}>`;
+}
+
+/** @param offersWayBack whether to search the history: at once for an empty folder, and else on a click. */
+function Contents({ prefix, offersWayBack, onRefresh }) {
+  const [isAsked, setAsked] = useState(false);
   const pages = usePages(readKeys, { prefix, keys_only: true }, 0);
   const at = useMemo(() => pages.at, [pages.data?.revision]); // later pages have the revision of the first one
   if (pages.error) return html`<${Failure} error=${pages.error} />`;
@@ -61,7 +82,9 @@ function Contents({ prefix, onRefresh }) {
     <p class="note">
       ${plural(count, "key")}, read at ${new Date(at).toLocaleTimeString("en-GB")}${" "}
       <button type="button" class="quiet" onClick=${onRefresh}>Refresh</button>
+      ${offersWayBack && count > 0 && !isAsked && html`<button type="button" class="quiet" onClick=${() => setAsked(true)}>Find deleted keys</button>`}
     </p>
+    ${offersWayBack && (isAsked || !count) && html`<${LastDelete} prefix=${prefix} />`}
     ${count > 0 && html`<${Rows} key=${pages.at} prefix=${prefix} kvs=${kvs} />`}
     <${Pager} pages=${pages} />
   `;
@@ -69,33 +92,29 @@ function Contents({ prefix, onRefresh }) {
 
 /** @param refreshes counts the calls of `onChanged`. */
 export function FolderView({ prefix, rights, refreshes, onChanged }) {
-  const { run, error, isBusy } = useAction();
+  const { run, isBusy } = useAction();
   const [deleted, setDeleted] = useState(null);
-  const confirm = (count) => ask("Delete this folder?", html`<${Text} value=${prefix} /> is deleted for all clients, with ${plural(count, "key")}.`, "Delete");
-  const remove = async () => {
-    const result = await deleteFolder(prefix, confirm).catch((error) => {
-      if (error.isUnknown) setDeleted({ revision: error.revision });
-      throw error;
-    });
-    if (!result) return;
-    setDeleted(result);
-    onChanged();
-  };
+  const managed = useManagedNotice({ prefix }, rights, refreshes);
+  const mayDelete = prefix !== "" && rights.allows("write", { prefix });
+  const describe = ({ names, count, leased }) => html`
+    <p><${Text} value=${prefix} /> is deleted for all clients, with ${plural(count, "key")}:</p>
+    <${Names} names=${names} count=${count} />
+    ${count > names.length ? html`<p>Keys with a lease cannot be restored.</p>` : leased > 0 && html`<p>${plural(leased, "key has", "keys have")} a lease, and cannot be restored.</p>`}
+    ${managed}
+  `;
+  const report = ({ count }) => `${plural(count, "key was", "keys were")} deleted.`;
+  const remove = async () => setDeleted(await confirmed(folderRemoval(prefix), { title: "Delete this folder?", action: "Delete", describe, report, onChanged }));
   return html`
     <div class="detail-head">
       <${Path} name=${prefix} rights=${rights} />
       ${prefix &&
       html`<div class="actions">
         ${rights.has("write") && html`<${Copy} range=${{ prefix }} onChanged=${onChanged} />`}
-        ${rights.allows("write", { prefix }) && html`<button type="button" class="danger" disabled=${isBusy} onClick=${() => run(remove)}>Delete</button>`}
+        ${mayDelete && html`<button type="button" class="danger" disabled=${isBusy} onClick=${() => run(remove)}>Delete</button>`}
       </div>`}
     </div>
-    <${Failure} error=${error} />
-    ${deleted &&
-    html`<${Message} kind="warning">
-      <p>${deleted.count && `${plural(deleted.count, "key was", "keys were")} deleted. `}Until the next compaction, this command brings back the keys that had no lease. It overwrites keys that were set since.</p>
-      <${RestoreCommand} prefix=${prefix} revision=${deleted.revision} />
-    </${Message}>`}
-    <${Contents} key=${refreshes} prefix=${prefix} onRefresh=${onChanged} />
+    ${managed}
+    ${deleted && html`<${WayBack} prefix=${prefix} revision=${deleted.revision}>${report(deleted)}</${WayBack}>`}
+    <${Contents} key=${refreshes} prefix=${prefix} offersWayBack=${mayDelete && !deleted} onRefresh=${onChanged} />
   `;
 }

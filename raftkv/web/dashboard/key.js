@@ -1,11 +1,13 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
 import { DEFAULT_NAMESPACE, linkTo, place as currentPlace } from "./address.js";
-import { deleteKey, putKey, readAuthor, readKey, readLastDelete, readLease, readRecords, watch } from "./api.js";
+import { keyRemoval, putKey, readAuthor, readKey, readLastDelete, readLease, watch } from "./api.js";
+import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
 import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
-import { useRepeated, whileVisible } from "./live.js";
+import { useAction, useRepeated, whileVisible } from "./live.js";
+import { useManagedNotice } from "./managed.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
 import { ask, DECIMAL, Failure, mayDiscard, Message, NotLive, Path, say, signOf, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
@@ -63,8 +65,7 @@ function Value({ record }) {
 /** When a key expires, with the remaining time of its lease. */
 function Expiry({ lease }) {
   const { data, at } = useRepeated(() => readLease(lease, 1), 5, [lease]);
-  if (!data) return html`with <a href=${linkTo("leases")}>lease ${lease}</a>`;
-  return html`in ${duration(data.remaining - (Date.now() - at) / 1000)}, with <a href=${linkTo("leases")}>lease ${lease}</a>`;
+  return html`${data && `in ${duration(data.remaining - (Date.now() - at) / 1000)}, `}with <a href=${linkTo("leases", String(lease))}>lease ${lease}</a>`;
 }
 
 /** When a revision was written and by whom; nothing if the node does not know. It needs the right `admin`. */
@@ -84,36 +85,36 @@ function KeyForm({ name, record, base, onDone, isEdited, children }) {
   const editor = useMemo(() => editorOf(record), [record]);
   const form = useRef();
   useEffect(() => form.current.querySelector("input, textarea").focus(), []);
-  const [replaced, setReplaced] = useState(null); // the conflict that the user has decided to overwrite
-  const revision = replaced?.name === name ? (replaced.found?.mod_revision ?? 0) : base;
   const [value, setValue] = useState(editor.text);
   const [file, setFile] = useState(null);
   const firstExpiry = record.lease ? "keep" : "never";
   const [expiry, setExpiry] = useState(firstExpiry);
   const [ttl, setTtl] = useState("3600");
-  const [state, setState] = useState({});
-  const submit = async (event) => {
-    event.preventDefault();
+  const { run, error, isBusy, isInDoubt } = useAction();
+  const [outcome, setOutcome] = useState({});
+  const write = async (revision) => {
+    setOutcome({});
+    const content = file !== null ? { value_base64: file } : editor.stored(value);
+    const life = { keep: { lease: record.lease }, after: { ttl: Number(ttl) } }[expiry];
+    const conflict = await putKey(name, revision, content, life);
+    const found = conflict?.found;
+    const isSame = found && !life?.ttl && (found.lease || 0) === (life?.lease ?? 0) && base64Of(bytesOf(found)) === base64Of(bytesOf(content));
+    if (conflict && !isSame) return setOutcome({ conflict: { found, name, isNew: !revision } });
+    setOutcome({ isDone: true });
+    onDone(name, revision);
+    if (isSame) say("The key has this value already."); // such as after a lost response
+  };
+  const save = async (revision) => {
     const wasJson = JSON_BOOLEAN.test(editor.text) || indentedJson(editor.text); // digits may be any text, such as a version
     const mistake = file === null && !editor.isBase64 && wasJson && jsonMistake(value);
     if (mistake && !(await ask("Save invalid JSON?", `The value was JSON, and programs may fail to read it now: ${mistake}`, "Save anyway"))) return;
-    setState({ isBusy: true });
-    const content = file !== null ? { value_base64: file } : editor.stored(value);
-    const life = { keep: { lease: record.lease }, after: { ttl: Number(ttl) } }[expiry];
-    try {
-      const conflict = await putKey(name, revision, content, life);
-      setState(conflict ? { conflict: { ...conflict, name } } : { isDone: true });
-      if (!conflict) onDone(name, revision);
-    } catch (error) {
-      setState({ error });
-    }
+    run(() => write(revision));
   };
-  const cancel = async () => (await mayDiscard()) && (setState({ isDone: true }), onDone());
-  const { error, isBusy, isDone } = state;
-  const conflict = state.conflict?.name === name && state.conflict;
+  const cancel = async () => (await mayDiscard()) && (setOutcome({ isDone: true }), onDone());
+  const conflict = outcome.conflict?.name === name && outcome.conflict;
   const differs = isEdited || value !== editor.text || file !== null || expiry !== firstExpiry;
   return html`
-    <form ref=${form} class="fields" data-edited=${differs && !isDone} onSubmit=${submit}>
+    <form ref=${form} class="fields" data-edited=${differs && !outcome.isDone} onSubmit=${(event) => (event.preventDefault(), save(base))}>
       ${children}
       <label>
         ${editor.isBase64 ? "Value in Base64, since it is not plain text" : "Value"}
@@ -146,20 +147,21 @@ function KeyForm({ name, record, base, onDone, isEdited, children }) {
         seconds
       </fieldset>
       <${Failure} error=${error} />
-      ${conflict && html`<${Conflict} found=${conflict.found} onOverwrite=${() => (setReplaced(conflict), setState({}))} />`}
+      ${conflict && html`<${Conflict} ...${conflict} mayBeOwn=${isInDoubt} onOverwrite=${() => form.current.reportValidity() && save(conflict.found?.mod_revision ?? 0)} />`}
       <div class="actions">
-        <button type="button" onClick=${cancel}>Cancel</button>
+        <button type="button" disabled=${isBusy} onClick=${cancel}>Cancel</button>
         <button class="primary" disabled=${isBusy || Boolean(conflict)}>Save</button>
       </div>
     </form>
   `;
 }
 
-const Conflict = ({ found, onOverwrite }) => html`
+const Conflict = ({ found, isNew, mayBeOwn, onOverwrite }) => html`
   <${Message} kind="warning">
     <p>
       <strong>Nothing was saved.</strong>${" "}
-      ${found ? `Another client has set this key, at revision ${number(found.mod_revision)}:` : "Another client has deleted this key."}
+      ${!found ? "This key was deleted." : isNew ? "A key with this name exists already." : `This key was set at revision ${number(found.mod_revision)}.`}
+      ${mayBeOwn && " Your earlier attempt may have been applied."}
     </p>
     ${found && html`<${Value} record=${found} />`}
     <button type="button" onClick=${onOverwrite}>${found ? "Replace this value with mine" : "Create the key again"}</button>
@@ -227,10 +229,10 @@ function DeletedValues() {
  * @param deletes counts the deletes that the page has seen.
  */
 function LastValue({ name, deletes, mayAudit, onRestore }) {
-  const { data, error } = useRepeated(() => readLastDelete(name), 0, [deletes]);
+  const { data, error } = useRepeated(() => readLastDelete({ key: name }), 0, [deletes]);
   if (error) return html`<${Failure} error=${error} />`;
   if (!data) return html`<p class="note">Searching the history…</p>`;
-  const { revision, record, isTooLong } = data;
+  const { revision, before: record, isTooLong } = data;
   if (!record) return html`<p>${isTooLong ? "The history is too long to find its last value here." : "The history has no value of this key."}</p>`;
   return html`
     <div class="detail-head">
@@ -282,17 +284,6 @@ function History({ record, mayAudit, onRestore }) {
   `;
 }
 
-/** Say if `raftkv apply` manages a key. It lists the keys of `shop/` in `shop.applied`, which the user may be unable to read. */
-function Managed({ name, revision, rights }) {
-  const keys = [...name.matchAll(/\//g)].map(({ index }) => `${name.slice(0, index)}.applied`).filter((key) => rights.allows("read", { key }));
-  const lists = (record) => {
-    const digests = record?.value && !jsonMistake(record.value) && JSON.parse(record.value)?.sha256;
-    return Boolean(digests) && Object.hasOwn(digests, name.slice(record.key.lastIndexOf(".") + 1));
-  };
-  const { data: isManaged } = useRepeated(async () => (await readRecords(keys)).some(lists), 0, [revision]);
-  return isManaged && html`<${Message} kind="warning"><code>raftkv apply</code> manages this key. An edit will stop the next deploy, unless that has <code>--keep</code>.</${Message}>`;
-}
-
 export function KeyView({ name, rights, onChanged }) {
   const mayWrite = rights.allows("write", { key: name });
   const mayAudit = rights.has("admin");
@@ -310,10 +301,11 @@ export function KeyView({ name, rights, onChanged }) {
     });
   };
   useEffect(() => whileVisible(follow), [name]);
+  const managed = useManagedNotice({ key: name }, rights, record?.mod_revision);
   if (error && !draft) return html`<${Failure} error=${error} />`;
   if (record === undefined) return html`<p class="note">Reading…</p>`;
   const title = html`<${Path} name=${name} rights=${rights} />`;
-  const notices = html`${isLost && html`<${NotLive} />`}<${Managed} name=${name} revision=${record?.mod_revision} rights=${rights} />`;
+  const notices = html`${isLost && html`<${NotLive} />`}${managed}`;
   if (draft) {
     const done = (saved) => {
       setDraft(null);
@@ -324,12 +316,13 @@ export function KeyView({ name, rights, onChanged }) {
     };
     const isChanged = (record?.mod_revision ?? 0) !== draft.base;
     return html`
-      ${title} ${notices} ${isChanged && html`<${Message} kind="warning">Another client has ${record ? "set" : "deleted"} this key since you began to edit.</${Message}>`}
+      ${title} ${notices} ${isChanged && html`<${Message} kind="warning">This key was ${record ? "set" : "deleted"} since you began to edit.</${Message}>`}
+      ${draft.lostLease && html`<${Message} kind="warning">The key had lease ${draft.lostLease}, and comes back without it. It never expires, unless you choose a time.</${Message}>`}
       <${KeyForm} name=${name} record=${draft.record} base=${draft.base} onDone=${done} />
     `;
   }
   // An earlier value never brings its lease back.
-  const edit = (from) => setDraft({ record: { ...from, lease: record?.lease }, base: record?.mod_revision ?? 0 });
+  const edit = (from) => setDraft({ record: { ...from, lease: record?.lease }, base: record?.mod_revision ?? 0, lostLease: !record && from.lease });
   if (!record)
     return html`
       <div class="detail-head">${title} ${mayWrite && html`<button type="button" onClick=${() => edit({ value: "" })}>Create it</button>`}</div>
@@ -338,14 +331,13 @@ export function KeyView({ name, rights, onChanged }) {
       <${LastValue} name=${name} deletes=${deletes} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
       <${DeletedValues} />
     `;
-  const remove = async () => {
-    if (!(await ask("Delete this key?", html`<${Text} value=${name} /> is deleted for all clients.`, "Delete"))) return;
-    const conflict = await deleteKey(name, record.mod_revision).catch((problem) => ({ problem }));
-    if (conflict) return say(conflict.problem?.message ?? "Not deleted: another client has changed the key.");
-    say("The key was deleted.");
-    onChanged();
-    reload();
-  };
+  const describe = ({ value, mod_revision, lease }) => html`
+    <p><${Text} value=${name} /> is deleted for all clients. It was set at revision ${number(mod_revision)}${lease && `, and has lease ${lease}`}.</p>
+    <p class="preview"><${Text} value=${(value ?? "binary").slice(0, 80)} /></p>
+    ${managed}
+  `;
+  const remove = () =>
+    confirmed(keyRemoval(name), { title: "Delete this key?", action: "Delete", describe, report: () => "The key was deleted.", onChanged: () => (onChanged(), reload()) });
   return html`
     <div class="detail-head">
       ${title}

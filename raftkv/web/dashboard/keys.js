@@ -103,7 +103,7 @@ export function Keys({ item, isFolder, rights }) {
   const [typed, setTyped] = useState("");
   const [refreshes, setRefreshes] = useState(0);
   const tree = { open: useRef(new Set()).current, pages: useMemo(() => new Map(), [wanted]), selected, folder };
-  const [prefix, part] = isByPrefix ? [wanted, ""] : ["", wanted];
+  const [prefix, part] = isByPrefix ? [wanted.trimEnd(), ""] : ["", wanted.trim() || wanted];
   const roots = rights.ranges("read").flatMap((range) => narrowed(range, prefix) ?? []);
   useEffect(() => {
     const timer = setTimeout(() => setWanted(typed), 250);

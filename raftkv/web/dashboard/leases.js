@@ -1,60 +1,64 @@
 // Leases, and the keys that are deleted with them.
 
 import { linkTo } from "./address.js";
-import { readLease, readLeases, revokeLease } from "./api.js";
-import { duration, number, plural } from "./format.js";
-import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
-import { ask, Empty, Failure, Pager, say, Table, Text } from "./widgets.js";
+import { leaseRemoval, readLease, readLeases } from "./api.js";
+import { confirmed } from "./confirmation.js";
+import { duration, plural } from "./format.js";
+import { PAGE_LENGTH, usePages, useRepeated } from "./live.js";
+import { Empty, Failure, Names, Pager, Table, Text } from "./widgets.js";
 import { html, useState } from "./vendor/preact.js";
 
-/** The first keys of a lease, read when they are wanted. */
-function LeaseKeys({ lease }) {
-  const { data, error } = useRepeated(() => readLease(lease, PAGE_LENGTH), 0, [lease]);
+/** The first keys of a lease, read while they are wanted. */
+function LeaseKeys({ lease, count }) {
+  const { data, error } = useRepeated(() => readLease(lease, PAGE_LENGTH), 2, [lease, count]);
   if (error) return html`<${Failure} error=${error} />`;
   if (!data) return html`<p class="note">Reading…</p>`;
-  return html`
-    <ul class="lease-keys">
-      ${data.keys.map((key) => html`<li key=${key}><a href=${linkTo("keys", key)}><${Text} value=${key} /></a></li>`)}
-    </ul>
-    ${data.count > data.keys.length && html`<p class="note">and ${number(data.count - data.keys.length)} more</p>`}
-  `;
+  return html`<${Names} names=${data.keys} count=${data.count} limit=${PAGE_LENGTH} show=${(key) => html`<a href=${linkTo("keys", key)}><${Text} value=${key} /></a>`} />`;
 }
 
-function KeyCount({ lease, count }) {
-  const [isOpen, setOpen] = useState(false);
+function KeyCount({ lease, count, startsOpen }) {
+  const [isOpen, setOpen] = useState(startsOpen);
   return html`
-    <details onToggle=${(event) => setOpen(event.target.open)}>
+    <details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
       <summary>${plural(count, "key")}</summary>
-      ${isOpen && html`<${LeaseKeys} lease=${lease} />`}
+      ${isOpen && html`<${LeaseKeys} lease=${lease} count=${count} />`}
     </details>
   `;
 }
 
-export function Leases() {
-  const pages = usePages(readLeases, {}, 2);
-  const { run, error } = useAction();
-  const revoke = async ({ lease, count }) => {
-    const text = `${count ? `${plural(count, "key")} will be deleted. ` : ""}A lock that uses the lease is released.`;
-    if (!(await ask(`Revoke lease ${lease}?`, text, "Revoke"))) return;
-    const { deleted } = await revokeLease(lease);
-    say(`Lease ${lease} was revoked, and ${plural(deleted, "key")} deleted.`);
-    pages.reload();
+const describe = ({ keys, count }) => html`
+  ${count > 0 && html`<p>${plural(count, "key")} will be deleted:</p><${Names} names=${keys} count=${count} />`}
+  <p>${!count && "It has no keys. "}A lock that uses the lease is released.</p>
+`;
+
+/** Return a list with one lease, or an empty one if the lease has ended. */
+const readOne = (lease) =>
+  readLease(lease, 1).then((found) => ({ leases: [found] }), (error) => (error.code === "lease_not_found" ? { leases: [] } : Promise.reject(error)));
+
+/** @param item the only lease to show. */
+export const Leases = ({ item }) => html`<${LeaseList} key=${item} only=${/^\d+$/.test(item) ? item : undefined} />`;
+
+function LeaseList({ only }) {
+  const pages = usePages(only ? () => readOne(only) : readLeases, {}, 2);
+  const revoke = ({ lease }) => {
+    const report = ({ deleted }) => `Lease ${lease} was revoked, and ${plural(deleted, "key")} deleted.`;
+    confirmed(leaseRemoval(lease), { title: `Revoke lease ${lease}?`, action: "Revoke", describe, report, onChanged: pages.reload });
   };
   const columns = [
     ["Lease", ({ lease }) => lease],
-    ["Keys", (lease) => (lease.count ? html`<${KeyCount} ...${lease} />` : "none")],
+    ["Keys", (lease) => (lease.count ? html`<${KeyCount} ...${lease} startsOpen=${Boolean(only)} />` : "none")],
     ["Expires in", ({ ttl, remaining }) => html`${duration(remaining)} <meter max=${ttl} value=${remaining} aria-label="Remaining share of the time"></meter>`, "numeric"],
     ["Time to live", ({ ttl }) => duration(ttl), "numeric"],
-    ["Action", (lease) => html`<button type="button" class="danger" onClick=${() => run(() => revoke(lease))}>Revoke</button>`, "action"],
+    ["Action", (lease) => html`<button type="button" class="danger" onClick=${() => revoke(lease)}>Revoke</button>`, "action"],
   ];
   const leases = pages.data?.leases ?? [];
   return html`
-    <h1>Leases</h1>
-    <${Failure} error=${error ?? pages.error} />
-    ${pages.data && !leases.length && html`<${Empty} title="There are no leases">A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
+    <div class="detail-head"><h1>${only ? `Lease ${only}` : "Leases"}</h1>${only && html`<a href=${linkTo("leases")}>All leases</a>`}</div>
+    <${Failure} error=${pages.error} />
+    ${pages.data && !leases.length && html`<${Empty} title=${only ? "This lease has ended" : "There are no leases"}>A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
     ${leases.length > 0 &&
     html`
-      <p class="note">${plural(pages.data.count, "lease")}</p>
+      ${!only && html`<p class="note">${plural(pages.data.count, "lease")}</p>`}
       <${Table} columns=${columns} rows=${leases} keyOf=${({ lease }) => lease} />
     `}
     <${Pager} pages=${pages} />

@@ -1,6 +1,6 @@
 // Data that stays current: reads that are repeated while the page is visible, and pages of long lists.
 
-import { useEffect, useState } from "./vendor/preact.js";
+import { useEffect, useRef, useState } from "./vendor/preact.js";
 
 export const PAGE_LENGTH = 50;
 
@@ -14,11 +14,14 @@ const RETRY_SECONDS = 2;
  */
 export function useRepeated(read, seconds, inputs) {
   const [state, setState] = useState({});
-  const [asked, setAsked] = useState(0);
+  const latest = useRef();
   useEffect(() => {
     let timer;
     let isWanted = true;
+    let calls = 0; // of `run` since the present read began. One read at a time, so that a flood of them starves none.
     const run = async () => {
+      calls += 1;
+      if (calls > 1 || !isWanted) return;
       clearTimeout(timer);
       let found;
       try {
@@ -27,22 +30,25 @@ export function useRepeated(read, seconds, inputs) {
         found = { error };
       }
       if (!isWanted) return;
-      clearTimeout(timer); // of a read that overlapped this one
       setState((before) => ({ ...before, ...found }));
+      const isAskedAgain = calls > 1;
+      calls = 0;
+      if (isAskedAgain) return run();
       const pause = seconds || ((found.error?.isTemporary || found.error?.status === 429) && RETRY_SECONDS);
       const isRefused = [401, 403].includes(found.error?.status); // the node would log each repeat
       if (pause && !document.hidden && !isRefused) timer = setTimeout(run, pause * 1000);
     };
     const appear = () => document.hidden || run();
     document.addEventListener("visibilitychange", appear);
+    latest.current = run;
     run();
     return () => {
       isWanted = false;
       clearTimeout(timer);
       document.removeEventListener("visibilitychange", appear);
     };
-  }, [...inputs, asked]);
-  return { ...state, reload: () => setAsked((count) => count + 1) };
+  }, inputs);
+  return { ...state, reload: () => void latest.current?.() };
 }
 
 /**
@@ -64,27 +70,32 @@ export function whileVisible(start) {
 
 /** Read one page of a list at a time, however long the list is. `seconds` is 0 to read each page once. */
 export function usePages(readPage, query, seconds) {
-  const [tokens, setTokens] = useState([null]); // of the pages up to the present one
-  const read = () => readPage({ ...query, limit: PAGE_LENGTH, continue: tokens.at(-1) });
+  const [tokens, setTokens] = useState([null]); // of the pages up to the wanted one
+  const read = async () => ({ ...(await readPage({ ...query, limit: PAGE_LENGTH, continue: tokens.at(-1) })), tokens });
   const found = useRepeated(read, seconds, [JSON.stringify(query), tokens]);
-  const next = found.data?.continue;
+  const { continue: next, tokens: shown = tokens } = found.data ?? {}; // the number and the buttons belong to the shown rows
   const isOld = found.error?.code === "compacted"; // the revision of the first page
   useEffect(() => isOld && setTokens([null]), [isOld]);
   return {
     ...found,
     error: isOld ? null : found.error,
-    page: tokens.length,
-    next: next && (() => setTokens([...tokens, next])),
-    previous: tokens.length > 1 && (() => setTokens(tokens.slice(0, -1))),
+    page: shown.length,
+    next: next && (() => setTokens([...shown, next])),
+    previous: shown.length > 1 && (() => setTokens(shown.slice(0, -1))),
   };
 }
 
 /** Return `run`, which calls an asynchronous function, with the state of the last call. */
 export function useAction() {
   const [state, setState] = useState({});
+  const isInDoubt = useRef(false); // a repeat may be refused because an attempt with an unknown outcome has succeeded
   const run = (action) => {
     setState({ isBusy: true });
-    action().then(() => setState({}), (error) => setState({ error }));
+    const failed = (error) => {
+      setState({ error: Object.assign(error, { followsUnknown: isInDoubt.current && !error.isUnknown }) });
+      isInDoubt.current ||= error.isUnknown;
+    };
+    action().then(() => setState({}), failed);
   };
-  return { ...state, run };
+  return { ...state, run, isInDoubt: isInDoubt.current };
 }

@@ -1,16 +1,18 @@
-// Locks, semaphores and elections: who holds them, since when, and until when.
+// Locks, semaphores and elections: who holds them, since when, until when, and who waits.
 
 import { linkTo } from "./address.js";
-import { readKeys, readLocks, releaseLock } from "./api.js";
+import { lockRemoval, readKeys, readLocks } from "./api.js";
+import { confirmed } from "./confirmation.js";
 import { duration, number } from "./format.js";
-import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
+import { PAGE_LENGTH, usePages, useRepeated } from "./live.js";
 import { queryOf, restOf, useRange } from "./rights.js";
-import { ask, Empty, Failure, Pager, say, Table, Text } from "./widgets.js";
+import { Empty, Failure, Pager, Table, Text } from "./widgets.js";
 import { html } from "./vendor/preact.js";
 
 const ELECTIONS = "elections/"; // an election is the lock of this name, with a key that has the leader's value
 const PLACE = /^(.+)\.semaphore\/[0-9a-f]{16}$/s; // each holder and waiter of a semaphore has a lock and a key of such a name
 const LOCKS_AT_ONCE = 1000;
+const SHOWN_WAITERS = 10; // of a semaphore, as the node lists for a lock
 
 /** Return the row of a semaphore; null if the user may not read its queue, or if that has no keys. */
 async function readSemaphore(name, rights) {
@@ -28,7 +30,8 @@ async function readSemaphore(name, rights) {
   queue.sort((one, other) => one.create_revision - other.create_revision);
   const limit = Number(queue[0].value);
   const holders = queue.slice(0, limit).map(({ key }) => locks.get(key));
-  return { name: prefix, title: name, limit, holders, waiting: queue.length - holders.length };
+  const waiters = queue.slice(limit, limit + SHOWN_WAITERS).map(({ key }) => locks.get(key).label);
+  return { name: prefix, title: name, limit, holders, waiters, waiting: queue.length - holders.length };
 }
 
 /** Return a page of rows, in which the locks of each semaphore are one. */
@@ -59,6 +62,13 @@ async function readLeaders(locks, rights) {
 
 const isElection = (lock) => lock.name.startsWith(ELECTIONS);
 
+const Waiter = ({ label }) => (label ? html`<${Text} value=${label} />` : html`<span class="note">a client without a label</span>`);
+
+const queue = ({ waiting, waiters = [] }) => html`
+  <ol class="waiters">${waiters.map((label) => html`<li><${Waiter} label=${label} /></li>`)}</ol>
+  ${waiting ? waiting > waiters.length && html`<p class="note">and ${number(waiting - waiters.length)} more</p>` : "none"}
+`;
+
 export function Locks({ rights }) {
   const [range, choice] = useRange(rights.ranges("lock"));
   return html`
@@ -71,26 +81,26 @@ function LockList({ range, rights }) {
   const pages = usePages((query) => readRows(query, rights), queryOf(range), 2);
   const locks = pages.data?.rows ?? [];
   const leaders = useRepeated(() => readLeaders(locks, rights), 0, [locks.map(({ name, token }) => `${name} ${token}`).join("\n")]).data;
-  const { run, error } = useAction();
-  const release = async (lock, row) => {
-    const what = row.holders ? "this slot" : "this lock";
-    const text = html`The holder of <${Text} value=${row.title ?? row.name} /> is not notified, and may go on as if it still held it. ${row.waiting > 0 && "The next client in the queue gets it."}`;
-    if (!(await ask(isElection(lock) ? "End this leadership?" : `Release ${what}?`, text, "Release"))) return;
-    await releaseLock(lock.name, lock.token);
-    say("Released.");
-    pages.reload();
+  const release = (lock, row) => {
+    const describe = ({ label, lease, next }) => html`
+      <p>The holder of <${Text} value=${row.title ?? row.name} /> is ${label ? html`<${Text} value=${label} />, with` : "the client with"} lease ${lease}.</p>
+      <p>It is not notified, and may go on as if it still held it.</p>
+      ${row.holders ? html`<p>If clients wait, the first one gets the slot.</p>` : next.map((one) => html`<p>The next holder is <${Waiter} label=${one} />.</p>`)}
+    `;
+    const title = isElection(lock) ? "End this leadership?" : `Release this ${row.holders ? "slot" : "lock"}?`;
+    confirmed(lockRemoval(lock.name), { title, action: "Release", describe, report: () => "Released.", onChanged: pages.reload });
   };
   const holder = ({ name, lease, label }) => {
     const value = leaders?.[name]?.lease === lease && leaders[name].value; // another client may have replaced the key
     const texts = [label, value && value.slice(0, 100)].filter(Boolean);
-    return html`<div class="holder">${texts.map((text) => html`<${Text} value=${text} />, `)}<a href=${linkTo("leases")}>lease ${lease}</a></div>`;
+    return html`<div class="holder">${texts.map((text) => html`<${Text} value=${text} />, `)}<a href=${linkTo("leases", String(lease))}>lease ${lease}</a></div>`;
   };
   const slots = (row) =>
     row.holders.map(
       (lock) => html`
         <div key=${lock.name} class="slot">
           ${holder(lock)}
-          <button type="button" class="quiet danger" aria-label="Release the slot of lease ${lock.lease}" onClick=${() => run(() => release(lock, row))}>Release</button>
+          <button type="button" class="quiet danger" aria-label="Release the slot of lease ${lock.lease}" onClick=${() => release(lock, row)}>Release</button>
         </div>
       `,
     );
@@ -101,11 +111,11 @@ function LockList({ range, rights }) {
     ["Holder", (row) => (row.holders ? slots(row) : holder(row))],
     ["Held for", ({ held }) => duration(held), "numeric"],
     ["Expires in", ({ remaining }) => duration(remaining), "numeric"],
-    ["Waiting", ({ waiting }) => number(waiting), "numeric"],
-    ["Action", (row) => !row.holders && html`<button type="button" class="danger" onClick=${() => run(() => release(row, row))}>Release</button>`, "action"],
+    ["Waiting", queue],
+    ["Action", (row) => !row.holders && html`<button type="button" class="danger" onClick=${() => release(row, row)}>Release</button>`, "action"],
   ];
   return html`
-    <${Failure} error=${error ?? pages.error} />
+    <${Failure} error=${pages.error} />
     ${pages.data && !locks.length && html`<${Empty} title="Nothing is locked">Clients acquire a lock with <code>POST /v1/locks/NAME</code>, and campaign with <code>POST /v1/elections/NAME</code>.</${Empty}>`}
     ${locks.length > 0 && html`<${Table} columns=${columns} rows=${locks} keyOf=${({ name }) => name} />`}
     <${Pager} pages=${pages} />

@@ -2,7 +2,7 @@
 
 import { Accounts } from "./accounts.js";
 import { DEFAULT_NAMESPACE, linkTo, place } from "./address.js";
-import { logOut, readAccounts, readSession } from "./api.js";
+import { logOut, overdue, readAccounts, readSession } from "./api.js";
 import { Cluster, dashboardOf, withSample } from "./cluster.js";
 import { duration } from "./format.js";
 import { Keys } from "./keys.js";
@@ -12,7 +12,7 @@ import { Locks } from "./locks.js";
 import { Login } from "./login.js";
 import { rightsOf } from "./rights.js";
 import { Watches } from "./watches.js";
-import { Dialog, Failure, hasDraft, mayDiscard, Message } from "./widgets.js";
+import { Dialog, Failure, hasDraft, mayDiscard, Message, Text } from "./widgets.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 
 /** A view is offered to users with any of the rights in `needs`; without `needs`, to all that have logged in. */
@@ -24,6 +24,8 @@ const VIEWS = [
   { name: "watches", title: "Watches", View: Watches, needs: ["read"] },
   { name: "accounts", title: "Accounts", View: Accounts },
 ];
+
+const STALE_MS = 3000; // if the last state of the node is newer, some other request has no response
 
 const SHORTCUTS = [
   ["1 to 6", "open a view"],
@@ -70,7 +72,7 @@ function Shortcuts({ onClose }) {
 }
 
 /** Say that the node does not answer, how old everything on the page is, and where else to look. */
-function Lost({ state, at }) {
+function Lost({ state, at, isOverdue }) {
   const [now, setNow] = useState(Date.now());
   useEffect(() => {
     const timer = setInterval(() => setNow(Date.now()), 1000);
@@ -79,8 +81,8 @@ function Lost({ state, at }) {
   const others = state?.cluster.members.filter((member) => member.id !== state.status.node_id && member.http_addr) ?? [];
   return html`
     <${Message}>
-      <strong>${state ? state.status.node_id : "The node"} does not answer.</strong>
-      ${at ? ` This page shows its state of ${duration((now - at) / 1000)} ago, and tries again.` : " This page tries again."}
+      <strong>${state ? state.status.node_id : "The node"} does not answer${isOverdue && " in time"}.</strong>
+      ${at && now - at > STALE_MS ? ` This page shows its state of ${duration((now - at) / 1000)} ago, and tries again.` : " This page may be out of date, and tries again."}
       ${others.length > 0 && html` Or continue at ${others.map((member) => html` <a href=${dashboardOf(member)}>${member.id}</a>`)}`}
     </${Message}>
   `;
@@ -103,12 +105,21 @@ function NamespaceChoice({ granted, isAdmin, view, namespace }) {
 /** Let the browser ask before it closes or reloads a page with unsaved input. */
 const unloading = (event) => hasDraft() && event.preventDefault();
 
+const LoggedOut = () => html`
+  <main>
+    <h1>You are logged out</h1>
+    <${Message} kind="warning">This browser has deleted the token of the login, but the cluster has not confirmed its revocation. It may be listed under Tokens until it expires.</${Message}>
+    <a href=${location.pathname}>Log in</a>
+  </main>
+`;
+
 /** A new page keeps nothing that the previous user has read. */
 async function leave() {
   if (!(await mayDiscard())) return;
-  await logOut();
+  const isRevoked = await logOut();
   removeEventListener("beforeunload", unloading);
-  location.replace(location.pathname);
+  if (isRevoked) location.replace(location.pathname);
+  else render(html`<${LoggedOut} />`, document.getElementById("app"));
 }
 
 function App() {
@@ -117,6 +128,8 @@ function App() {
   const samples = useRef([]);
   const grants = useRef();
   const { data, at, error } = useRepeated(readSession, 2, []);
+  const [isOverdue, setOverdue] = useState(false);
+  overdue.onChange = () => setOverdue(overdue.requests.size > 0);
   const logout = useAction();
   const needsLogin = error?.status === 401;
   const { self, granted, state } = (!needsLogin && data) || {};
@@ -125,6 +138,9 @@ function App() {
   const showsLogin = needsLogin || (isAnonymous && view === "login");
   const offered = self ? VIEWS.filter(({ needs }) => needs?.some(rights.has) ?? !isAnonymous) : [];
   const shown = showsLogin ? undefined : (offered.find(({ name }) => name === view) ?? offered[0]);
+  const isRefused = self && !showsLogin && view !== shown?.name && VIEWS.some(({ name }) => name === view);
+  const isLost = error ? !error.status : isOverdue;
+  const isOld = Boolean(error) || isOverdue;
   if (state && samples.current.at(-1)?.at !== at) samples.current = withSample(samples.current, state, at);
   useEffect(() => {
     const moved = async ({ oldURL, newURL }) => {
@@ -141,7 +157,8 @@ function App() {
   }, []);
   useEffect(() => {
     document.title = [shown?.title, state?.status.node_id ?? "raftkv"].filter(Boolean).join(" – ");
-    if (namespace === DEFAULT_NAMESPACE && granted?.length && !granted.includes(namespace)) location.replace(linkTo(view, undefined, granted[0]));
+    // An item belongs to its namespace, so its link is refused instead.
+    if (namespace === DEFAULT_NAMESPACE && !item && granted?.length && !granted.includes(namespace)) location.replace(linkTo(view, undefined, granted[0]));
   });
   // A view whose `key` has changed keeps nothing that it has read. New grants wait for the end of an edit.
   if (!hasDraft()) grants.current = self?.grants;
@@ -155,15 +172,16 @@ function App() {
       </nav>
       <p class="where">
         ${shown && html`<${NamespaceChoice} granted=${granted} isAdmin=${rights.has("admin")} view=${shown.name} namespace=${namespace} />`}
-        ${state && html`<span class="state ${error ? "bad" : "good"}">${state.status.node_id}</span>`}
+        ${state && html`<span class="state ${isOld ? "bad" : "good"}">${state.status.node_id}</span>`}
         ${shown && (isAnonymous ? html`<a href=${linkTo("login")}>Log in</a>` : html`<span class="badge">${self.user}</span>`)}
-        ${self?.how === "cookie" && html`<button type="button" class="quiet" onClick=${() => logout.run(leave)}>Log out</button>`}
+        ${self?.how === "cookie" && html`<button type="button" class="quiet" disabled=${logout.isBusy} onClick=${() => logout.run(leave)}>Log out</button>`}
         <button type="button" class="quiet help" aria-label="Keyboard shortcuts" onClick=${() => setHelpOpen(true)}>?</button>
       </p>
     </header>
-    <main id="main" tabindex="-1" class=${error ? "old" : ""}>
-      <${Failure} error=${logout.error} />
-      ${error && !needsLogin && (error.status ? html`<${Failure} error=${error} />` : html`<${Lost} state=${state} at=${at} />`)}
+    <main id="main" tabindex="-1" class=${isOld && !needsLogin ? "old" : ""}>
+      ${logout.error && self?.how === "cookie" && html`<${Message}><strong>You are still logged in.</strong> Log out has failed: ${logout.error.message}</${Message}>`}
+      ${isLost ? html`<${Lost} state=${state} at=${at} isOverdue=${!error} />` : !needsLogin && html`<${Failure} error=${error} />`}
+      ${isRefused && html`<${Message} kind="warning">You lack the rights to open this address in the namespace <${Text} value=${namespace} />.</${Message}>`}
       ${showsLogin && html`<${Login} isOpen=${self?.open} hasEnded=${data?.self.how === "cookie"} onDone=${() => location.reload()} />`}
       ${shown &&
       html`<${shown.View} key=${key} self=${self} rights=${rights} state=${state} samples=${samples.current} item=${shown.name === view ? item : undefined} isFolder=${isFolder} />`}

@@ -1,7 +1,7 @@
 // Commands that the user can paste into sh, bash, zsh or fish. A name stays one argument, whatever it contains.
 
 import { place } from "./address.js";
-import { keyField, rawOf } from "./binary_keys.js";
+import { rawOf } from "./binary_keys.js";
 import { html } from "./vendor/preact.js";
 
 const octal = (byte) => `\\${byte.charCodeAt(0).toString(8).padStart(3, "0")}`;
@@ -14,19 +14,15 @@ function quoted(word) {
 }
 
 /** Return the command that exports a folder and imports it again, at the node and in the namespace of this page. */
-function pipeline(prefix, options, ...filters) {
-  if (prefix.includes("\0")) return html`<p>There is no command for this folder, since a shell cannot pass the byte 0.</p>`;
+function pipeline(prefix, options) {
+  if ([prefix, ...options].join().includes("\0")) return html`<p>There is no command for this folder, since a shell cannot pass the byte 0.</p>`;
   const address = location.pathname === "/" ? location.origin : "HOST:PORT"; // the command cannot use a path of a proxy
   const where = ["-a", address, "--namespace", place().namespace]; // also the default one, which RAFTKV_NAMESPACE would replace
   const exporting = ["raftkv", "export", ...where, "--skip-leased", ...options, ...(prefix.startsWith("-") ? ["--"] : []), prefix];
-  const commands = [exporting, ...filters, ["raftkv", "import", ...where]];
+  const commands = [exporting, ["raftkv", "import", ...where]];
   return html`<code class="command">${commands.map((words) => words.map(quoted).join(" ")).join(" | ")}</code>`;
 }
 
 export const RestoreCommand = ({ prefix, revision }) => pipeline(prefix, ["--revision", String(revision)]);
 
-export function CopyCommand({ source, target }) {
-  if (keyField(source + target).key_base64) return html`<p>There is no command for this copy, since a name is not UTF-8.</p>`;
-  const [from, to] = [source, target].map((prefix) => `{"key":${JSON.stringify(prefix).slice(0, -1)}`);
-  return pipeline(source, [], ["sed", `s#^${from.replace(/[\\#.*[^$]/g, "\\$&")}#${to.replace(/[\\#&]/g, "\\$&")}#`]);
-}
+export const CopyCommand = ({ source, target }) => pipeline(source, ["--dest-prefix", target]);

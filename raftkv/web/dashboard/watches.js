@@ -2,43 +2,70 @@
 
 import { linkTo } from "./address.js";
 import { readWatches, watch } from "./api.js";
-import { duration, number, plural } from "./format.js";
+import { duration, number } from "./format.js";
 import { PAGE_LENGTH, useRepeated, whileVisible } from "./live.js";
 import { narrowed, Range, useRange } from "./rights.js";
-import { Empty, Failure, NotLive, Table, Text } from "./widgets.js";
+import { Empty, Failure, Message, NotLive, Table, Text } from "./widgets.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
 const MAX_EVENTS = 100;
 const SHOW_MS = 250; // between two updates, however many events there are
 
-/** The latest changes of the keys with a prefix. */
+const clock = (at) => at.toLocaleTimeString("en-GB");
+
+/** A change, or the mark of a gap. */
+function entry({ type, kv, at, isLate, next }) {
+  if (!kv) return html`<li key=${`gap ${next}`} class="gap">Changes may be missing here: the history has none before revision ${number(next)}.</li>`;
+  return html`
+    <li key=${`${kv.mod_revision} ${kv.key}`}>
+      <time title="When this page received it" datetime=${at.toISOString()}>${isLate && "before "}${clock(at)}</time>
+      <span class="badge ${type}">${type === "put" ? "set" : "deleted"}</span>
+      <a href=${linkTo("keys", kv.key)}><${Text} value=${kv.key} /></a>
+      <span class="preview">${type === "put" && html`<${Text} value=${(kv.value ?? "binary").slice(0, 80)} />`}</span>
+    </li>
+  `;
+}
+
+/** The latest changes of one range, the newest first. After a pause or an outage, it continues where it has stopped. */
+function ChangeList({ range, isRunning }) {
+  const [events, setEvents] = useState([]);
+  const [isLost, setLost] = useState(false);
+  const [since, setSince] = useState(null); // when the first watch began
+  const stream = useRef({ fresh: [], next: undefined }).current; // `next` is a revision
+  useEffect(() => {
+    if (!isRunning) return;
+    const show = setInterval(() => {
+      const added = stream.fresh.splice(0).reverse();
+      if (added.length) setEvents((before) => [...added, ...before].slice(0, MAX_EVENTS));
+    }, SHOW_MS);
+    const received = (type, event) => {
+      if (event.kv || type === "compacted") stream.fresh.push({ ...event, type, at: new Date() });
+      if (type !== "lost") setSince((at) => at ?? new Date());
+      stream.next = event.next;
+      setLost(type === "lost");
+    };
+    let stop;
+    const start = setTimeout(() => (stop = whileVisible(() => watch({ ...range, prev_kv: false, from_revision: stream.next }, received))), 300);
+    return () => (clearInterval(show), clearTimeout(start), stop?.(), setLost(false));
+  }, [isRunning]);
+  return html`
+    ${isLost && html`<${NotLive} />`}
+    ${events.length
+      ? html`
+          <ol class="changes">${events.map(entry)}</ol>
+          <p class="note">${!isRunning && "Paused. "}${events.length < MAX_EVENTS ? `The list begins at ${clock(since)}.` : `The list keeps only the latest ${MAX_EVENTS} changes.`}</p>
+        `
+      : !isLost && html`<${Empty} title=${!isRunning ? "Paused" : since ? "Waiting for changes" : "Connecting…"}>Each change of <${Range} range=${range} /> appears here as soon as it is committed.</${Empty}>`}
+  `;
+}
+
+/** The changes of the keys with a prefix. */
 function Changes({ rights }) {
   const [permitted, choice] = useRange(rights.ranges("read"));
   const [prefix, setPrefix] = useState("");
   const [isRunning, setRunning] = useState(true);
-  const [events, setEvents] = useState([]);
-  const [skipped, setSkipped] = useState(0);
-  const [isLost, setLost] = useState(false);
-  const fresh = useRef([]);
-  const range = narrowed(permitted, prefix);
-  useEffect(() => setEvents([]), [JSON.stringify(range)]);
-  useEffect(() => {
-    if (!isRunning || !range) return;
-    const show = setInterval(() => {
-      const added = fresh.current.splice(0);
-      if (!added.length) return;
-      setEvents((before) => [...added.reverse(), ...before].slice(0, MAX_EVENTS));
-      setSkipped((count) => count + Math.max(0, added.length - MAX_EVENTS));
-    }, SHOW_MS);
-    let stop, next; // `next` is the revision at which a tab continues after it was hidden
-    const received = (type, event) => {
-      if (event.kv) fresh.current.push({ ...event, type, at: new Date() });
-      next = event.next;
-      setLost(type === "lost");
-    };
-    const start = setTimeout(() => (stop = whileVisible(() => watch({ ...range, prev_kv: false, from_revision: next }, received))), 300);
-    return () => (clearInterval(show), clearTimeout(start), stop?.(), setLost(false));
-  }, [JSON.stringify(range), isRunning]);
+  const range = narrowed(permitted, prefix.trimEnd());
+  const isElsewhere = rights.ranges("read").some((other) => narrowed(other, prefix.trimEnd()));
   return html`
     <section aria-labelledby="changes">
       <h2 id="changes">Changes</h2>
@@ -56,24 +83,9 @@ function Changes({ rights }) {
         />
         <button type="button" aria-pressed=${!isRunning} onClick=${() => setRunning(!isRunning)}>${isRunning ? "Pause" : "Continue"}</button>
       </div>
-      ${isLost && html`<${NotLive} />`}
-      ${events.length
-        ? html`
-            <ol class="changes">
-              ${events.map(
-                ({ type, kv, at, isLate }) => html`
-                  <li key=${`${kv.mod_revision} ${kv.key}`}>
-                    <time title="When this page received it" datetime=${at.toISOString()}>${isLate && "before "}${at.toLocaleTimeString("en-GB")}</time>
-                    <span class="badge ${type}">${type === "put" ? "set" : "deleted"}</span>
-                    <a href=${linkTo("keys", kv.key)}><${Text} value=${kv.key} /></a>
-                    <span class="preview">${type === "put" && html`<${Text} value=${(kv.value ?? "binary").slice(0, 80)} />`}</span>
-                  </li>
-                `,
-              )}
-            </ol>
-            ${skipped > 0 && html`<p class="note">${plural(skipped, "change")} came too fast to be shown.</p>`}
-          `
-        : html`<${Empty} title=${isRunning ? "Waiting for changes" : "Paused"}>Each change appears here as soon as it is committed.</${Empty}>`}
+      ${range
+        ? html`<${ChangeList} key=${JSON.stringify(range)} range=${range} isRunning=${isRunning} />`
+        : html`<${Message} kind="warning">${isElsewhere ? "Choose another range for" : "You may not read"} keys that start with <${Text} value=${prefix} /></${Message}>`}
     </section>
   `;
 }

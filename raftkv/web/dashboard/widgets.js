@@ -2,6 +2,7 @@
 
 import { linkTo } from "./address.js";
 import { byteOf } from "./binary_keys.js";
+import { number } from "./format.js";
 import { html, render, useEffect, useRef } from "./vendor/preact.js";
 
 // Control characters, marks that change the direction of text, invisible spaces, bytes of binary keys, and spaces at the ends.
@@ -38,6 +39,14 @@ export function Path({ name, rights }) {
   return html`<h2 class="key-name">${name ? name.split(/(?<=\/)/).map(linked) : "All keys"}</h2>`;
 }
 
+/** Up to `limit` of `count` keys, each as `show` returns it. */
+export const Names = ({ names, count, limit = 10, show = (name) => html`<${Text} value=${name} />` }) => html`
+  <ul class="names">
+    ${names.slice(0, limit).map((name) => html`<li key=${name}>${show(name)}</li>`)}
+    ${count > limit && html`<li class="note">and ${number(count - limit)} more</li>`}
+  </ul>
+`;
+
 // The attributes of a text field for a positive number. With `type="number"`, the wheel and the arrows would change the
 // number, and letters would be dropped: "30d" would be 30. A stored rate, such as 1/300, has up to 19 decimal places.
 export const DECIMAL = { inputmode: "decimal", pattern: "(?=.*[1-9])[0-9]{0,15}[.]?[0-9]{1,20}", title: "A number above 0 without a unit, such as 90 or 2.5" };
@@ -51,6 +60,7 @@ export const Failure = ({ error }) =>
   error &&
   html`<${Message}>
     ${error.message} ${error.isUnknown && "The change may have been applied, or may still be, so a repeat can apply it twice."}
+    ${error.followsUnknown && "Your earlier attempt may have been applied."}
   </${Message}>`;
 
 export const NotLive = () => html`<${Message} kind="warning">Changes do not reach this page at the moment. It tries again.</${Message}>`;
@@ -94,9 +104,11 @@ export const Pager = ({ pages }) =>
 /** A modal dialog. Escape closes it if `mayClose` agrees. The browser keeps the focus inside and returns it afterwards. */
 export function Dialog({ title, mayClose = () => true, onClose, children }) {
   const dialog = useRef();
+  const latest = useRef(); // the listener below stays from the first rendering
+  latest.current = mayClose;
   const dismiss = async (event) => {
     event.preventDefault();
-    if (await mayClose()) dialog.current?.close();
+    if (await latest.current()) dialog.current?.close();
   };
   useEffect(() => {
     dialog.current.showModal();
@@ -113,21 +125,23 @@ export function Dialog({ title, mayClose = () => true, onClose, children }) {
   `;
 }
 
-/** Ask before a change that cannot be undone. Resolves to whether to make it. */
-export function ask(title, text, action, refusal = "Cancel") {
+/** Ask before a change that cannot be undone. Resolves to "yes", to "other" for the button `other`, or to "" for no. */
+export function ask(title, text, action, { refusal = "Cancel", other } = {}) {
+  const ignoreDouble = (event) => event.detail > 1 && event.preventDefault(); // its first click was meant for something else
   return new Promise((resolve) => {
     const place = document.body.appendChild(document.createElement("div"));
     const close = (event) => {
       render(null, place);
       place.remove();
-      resolve(event.target.returnValue === "yes");
+      resolve(event.target.returnValue);
     };
     render(
       html`
         <${Dialog} title=${title} onClose=${close}>
-          <p>${text}</p>
-          <form method="dialog" class="actions">
-            <button value="no" autofocus>${refusal}</button>
+          <div class="question">${text}</div>
+          <form method="dialog" class="actions" onClick=${ignoreDouble}>
+            <button value="" autofocus>${refusal}</button>
+            ${other && html`<button value="other" class="danger">${other}</button>`}
             <button value="yes" class="danger">${action}</button>
           </form>
         </${Dialog}>
@@ -141,12 +155,12 @@ export function ask(title, text, action, refusal = "Cancel") {
 export const hasDraft = () => document.querySelector("form[data-edited=true]") !== null;
 
 /** Resolves to whether the page may leave its form. */
-export const mayDiscard = async () => !hasDraft() || ask("Discard your changes?", "They have not been saved.", "Discard", "Keep editing");
+export const mayDiscard = async () => !hasDraft() || ask("Discard your changes?", "They have not been saved.", "Discard", { refusal: "Keep editing" });
 
-/** Report success at the lower edge, also to screen readers. */
-export function say(text) {
-  const place = document.getElementById("news");
-  place.textContent = text;
+/** Report the outcome of an action at the lower edge, also to screen readers. It replaces that of the previous one. */
+export function say(text, { stays = false } = {}) {
+  const close = stays && html`<button type="button" onClick=${() => say()}>Close</button>`;
+  render([text, close], document.getElementById("news"));
   clearTimeout(say.timer);
-  say.timer = setTimeout(() => (place.textContent = ""), 5000);
+  if (text && !stays) say.timer = setTimeout(say, 5000);
 }

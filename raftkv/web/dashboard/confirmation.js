@@ -1,0 +1,38 @@
+// Every action that destroys something. It affects exactly what its question has shown, or asks again.
+
+import { ask, Failure, Message, say } from "./widgets.js";
+import { html } from "./vendor/preact.js";
+
+const CHANGED = html`<${Message} kind="warning">It has changed since the question, so nothing was done. This is its present state.</${Message}>`;
+
+const factsOf = ({ revision, ...facts }) => JSON.stringify(facts); // the revision of the store also counts other changes
+
+/** Return the result of a removal that the user has confirmed; null if the user gives up. */
+async function askAndApply({ read, apply }, { title, action, describe }) {
+  let shown = await read();
+  if (document.querySelector("dialog[open]")) return null; // of a second click during that read
+  for (let isRepeated = false; ; isRepeated = true) {
+    const other = isRepeated && `${action} even if it changes again`;
+    const answer = await ask(title, [isRepeated && CHANGED, describe(shown)], action, { other });
+    if (!answer) return null;
+    const result = answer === "other" ? await apply(null) : factsOf(await read()) === factsOf(shown) && (await apply(shown));
+    if (result) return result;
+    shown = await read();
+  }
+}
+
+/**
+ * Ask, apply a removal of `api.js`, and report the outcome, even if the user has gone to another view by then.
+ *
+ * @param question its `title`, the `action` on its button, and `describe`, which returns its text for the object's facts.
+ *   `report` returns the text for the result, and `onChanged` is called after a success or a failure.
+ * @returns the result, if there is one.
+ */
+export async function confirmed(removal, { report, onChanged, ...question }) {
+  say();
+  const failed = (error) => say(html`<${Failure} error=${error} />`, { stays: true });
+  const result = await askAndApply(removal, question).catch(failed);
+  if (result) say(report(result));
+  if (result !== null) onChanged();
+  return result;
+}

@@ -1,0 +1,225 @@
+"""The dashboard's lists are complete or mark their gaps, and it says when it is refused or out of date."""
+
+from __future__ import annotations
+
+import signal
+import socket
+
+from tests.functional.canaries import PASSWORD
+from tests.functional.dashboard_folders import FolderTestCase
+from tests.functional.dashboard_user import DashboardTestCase
+
+_CHANGES = "[...document.querySelectorAll('.changes li')].map((one) => one.querySelector('a')?.innerText ?? 'gap')"
+_GREEN = """[...document.querySelectorAll("body *")].filter((one) => one.checkVisibility()).flatMap((one) =>
+    [getComputedStyle(one), getComputedStyle(one, "::before")].flatMap((style) => [style.color, style.backgroundColor])
+        .filter((colour) => (([r, g, b]) => g - r > 30 && g > b)(colour.match(/[\\d.]+/g).map(Number))))"""
+
+
+class ListTests(FolderTestCase):
+    """Lists beside other clients, and on a slow link."""
+
+    def texts(self, selector: str) -> list[str]:
+        """Return the texts of some elements."""
+        return self.browser.run(f"[...document.querySelectorAll({selector!r})].map((one) => one.innerText)")
+
+    def watch(self) -> None:
+        """Open Watches, and wait until it has shown a change."""
+        self.go("watches", "", "Waiting for changes")
+        self.wait_until(lambda: self.node.request("GET", "/v1/watches").json["count"], "the watch")
+        self.put({"first": ""})
+        self.wait_for(f"{_CHANGES}.length === 1")
+
+    def test_new_prefix(self) -> None:
+        """Changes that were received for one prefix are not listed under the next."""
+        self.browser.run(
+            "const real = setInterval; setInterval = (call, ms) => real(() => window.isHeld || call(), ms)"
+        )
+        self.watch()
+        self.browser.run("isHeld = true")
+        self.put({"other/1": "", "job/1": ""})
+        self.browser.run("fetch('v1/status').then(() => new Promise(requestAnimationFrame))")
+        self.fill("Show changes", "job/")
+        self.see("Waiting for changes", "job/…")
+        self.browser.run("isHeld = false")
+        self.put({"other/2": "", "job/2": ""})
+        self.see("job/2")
+        self.assertEqual(self.browser.run(_CHANGES), ["job/2"])
+
+    def test_pause(self) -> None:
+        """After a pause, the list has the changes that it has missed, or a mark if the history lacks them."""
+
+        def pause() -> None:
+            self.click("Pause")
+            self.wait_until(lambda: not self.node.request("GET", "/v1/watches").json["count"], "the end of the watch")
+
+        self.watch()
+        pause()
+        self.put({"missed": ""})
+        self.click("Continue")
+        self.see("missed")
+        pause()
+        for key in ("compacted", "also compacted"):
+            self.put({key: ""})
+        self.administer("POST", "/v1/compact", {"revision": self.node.set("elsewhere", "").json["revision"]})
+        self.put({"kept": ""})
+        self.click("Continue")
+        self.see("kept", "Changes may be missing here")
+        self.assertEqual(self.browser.run(_CHANGES), ["kept", "gap", "missed", "first"])
+
+    def test_next_twice(self) -> None:
+        """The number of a page is that of its rows, also after two clicks before a response."""
+        self.put({f"a/{number:03}": "" for number in range(120)})
+        self.go("folder", "a/", "120 keys, read at")
+        self.hold_responses("continue=")
+        for _ in range(2):
+            self.browser.run("document.querySelector('.detail .pager :last-child').click()")
+            self.browser.run("new Promise(requestAnimationFrame)")
+        self.pass_responses()
+        self.wait_for("document.querySelector('tbody th')?.innerText === '050'")
+        self.assertEqual(self.texts(".detail .pager span"), ["Page 2"])
+
+    def test_key_that_keeps_changing(self) -> None:
+        """A key is shown even if each response is overtaken by the next change."""
+        self.put({"k": "first"})
+        self.go("keys", "k", "first")
+        self.browser.run(
+            """const real = fetch;
+            window.fetch = async (path, sent) => {
+                const response = await real(path, sent);
+                if (!path.endsWith("get?key=k")) return response;
+                await real("ns/shop/v1/kv/k", {method: "PUT", body: "later"});
+                return new Promise((resolve) => setTimeout(resolve, 500, response));
+            }"""
+        )
+        self.put({"k": "second"})
+        self.wait_for("document.querySelector('.detail pre').innerText === 'later'")
+
+    def test_keys_of_lease(self) -> None:
+        """The link of a lease leads to it, whatever its page is, and its keys stay current."""
+        for _ in range(51):
+            lease = self.administer("POST", "/ns/shop/v1/leases", {"ttl": 900})["lease"]
+        self.administer("PUT", f"/ns/shop/v1/kv/old?lease={lease}", b"")
+        self.go("keys", "old")
+        self.click(f"lease {lease}")
+        self.see("Time to live")
+        self.assertEqual(self.texts("tbody th"), [str(lease)])
+        self.wait_for("document.querySelector('td a')?.innerText === 'old'")
+        self.administer(
+            "POST",
+            "/ns/shop/v1/txn",
+            {"success": [{"op": "put", "key": "new", "value": "", "lease": lease}, {"op": "delete", "key": "old"}]},
+        )
+        self.wait_for("document.querySelector('td a')?.innerText === 'new'")
+        self.administer("DELETE", f"/ns/shop/v1/leases/{lease}")
+        self.see("This lease has ended")
+
+    def test_waiters(self) -> None:
+        """A lock lists its first waiters in order and as text, and the question names the next holder."""
+        path = "/ns/shop/v1/locks/job"
+        self.administer("POST", path, {"ttl": 900, "label": "holder"})
+        labels = [f"<i>web-{number}" for number in range(12, 0, -1)]
+        for count, label in enumerate(labels, 1):
+            body = f'{{"ttl": 900, "wait": 300, "label": "{label}"}}'
+            waiter = socket.create_connection(("127.0.0.1", self.node.http_port))
+            self.addCleanup(waiter.close)
+            head = f"Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
+            waiter.sendall(f"POST {path} HTTP/1.1\r\n{head}\r\n\r\n{body}".encode())
+            self.wait_until(lambda count=count: self.administer("GET", path)["waiting"] == count, "the wait")
+        self.go("locks", "", "holder", "and 2 more")
+        self.assertEqual(self.texts(".waiters li"), labels[:10])
+        self.click("Release")
+        self.see("The next holder is <i>web-12.")
+        self.click("Release")
+        self.see("<i>web-12, lease", "and 1 more")
+
+    def test_long_line(self) -> None:
+        """A change in the middle of a long line is shown, also beside a new line and between other changes."""
+        half = "x" * 3000
+        for value in (f"{half}a{half}", f"{half}b{half}\n", f"1{half}c{half}1\n"):
+            self.put({"k": value})
+        self.go("keys", "k", "Revision 1")
+        self.browser.run("document.querySelectorAll('.history summary')[1].click()")
+        self.see("1 line removed, 2 added")
+        self.assertEqual(self.texts("del mark, ins mark"), ["a", "b"])
+        self.browser.run("document.querySelector('.history summary').click()")
+        self.click("Show the middle", "Show the middle")
+        self.see("xcx")
+
+    def test_space_after_search(self) -> None:
+        """A space at the end of a search, as after a paste, is ignored."""
+        self.put({"a/port": ""})
+        self.go("keys", "")
+        self.fill("Show keys", "port ")
+        self.see("1 match")
+        self.fill("Kind of search", "prefix")
+        self.fill("Show keys", "a/p ")
+        self.wait_for("document.querySelector('.tree li')?.innerText === 'a/port'")
+
+
+class RefusalTests(DashboardTestCase):
+    """A user with the rights to one prefix."""
+
+    def test_refusals(self) -> None:
+        """A watch of another prefix, and a link to a key of another namespace, say why they show nothing."""
+        node = self.closed_node()
+        self.administer("PUT", "/v1/namespaces/shop", {})
+        grant = {"namespace": "shop", "prefix": "app/", "rights": ["read"]}
+        self.administer("PUT", "/v1/auth/roles/app", {"grants": [grant]})
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": ["app"], "password": PASSWORD})
+        self.open(node)
+        self.log_in("bob")
+        self.see("No key selected")
+        self.click("Watches")
+        self.fill("Show changes", "secret/")
+        self.see("You may not read keys that start with secret/")
+        self.assertNotIn("Waiting for changes", self.text())
+        for namespace in ("other", "default"):
+            self.browser.run(f"location.hash = 'keys@{namespace}/app/x'")
+            self.see(f"You lack the rights to open this address in the namespace {namespace}.")
+
+
+class OutageTests(DashboardTestCase):
+    """A page whose node or cluster fails."""
+
+    def test_silent_node(self) -> None:
+        """A suspended node is reported before any request has timed out. Nothing is green then, or after its end."""
+        node = self.make_node()
+        node.start()
+        self.wait_ready(node)
+        self.open(node)
+        self.see("The only member is healthy")
+        self.wait_for(f"{_GREEN}.length")
+        self.browser.run("AbortSignal.timeout = () => undefined")
+        node.signal(signal.SIGSTOP)
+        try:
+            self.see("n1 does not answer in time.")
+            self.assertEqual(self.browser.run(_GREEN), [])
+        finally:
+            node.signal(signal.SIGCONT)
+        self.see_no("does not answer")
+        self.wait_for(f"{_GREEN}.length")
+        node.kill()
+        self.see("n1 does not answer.")
+        self.assertEqual(self.browser.run(_GREEN), [])
+
+    def test_logout(self) -> None:
+        """Log out works without a leader. Without its node, the page says that the user is still logged in."""
+        node, *others = self.make_cluster(tls=True)
+        self.close_cluster()
+        self.open(node)
+        self.log_in("alice")
+        self.see("Log out")
+        for each in (node, *others):
+            each.kill()
+        self.click("Log out")
+        self.see("You are still logged in.")
+        node.start()
+        self.wait_for("fetch('health/live').then(({ok}) => ok, () => false)")
+        self.click("Log out")
+        self.see("You are logged out")
+        self.assertNotIn("alice", self.text())
+        for other in others:
+            other.start()
+        self.wait_ready(node)
+        self.click("Log in")
+        self.wait_for("document.activeElement?.name === 'user'")
