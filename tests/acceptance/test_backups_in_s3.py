@@ -96,7 +96,7 @@ class S3Tests(CommandTestCase):
         newest = f"{os.uname().nodename}/{names[-1]}"
         self.assertRegex(self.type(re.sub(r"node1/\S+", newest, self.download)), f"(?s){newest}.*the backup is valid")
         (restore,) = guide("backup.md", "Restoring a backup")
-        self.assertIn("wait for their longest time to live", self.type(restore))
+        self.assertIn("wait for the longest one", self.type(restore))
         self.wait_until(lambda: late.lost, "the holder of a lock that the backup lacks to give it up", 10)
         self.node.start()
         self.wait_ready(self.node)
