@@ -45,6 +45,7 @@ from raftkv.client.results import (
 from raftkv.client.retry import RetryPolicy
 from raftkv.client.runtime import Flag, Runtime, seconds_or_forever
 from raftkv.client.validation import (
+    LATEST,
     Pair,
     Reading,
     checked_fence,
@@ -75,6 +76,9 @@ class Calls(KeyCalls):
 
     def _send_until(self, request: Any, timeout: float | None, stop: Flag) -> Awaitable[Any]:
         return self._engine.call(request, timeout_seconds=timeout, stop=stop)
+
+    async def _get_together(self, keys: Sequence[bytes], timeout: float | None) -> Sequence[Record | None]:
+        return await self._engine.call(operations.get_many(keys, LATEST), timeout_seconds=timeout)  # no log entry
 
     def _get_many(
         self, keys: Iterator[bytes], reading: Reading, progress: OnProgress | None, timeout: float | None

@@ -8,11 +8,11 @@ and ``native``.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from raftkv.client.fencing import SCOPES, chosen_fence
 from raftkv.client.model import (
@@ -37,8 +37,8 @@ from raftkv.client.programs.bulk_program import (
 )
 from raftkv.client.programs.iteration import ItemIteration, Iteration, PageIteration
 from raftkv.client.programs.sized_pages import SizedPages
-from raftkv.client.programs.update_queues import IS_NESTED, Change, UpdateQueues, call_marked
-from raftkv.client.requests import Compare, Transaction, TransactionOperation
+from raftkv.client.programs.update_queues import IS_NESTED, UpdateQueues, call_marked
+from raftkv.client.requests import Compare, Get, Put, Transaction, TransactionOperation
 from raftkv.client.results import (
     Consistency,
     Deleted,
@@ -51,6 +51,7 @@ from raftkv.client.results import (
 from raftkv.client.retry import RetryPolicy, check_timeout
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import (
+    LATEST,
     CheckedFence,
     Condition,
     Edges,
@@ -58,6 +59,7 @@ from raftkv.client.validation import (
     Pair,
     Reading,
     checked_addend,
+    checked_changes,
     checked_condition,
     checked_keys,
     checked_pairs,
@@ -74,6 +76,10 @@ from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
+NewTexts: TypeAlias = Mapping[Any, str | bytes | None]  #: the result of the function of ``update_many``
+Change = Callable[
+    [Mapping[bytes, str | None]], Awaitable[dict[bytes, bytes]]
+]  #: returns the values that an update writes
 Fencing = Callable[[], CheckedFence]  #: returns the fence for the next write of a call
 
 # A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
@@ -127,6 +133,10 @@ class Encoder(Protocol):
     def leases(self, limit: int, continue_from: str | None) -> Request[LeasePage]: ...
 
 
+class _Overtaken(Exception):
+    """The transaction of an update has found a key that was written since it was read."""
+
+
 class KeyCalls:
     """The methods that the HTTP clients and the native client share.
 
@@ -175,6 +185,27 @@ class KeyCalls:
         timeout: float | None,
     ) -> Awaitable[list[Written]]:
         raise NotImplementedError
+
+    async def _get_together(self, keys: Sequence[bytes], timeout: float | None) -> Sequence[Record | None]:
+        """Read keys at one revision."""
+        reads = Transaction(success=[Get(key) for key in keys])
+        result = await self._encoder.transaction(reads, None).send(self._sender, timeout)
+        return [each if isinstance(each, Record) else None for each in result.results]
+
+    def _put(
+        self,
+        key: bytes,
+        value: bytes,
+        condition: Condition,
+        lease: int | None,
+        ttl: float | None,
+        fence: CheckedFence,
+        timeout: float | None,
+    ) -> Awaitable[Written]:
+        return self._encoder.put(key, value, condition, lease, ttl, fence).send(self._sender, timeout)
+
+    def _transact(self, whole: Transaction, fence: CheckedFence, timeout: float | None) -> Awaitable[TransactionResult]:
+        return self._encoder.transaction(whole, fence).send(self._sender, timeout)
 
     # -- one key -------------------------------------------------------------------------------------------------------
 
@@ -257,14 +288,15 @@ class KeyCalls:
         """
         if lease is not None and ttl is not None:
             raise BadRequest("ttl: give either lease or ttl, not both")
-        return self._encoder.put(
+        return self._put(
             key_bytes(key),
             value_bytes(value),
             checked_condition(if_mod_revision, if_exists, if_absent),
             None if lease is None else lease_number(lease),
             checked_ttl(ttl),
             self._fence_for(lock),
-        ).send(self._sender, timeout)
+            timeout,
+        )
 
     def delete(
         self,
@@ -328,49 +360,129 @@ class KeyCalls:
         if timeout is not None:
             check_timeout(timeout)
         # No coroutine, since that of the blocking client would not run in the context of its caller.
-        return self._update_in_turn(key_bytes(key), function, self._fencing(lock), timeout, is_nested=IS_NESTED.get())
+        return self._update_one(key_bytes(key), function, self._fencing(lock), timeout, is_nested=IS_NESTED.get())
+
+    def update_many(
+        self,
+        keys: Iterable[str | bytes],
+        function: Callable[[dict[Any, str | None]], NewTexts | Awaitable[NewTexts]],
+        *,
+        lock: FenceLike | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[dict[Any, Record]]:
+        """Like :meth:`update`, but change several keys in one transaction; return the records that it has written.
+
+        If another client writes any of the keys meanwhile, even one that is only read, the function is called again.
+
+        :param keys: at most 1,000.
+        :param function: gets a new dictionary with the texts of all keys at one revision, and ``None`` for a missing
+            key. It returns a mapping with the texts to write, for any of these keys. A missing key can stay ``None``.
+        """
+        if timeout is not None:
+            check_timeout(timeout)
+        if isinstance(keys, str | bytes):
+            raise TypeError("keys: expected a list of keys, got a single key")
+        return self._update_many(keys, function, self._fencing(lock), timeout, is_nested=IS_NESTED.get())
+
+    async def _update_one(
+        self, key: bytes, function: Callable[..., Any], fence: Fencing, timeout: float | None, *, is_nested: bool
+    ) -> Record:
+        async def change(texts: Mapping[bytes, str | None]) -> dict[bytes, bytes]:
+            return {key: value_bytes(await self._call_marked(function, texts[key]))}
+
+        return (await self._update_in_turn([key], change, fence, timeout, is_nested))[key]
+
+    async def _update_many(
+        self,
+        keys: Iterable[str | bytes],
+        function: Callable[..., Any],
+        fence: Fencing,
+        timeout: float | None,
+        *,
+        is_nested: bool,
+    ) -> dict[Any, Record]:
+        # In the caller's thread, since the iterable may use the client.
+        names = await self._runtime().interruptible(lambda: {name: key_bytes(name) for name in keys}, Flag())
+
+        async def change(texts: Mapping[bytes, str | None]) -> dict[bytes, bytes]:
+            result = await self._call_marked(function, {name: texts[key] for name, key in names.items()})
+            return checked_changes(result, texts)
+
+        records = await self._update_in_turn(list(dict.fromkeys(names.values())), change, fence, timeout, is_nested)
+        return {name: records[key] for name, key in names.items() if key in records}
+
+    def _call_marked(self, function: Callable[..., Any], argument: object) -> Awaitable[Any]:
+        return self._runtime().interruptible(partial(call_marked, function, argument), Flag())
 
     async def _update_in_turn(
-        self, key: bytes, function: Change, fence: Fencing, timeout: float | None, *, is_nested: bool
-    ) -> Record:
+        self, keys: Sequence[bytes], change: Change, fence: Fencing, timeout: float | None, is_nested: bool
+    ) -> dict[bytes, Record]:
         runtime, (policy, _) = self._runtime(), self._retrying()
         seconds = timeout or policy.timeout_seconds
         deadline = runtime.now() + seconds
-        with self._update_queues().joined(key) as (queue, turn):
-            if not turn.is_set and not is_nested:
-                if not await queue.wait(turn, runtime, deadline):
-                    reason = f"this client's earlier updates of the key did not end within {seconds:g} s"
-                    raise RequestTimeout(f"update of {decode_key(key)!r}: {reason}", "not_applied")
-                timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
-            return await self._update(key, function, fence, timeout, deadline)
+        with self._update_queues().joined(keys) as places:
+            for queue, turn in () if is_nested else places:
+                if not turn.is_set:
+                    if not await queue.wait(turn, runtime, deadline):
+                        reason = f"this client's earlier updates of the key did not end within {seconds:g} s"
+                        raise RequestTimeout(f"{_update_of(keys)}: {reason}", "not_applied")
+                    timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
+            return await self._update(keys, change, fence, timeout, deadline)
 
     async def _update(
-        self, key: bytes, function: Change, fence: Fencing, timeout: float | None, deadline: float
-    ) -> Record:
+        self, keys: Sequence[bytes], change: Change, fence: Fencing, timeout: float | None, deadline: float
+    ) -> dict[bytes, Record]:
         runtime, (_, random), conflicts = self._runtime(), self._retrying(), 0
         while True:
-            old = await self.get_record(key, timeout=timeout)
+            if len(keys) == 1:
+                found: Sequence[Record | None] = [
+                    await self._encoder.get_record(keys[0], LATEST).send(self._sender, timeout)
+                ]
+            else:
+                found = await self._get_together(keys, timeout)
             timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
-            old = old or Record(key=decode_key(key), value=b"", create_revision=0, mod_revision=0, version=0)
-            text = old.text if old.version else None
-            value = value_bytes(await runtime.interruptible(partial(call_marked, function, text), Flag()))
+            read, texts = {}, {}
+            for key, record in zip(keys, found, strict=True):
+                read[key] = record or Record(
+                    key=decode_key(key), value=b"", create_revision=0, mod_revision=0, version=0
+                )
+                texts[key] = None if record is None else record.text
+            if not (values := await change(texts)):
+                return {}
             try:
-                written = await self._encoder.put(
-                    key, value, old.mod_revision, lease=old.lease or None, ttl=None, fence=fence()
-                ).send(self._sender, timeout)
-            except (PreconditionFailed, LeaseNotFound) as error:  # the key ends with its lease
+                revision = await self._write_unless_changed(read, values, fence(), timeout)
+            except (PreconditionFailed, _Overtaken, LeaseNotFound) as error:  # a key ends with its lease
                 conflicts += 1
                 pause = _UPDATE_POLICY.backoff_seconds(conflicts, random)
                 if runtime.now() + pause >= deadline:
-                    message = f"update of {old.key!r}: another client wrote the key during all {conflicts} attempts"
+                    message = f"{_update_of(keys)}: another client wrote the key during all {conflicts} attempts"
                     raise RequestTimeout(message, "not_applied") from error
                 await runtime.wait(Flag(), pause)
                 timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
             else:
-                created = old.create_revision or written.revision
-                return replace(
-                    old, value=value, create_revision=created, mod_revision=written.revision, version=old.version + 1
+                return {key: _after_put(read[key], value, revision) for key, value in values.items()}
+
+    async def _write_unless_changed(
+        self, read: Mapping[bytes, Record], values: Mapping[bytes, bytes], fence: CheckedFence, timeout: float | None
+    ) -> int:
+        """Write values, and keep their leases; return the revision.
+
+        :raises PreconditionFailed: the key was written since it was read; for several keys, :exc:`_Overtaken`.
+        """
+        if len(read) == 1:  # a put costs less than a transaction
+            ((key, old),) = read.items()
+            return (
+                await self._put(
+                    key, values[key], old.mod_revision, lease=old.lease or None, ttl=None, fence=fence, timeout=timeout
                 )
+            ).revision
+        whole = Transaction(
+            compare=[Compare(key, "mod_revision", "=", old.mod_revision) for key, old in read.items()],
+            success=[Put(key, value, read[key].lease or None) for key, value in values.items()],
+        )
+        if not (result := await self._transact(whole, fence, timeout)):
+            raise _Overtaken("another client has written one of the keys")
+        return result.revision
 
     # -- many keys -----------------------------------------------------------------------------------------------------
 
@@ -473,7 +585,7 @@ class KeyCalls:
         :raises raftkv.errors.AnswerNotKept: it was applied, but its result was lost.
         """
         whole = Transaction(compare=compare, success=success, failure=failure)
-        return self._encoder.transaction(whole, self._fence_for(lock)).send(self._sender, timeout)
+        return self._transact(whole, self._fence_for(lock), timeout)
 
     def compact(self, revision: int, *, timeout: float | None = None) -> Awaitable[int]:
         """Discard the history before a revision; return the oldest revision that can still be read.
@@ -724,6 +836,16 @@ class KeyCalls:
             lambda token: self._encoder.leases(page_limit(page_size), token).send(self._sender, timeout)
         )
         return ItemIteration(pages, lambda page: page.leases)
+
+
+def _update_of(keys: Sequence[bytes]) -> str:
+    """Name an update in an error."""
+    return f"update of {decode_key(keys[0])!r}" + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
+
+
+def _after_put(old: Record, value: bytes, revision: int) -> Record:
+    created = old.create_revision or revision
+    return replace(old, value=value, create_revision=created, mod_revision=revision, version=old.version + 1)
 
 
 def page_limit(page_size: int | None) -> int:

@@ -242,6 +242,26 @@ def checked_pairs(items: KeysAndValues) -> Iterator[Pair]:
         yield key_bytes(key), value_bytes(value)
 
 
+def checked_changes(result: object, texts: Mapping[bytes, str | None]) -> dict[bytes, bytes]:
+    """Check the result of the function of ``update_many``; return the values to write.
+
+    :param texts: what the function got.
+    """
+    if not isinstance(result, Mapping):
+        raise TypeError(
+            f"function: returned {type(result).__name__}, expected a mapping of the texts to write, or {{}}"
+        )
+    values = {}
+    for name, value in result.items():
+        if (key := key_bytes(name)) not in texts:
+            raise BadRequest(f"function: returned the key {name!r:.80}, which was not read; add it to keys")
+        if value is not None:
+            values[key] = value_bytes(value)
+        elif texts[key] is not None:
+            raise TypeError(f"function: returned None for {name!r:.80}, which exists; to delete it, use transaction()")
+    return values
+
+
 def checked_ttl(ttl: float | None) -> float | None:
     """Check an optional time to live."""
     return None if ttl is None else seconds_number("ttl", ttl)

@@ -318,6 +318,7 @@ class KVClient(ClientHandle):
     delete = coroutine(Calls.delete)
     increment = coroutine(Calls.increment)
     update = coroutine(Calls.update)
+    update_many = coroutine(Calls.update_many)
     transaction = coroutine(Calls.transaction)
     compact = coroutine(Calls.compact)
     watch = returns(Watch, Calls.watch)

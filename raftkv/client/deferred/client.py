@@ -398,6 +398,7 @@ class KVClient(CallsHandle):
     delete = deferred(Calls.delete)
     increment = deferred(Calls.increment)
     update = deferred(Calls.update)
+    update_many = deferred(Calls.update_many)
     transaction = deferred(Calls.transaction)
     compact = deferred(Calls.compact)
     watch = returns(Watch, Calls.watch)

@@ -190,6 +190,7 @@ class NativeClient:
     delete = listed(KeyCalls.delete)
     increment = listed(KeyCalls.increment)
     update = listed(KeyCalls.update)
+    update_many = listed(KeyCalls.update_many)
     transaction = listed(KeyCalls.transaction)
     compact = listed(KeyCalls.compact)
 

@@ -376,6 +376,7 @@ class KVClient(ClientHandle):
     delete = blocking(Calls.delete)
     increment = blocking(Calls.increment)
     update = blocking(Calls.update)
+    update_many = blocking(Calls.update_many)
     transaction = blocking(Calls.transaction)
     compact = blocking(Calls.compact)
     watch = returns(Watch, Calls.watch)

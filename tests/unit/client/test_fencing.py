@@ -88,6 +88,7 @@ class FencingTestCase(LoggedTestCase):
             lambda **more: client.set("k", "1", **more),
             lambda **more: client.increment("k", **more),
             lambda **more: client.update("k", lambda _: "3", **more),
+            lambda **more: client.update_many(["k", "l"], lambda _: {"k": "3"}, **more),
             lambda **more: client.put_many({"k": "4"}, **more),
             lambda **more: client.import_lines(['{"key": "k", "value": "5"}'], **more),
             lambda **more: client.transaction(success=[Put("k", "6")], **more),

@@ -1,4 +1,4 @@
-"""``update``, in every client."""
+"""``update`` and ``update_many``, in every client."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from raftkv import errors
 from raftkv.kvstore import commands
 from tests.unit.client import native_cases
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
+from tests.unit.client.logged_case import LoggedTestCase
 
 
 def plus_one(text: str | None) -> str:
@@ -65,6 +66,69 @@ class UpdateTests(FlavouredTestCase):
         self.assertEqual(self.cluster.store.revision, 0)
 
 
+def transfer(texts: dict[str, str | None]) -> dict[str, str]:
+    return {"a": str(int(texts["a"] or 0) - 1), "b": plus_one(texts["b"])}
+
+
+class UpdateManyTests(LoggedTestCase):
+    """Several keys, in the flavours."""
+
+    def test_concurrent(self) -> None:
+        """Each transfer of several clients is applied once, also if a response is lost, and sees one revision."""
+        sums = set()
+
+        def noted(texts: dict[str, str | None]) -> dict[str, str]:
+            sums.add(sum(int(text or 0) for text in texts.values()))
+            return transfer(texts)
+
+        self.cluster.plan("lose answer", "POST /v1/txn")
+        calls = [
+            self.driver.start(partial(client.update_many, keys, noted, timeout=120))
+            for client in (self.client, self.make())
+            for keys in (["a", "b"], ["b", "a"]) * 3
+        ]
+        last = max((call.result(120) for call in calls), key=lambda records: records["b"].version)
+        self.assertEqual(list(map(self.stored, "ab")), ["-12", "12"])
+        self.assertEqual(sums, {0})
+        self.assertEqual(last["a"], self.run_call(lambda: self.client.get_record("a")))
+
+    def test_key_that_is_only_read(self) -> None:
+        """A write of such a key repeats the function, even if the key was missing."""
+
+        def copy(texts: dict[str, str | None]) -> dict[str, str]:
+            if texts["limit"] is None:
+                self.store("limit", "5")
+            return {"a": texts["limit"] or "none"}
+
+        self.assertEqual(list(self.run_call(lambda: self.client.update_many(["limit", "a"], copy))), ["a"])
+        self.assertEqual(self.stored("a"), "5")
+
+    def test_expiry(self) -> None:
+        """Each key keeps its own expiry, or its lack of one."""
+        lease = self.run_call(lambda: self.client.set("a", "5", ttl=10)).lease
+        self.run_call(lambda: self.client.update_many(["a", "b"], transfer))
+        self.assertEqual([each.lease for each in self.run_call(lambda: self.client.get_many(["a", "b"]))], [lease, 0])
+
+    def test_nothing_to_write(self) -> None:
+        """Missing keys can stay ``None``, and then the result is false."""
+        self.assertEqual(self.run_call(lambda: self.client.update_many(["a", b"b"], lambda texts: texts)), {})
+        self.assertEqual(self.run_call(lambda: self.client.update_many([], lambda texts: texts)), {})
+        self.assertEqual(self.cluster.store.revision, 0)
+
+    def test_failures(self) -> None:
+        """An invalid result writes nothing, and the error names the remedy."""
+        self.store("a", "1")
+        for kind, result, remedy in (
+            (errors.BadRequest, {"b": "2", "c": "3"}, "add it to keys"),
+            (TypeError, {"b": "2", "a": None}, "use transaction()"),
+            (TypeError, None, "expected a mapping"),
+        ):
+            error = self.fails(kind, partial(self.client.update_many, ["a", "b"], lambda _, result=result: result))
+            self.assertIn(remedy, str(error))
+        self.fails(TypeError, lambda: self.client.update_many("ab", transfer))
+        self.assertEqual(self.cluster.store.revision, 1)
+
+
 class BothPortsTests(native_cases.AgreementTestCase):
     """The native client beside one for HTTP."""
 
@@ -76,6 +140,25 @@ class BothPortsTests(native_cases.AgreementTestCase):
 
         self.both(lambda client: client.update("n", plus_one))
         self.assertEqual(self.both(lambda client: client.update("n", double)).text, "11")
+
+    def test_many(self) -> None:
+        """Both update several keys, up to the limit."""
+        self.both(lambda client: client.set("a", "5"))
+        self.assertEqual(self.both(lambda client: client.update_many(["a", "b"], transfer))["a"].text, "4")
+        keys = list(map(str, range(1000)))
+        self.assertEqual(
+            len(self.both(lambda client: client.update_many(keys, lambda _: dict.fromkeys(keys, "")))), 1000
+        )
+
+    def test_closed_chain(self) -> None:
+        """Closing the client ends a chain of any length, in which each update waits for a key of the previous one."""
+        self.node.hold = True
+        calls = [self.client.update_many([str(at), str(at + 1)], dict) for at in range(1000)]
+        self.clock.pump([0] * 50)
+        self.client.close()
+        self.clock.pump([0] * 50)
+        codes = [self.failureResultOf(call, errors.RaftKVError).value.code for call in calls]
+        self.assertEqual(set(codes[1:]), {"closed"})
 
     def test_always_too_late(self) -> None:
         """The pauses grow while other clients are faster, and the call ends as not applied within its time."""
@@ -159,4 +242,4 @@ class BothPortsTests(native_cases.AgreementTestCase):
             self.assertIn("if_mod_revision: found", str(error))
 
 
-in_all_flavours(globals(), UpdateTests)
+in_all_flavours(globals(), UpdateTests, UpdateManyTests)
