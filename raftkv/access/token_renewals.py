@@ -1,7 +1,8 @@
 """Keeps the tokens of etcd's logins alive while they are used, since etcd's client libraries log in only once.
 
 Each node notes the last use of a token in memory. A few times in ``auth.sessionTTL``, it asks the leader to move the
-token's end; see :func:`raftkv.kvstore.account_commands.renew_token`.
+token's end; see :func:`raftkv.kvstore.account_commands.renew_token`. When a token of any kind that was used here
+expires, the open requests are checked, so that its watches and waits end.
 """
 
 from __future__ import annotations
@@ -63,6 +64,7 @@ class TokenRenewals:
         self._used_ms: dict[str, float] = {}  # by the id of the token
         self._pending: set[str] = set()
         self._refused: set[str] = set()
+        self._expired: set[str] = set()  # at the last look
         self._round_began = float("-inf")
         self._timer: IDelayedCall | None = None
         self._is_running = False
@@ -105,17 +107,23 @@ class TokenRenewals:
             self._refused.clear()
             self._check_streams()
         accounts, config, now_ms = self._key_value.state().accounts, self._config(), self._wall_seconds() * 1000
+        expired_before, self._expired = self._expired, set()
         for id_of_token, used_ms in [*self._used_ms.items()]:
             token = accounts.token(id_of_token)
             if token is None:
                 del self._used_ms[id_of_token]
                 continue
-            if token.expires_ms <= now_ms or not (login_ms := token.etcd_login_ms):
+            if token.expires_ms <= now_ms:
+                self._expired.add(id_of_token)
+                continue
+            if not (login_ms := token.etcd_login_ms):
                 continue
             end_ms = end_of_etcd_login(config, login_ms=login_ms, used_ms=used_ms)
             is_due = 0 < (token.expires_ms - now_ms) * _DUE_SHARE <= end_ms - token.expires_ms
             if is_due and (user := accounts.user_by_number(token.user)) is not None:
                 self._renew(token, user, end_ms)
+        if not self._expired <= expired_before:
+            self._check_streams()
 
     def _renew(self, token: Token, user: User, end_ms: int) -> None:
         if token.id not in self._pending and token.id not in self._refused and len(self._pending) < _MAX_PENDING:

@@ -55,6 +55,24 @@ class OpenRequestTests(ServedClusterTestCase):
         token = self.expect(200, "POST /v1/auth/login", body=login)["token"]
         self.assertIn(b"missed", self.ask("GET /v1/watch", bearer(token), "Last-Event-ID: 0").body)
 
+    def test_expired_token(self) -> None:
+        """A watch and a wait end within two seconds of their token; the watch of another token continues."""
+        self.user("ann")
+        self.control("POST /v1/locks/app/l", {"ttl": 100})
+        short, long = (
+            bearer(self.control("POST /v1/auth/tokens", {"user": "ann", "ttl": ttl})["token"]) for ttl in (10, 20)
+        )
+        lost, kept = (self.watch("GET /v1/watch?prefix=app/", header) for header in (short, long))
+        wait = self.begin("POST /v1/locks/app/l", short, body={"wait": 100})
+        self.advance(12)
+        self.control("PUT /v1/kv/app/secret", b"v")
+        self.wait(lambda: b"app/secret" in kept.value())
+        self.assertNotIn(b"app/secret", lost.value())
+        self.assertIn(b'event: unauthorized\ndata: {"code":"unauthenticated"', lost.value())
+        self.assertEqual(self.finish(wait).status, 401)
+        self.advance(10)
+        self.assertIn(b"event: unauthorized", kept.value())
+
     def test_lock_wait(self) -> None:
         """A wait that loses its right is refused, and leaves the queue."""
         self.control("POST /v1/locks/app/l", {"ttl": 100})
