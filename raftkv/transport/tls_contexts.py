@@ -69,10 +69,11 @@ class TlsContexts:
 
         lists = read_revocation_lists(folder / REVOCATION_FILE)
         unknown = {each.issuer for each in lists} - {each.subject for each in (*self._authorities, *self._own_chain)}
-        if unknown:
-            raise ConfigurationError(
+        self._list_problem = ""
+        if unknown:  # no refusal: the previous files would stay in force, and with them the CA that was removed
+            self._list_problem = (
                 f"{folder / REVOCATION_FILE}: expected the list of a CA in {AUTHORITY_FILE}, "
-                f"got that of {unknown.pop().rfc4514_string()!r}"
+                f"got that of {unknown.pop().rfc4514_string()!r}; remove that list"
             )
         self._revoked = revoked_serials(lists)
 
@@ -104,14 +105,14 @@ class TlsContexts:
         }
 
     def problem(self, now: datetime) -> str:
-        """Return why the node needs other certificates; empty if it does not."""
+        """Return why the node needs other files; empty if it does not."""
         if not self._revoked.isdisjoint(map(serial_of, self._own_chain)):
             return f"{self._own_path} is revoked"
         for name, certificate in self._used:
             if expires_soon(certificate, now, _EXPIRY_WARNING):
                 end = certificate.not_valid_after_utc
                 return f"{name} {'expires' if now < end else 'expired'} on {date_text(end)}"
-        return ""
+        return self._list_problem
 
     def chain_of(self, session: ssl.SSLObject) -> Chain:
         """Return the chain that one of these contexts has verified; empty if the other side has no certificate.

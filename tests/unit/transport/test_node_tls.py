@@ -44,7 +44,6 @@ class LoadTests(TlsTestCase):
             ("http.key", b"", "http.crt: cannot be read"),
             ("crl.pem", b"", "crl.pem: expected revocation lists"),
             ("crl.pem", other.revocation_path.read_bytes()[:-40], "crl.pem: expected revocation lists"),
-            ("crl.pem", other.revocation_path.read_bytes(), "crl.pem: expected the list of a CA in ca.crt"),
         ):
             copy = shutil.copytree(self.files, self.certs.path / "copy")
             (copy / name).write_bytes(content)
@@ -142,6 +141,29 @@ class ChangeTests(TlsTestCase):
             self.assertEqual(self.tls.status()["alarms"], alarms)
         self.assertEqual(Port(self, self.tls, "http").accept(Client(self.context())).received, b"hello")
         (self.files / "tls.key").write_bytes(key)
+        self.wait()
+        self.assertEqual(self.tls.status()["alarms"], [])
+
+    def test_leftover_list(self) -> None:
+        """A CA that leaves ca.crt loses its users although its crl.pem stays; that list only raises the alarm."""
+        own, old = (self.files / "ca.crt").read_bytes(), self.authority()
+        for name in ("ann", "bob"):
+            old.add_user(name)
+        old.revoke("user:bob")
+        (self.files / "ca.crt").write_bytes(own + old.authority_path.read_bytes())
+        shutil.copy(old.revocation_path, self.files / "crl.pem")
+        self.wait()
+        port, ann = Port(self, self.tls, "http"), self.context(old.user_path("ann"))
+        earlier = port.accept(Client(ann))
+        self.assertEqual(earlier.received, b"hello")
+        self.assertEqual(self.tls.status()["alarms"], [])
+        (self.files / "ca.crt").write_bytes(own)
+        self.wait()
+        self.assertEqual(port.accept(Client(ann)).received, b"")
+        self.assertTrue(earlier.is_lost)
+        self.assertEqual(self.tls.status()["alarms"], ["certificate"])
+        self.assertIn("crl.pem: expected the list of a CA in ca.crt", self.node("n1").contexts.problem(self.now))
+        (self.files / "crl.pem").unlink()
         self.wait()
         self.assertEqual(self.tls.status()["alarms"], [])
 
