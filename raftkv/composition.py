@@ -291,6 +291,7 @@ class _NodeServices:
         )
         return SearchEnvironment(
             disk=self._disk,
+            encrypts=self._keyring.encrypts,
             client_ports=self._client_ports,
             raft_port=lambda report: [port(report=report)],
             ask=partial(network.ask, identity),

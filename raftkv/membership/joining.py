@@ -33,14 +33,18 @@ class JoinRefused(Exception):
     """The cluster rejects this node permanently; the message says why."""
 
 
-def join_request(config: NodeConfig, incarnation: str) -> dict[str, Any]:
-    """Return the request of a node that wants to join."""
+def join_request(config: NodeConfig, incarnation: str, *, encrypts: bool) -> dict[str, Any]:
+    """Return the request of a node that wants to join.
+
+    :param encrypts: whether it has an active key for its files.
+    """
     return {
         "id": config.node_id,
         "incarnation": incarnation,
         "raft_addr": config.raft_advertised_addr,
         "rpc_addr": config.rpc_advertised_addr,
         "http_addr": config.http_advertised_addr,
+        "encrypts": encrypts,
     }
 
 

@@ -61,6 +61,7 @@ class Membership:
     :param wake: requests a turn of the driver.
     :param in_next_turn: has a function called once in the driver's next turn.
     :param request_timeout_seconds: returns the maximum time for a request.
+    :param encrypts: returns whether this node encrypts its files.
     :param reuses_addresses: whether a node may join with the address of a silent member of another name.
     :param records_arrivals: whether the configuration keeps the order in which nodes join.
     """
@@ -81,6 +82,7 @@ class Membership:
         in_next_turn: Callable[[Callable[[], None]], None],
         request_timeout_seconds: Callable[[], float],
         election_ticks: int,
+        encrypts: Callable[[], bool],
         reuses_addresses: bool = False,
         records_arrivals: bool = False,
     ) -> None:
@@ -95,6 +97,7 @@ class Membership:
         self._in_next_turn = in_next_turn
         self._request_timeout_seconds = request_timeout_seconds
         self._election_ticks = election_ticks
+        self._encrypts = encrypts
         self._reuses_addresses = reuses_addresses
         self._records_arrivals = records_arrivals
         self._leading_ticks = 0
@@ -129,7 +132,8 @@ class Membership:
 
         If a member of this name has another data directory, it has lost that one, and the new node takes its place.
 
-        :param document: ``id``, ``incarnation``, ``raft_addr``, ``rpc_addr`` and ``http_addr`` of the node.
+        :param document: ``id``, ``incarnation``, ``raft_addr``, ``rpc_addr`` and ``http_addr`` of the node, and
+            whether it ``encrypts`` its files; 0.10.0 does not say that.
         """
 
         def plan(configuration: Configuration) -> Configuration:
@@ -156,6 +160,9 @@ class Membership:
             member = _joining_member(document)
         except BadRequest as error:
             return _failed(error)
+        if document.get("encrypts") is False and self._encrypts():
+            advice = "set encryption.keyFile to a copy of the members' key file"
+            return _failed(Conflict(f"the cluster encrypts its files, but {member.id} would not; {advice}"))
         return self._perform("join_at_leader", document, lead, forwarded=forwarded)
 
     def identify(self, document: Mapping[str, Any]) -> Deferred[dict[str, Any]]:

@@ -78,6 +78,10 @@ class NodeKeyring(Keyring):
         with self._lock:
             return frozenset().union(*self._used.values())
 
+    def encrypts(self) -> bool:
+        """Return whether new files are encrypted."""
+        return self.keys.active != NO_KEY
+
     @property
     def is_rotating(self) -> bool:
         return bool(self.in_use - {self.keys.active})

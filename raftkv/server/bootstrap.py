@@ -99,6 +99,7 @@ class StopStep(Service):
 class SearchEnvironment:
     """The disk and the connections of a node that looks for its cluster.
 
+    :ivar encrypts: returns whether the node has an active key for its files.
     :ivar client_ports: creates the services that tell clients why the node waits.
     :ivar raft_port: creates those that tell other nodes that it has no data, with its progress in a discovery.
     :ivar ask: asks a node of ``raft.peers``, given its name and address, whether it has data.
@@ -108,6 +109,7 @@ class SearchEnvironment:
     """
 
     disk: IDisk
+    encrypts: Callable[[], bool]
     client_ports: Callable[[UnavailableNode], Services]
     raft_port: Callable[[Report], Services]
     ask: Callable[[str, str], Deferred[Standing]]
@@ -177,9 +179,10 @@ class Bootstrap:
 
         def joining(addresses: Callable[[], Sequence[str]]) -> Services:
             client = environment.make_client()
+            request = join_request(config, identity.incarnation, encrypts=environment.encrypts())
             self._joining = Joining(
                 # A leader of 0.10.0 checks the level.
-                request={**join_request(config, identity.incarnation), "feature_level": identity.feature_level},
+                request={**request, "feature_level": identity.feature_level},
                 addresses=addresses,
                 forwarder=client,
                 clock=clock,

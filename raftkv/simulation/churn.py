@@ -17,6 +17,7 @@ from raftkv.errors import RaftKVError, StorageError
 from raftkv.interfaces import Joined
 from raftkv.membership import join_request, joined_from
 from raftkv.persistence.data_directory import load_joined, store_joined
+from raftkv.persistence.key_file import NO_KEY
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.simulation.fault_schedule import WeightedFaultSchedule, independent_rng
 from raftkv.testing.network import ProcessConnections
@@ -177,7 +178,9 @@ class Churn(WeightedFaultSchedule):
             self._join_later(name)  # its disk has failed; it tries again, like a restarted process
             return
         self._joining.add(name)
-        request = join_request(cluster.config(name), joined.incarnation)
+        request = join_request(
+            cluster.config(name), joined.incarnation, encrypts=cluster.nodes[name].keys.active != NO_KEY
+        )
         ask = partial(_ask_to_join, request)
         answered = partial(self._join_answered, name, request["incarnation"])
         self._call(name, ask, answered, rng=self._joining_rng)

@@ -96,6 +96,25 @@ class EncryptionTests(LoadTestCase):
         self.assert_starts_with_canaries(node)
         self.assertNotIn(k2.split()[1], node.log())
 
+    def test_join_without_key(self) -> None:
+        """A node without an active key cannot join an encrypted cluster, and gets no value; with the key it can."""
+        self.call(f"keys create {self.keys}")
+        first = self.make_node(encryption={"keyFile": str(self.keys)})
+        first.start()
+        self.wait_ready(first)
+        for key, value in CANARIES.items():
+            first.set(key, value)
+        second, inactive = self.make_node("n2", join=[f"127.0.0.1:{first.rpc_port}"]), self.folder / "inactive.keys"
+        inactive.write_text(f"none\n{self.keys.read_text()}")
+        for encryption in ({}, {"keyFile": str(inactive)}):
+            second.configure(encryption=encryption)
+            second.start()
+            self.wait_until(lambda: not second.is_running or readable_kinds(self.data), "the end of the node")
+            self.assertEqual(readable_kinds(self.data), set())
+        self.assertIn("the cluster encrypts its files, but n2 would not; set encryption.keyFile", second.log())
+        second.configure(encryption={"keyFile": str(self.keys)})
+        self.assert_starts_with_canaries(second)
+
     async def test_b99_rotation_under_load(self) -> None:
         """A rotation loses no write, no file has a canary, and a repair and the offline commands work with the keys."""
         nodes = first, _, last = self.make_cluster(archiveDir=str(self.archive), archiveInterval=1, **SMALL, **STEADY)

@@ -6,6 +6,7 @@ It runs :class:`raftkv.server.bootstrap.Bootstrap`; only the connections are sim
 from __future__ import annotations
 
 from raftkv.interfaces import Identity, Joined, Standing
+from raftkv.persistence.key_file import NO_KEY
 from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS
 from raftkv.protocols.rpc_port.rpc_calls import node_calls
 from raftkv.server.bootstrap import SearchEnvironment, Services
@@ -41,6 +42,7 @@ def search_environment(
 
     return SearchEnvironment(
         disk=node.disk,
+        encrypts=lambda: node.keys.active != NO_KEY,
         client_ports=client_ports,
         raft_port=lambda report: (),  # the call "standing" answers in its place
         ask=lambda peer, address: forwarder.call(peer, "standing", {"asker": identity}).addTimeout(

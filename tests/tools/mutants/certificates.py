@@ -9,6 +9,35 @@ VARIANTS = ("tests.unit.transport.test_certificate_variants",)
 
 MUTANTS = (
     Mutant(
+        name="leftover-list-keeps-its-ca",
+        rule="A list of an unknown CA does not keep the previous CAs in force.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/transport/tls_contexts.py",
+                "self._list_problem = (\n",
+                "raise ConfigurationError(\n",
+            ),
+        ),
+        hints=("tests.unit.transport.test_node_tls",),
+    ),
+    Mutant(
+        name="plain-node-joins",
+        rule="An encrypted cluster refuses a node without an active key.",
+        reference="our design",
+        edits=(
+            Edit("raftkv/membership/membership_service.py", "is False and self._encrypts():", "is False and False:"),
+        ),
+        hints=("tests.unit.membership.test_cluster.ChangeTests.test_join_without_key",),
+    ),
+    Mutant(
+        name="plain-files-wait-for-a-request",
+        rule="A node replaces files with another key by itself.",
+        reference="our design",
+        edits=(Edit("raftkv/server/snapshots/key_rotation.py", "elif self._is_taking:", "elif True:"),),
+        hints=("tests.unit.server.test_key_rotation",),
+    ),
+    Mutant(
         name="common-name-of-a-member",
         rule="A common name never identifies a member.",
         reference="our design",

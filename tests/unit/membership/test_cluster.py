@@ -17,6 +17,7 @@ from raftkv.server.replica import Replica
 from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings, ProcessConnections
+from tests.unit.persistence.sample_keys import keys
 
 
 class MembershipTestCase(SynchronousTestCase):
@@ -86,7 +87,7 @@ class MembershipTestCase(SynchronousTestCase):
     def join(self, name: str, via: str, incarnation: str = "ab" * 16) -> None:
         """Let a machine join."""
         answers: list[Any] = []
-        request = join_request(self.cluster.config(name), incarnation)
+        request = join_request(self.cluster.config(name), incarnation, encrypts=False)
         life = self.cluster.nodes[via].life
         assert life is not None
         life.clock.run(lambda: self.replica(via).calls()["join"](request).addCallback(answers.append))  # type: ignore[attr-defined]
@@ -103,6 +104,14 @@ class MembershipTestCase(SynchronousTestCase):
 
 class ChangeTests(MembershipTestCase):
     """Members are added, promoted, demoted and removed."""
+
+    def test_join_without_key(self) -> None:
+        """An encrypting leader refuses a node that would not encrypt, also through a follower without a key."""
+        self.cluster.nodes[self.leader()].reload_keys(keys("k1"))
+        request = join_request(self.cluster.config("n4"), "ab" * 16, encrypts=False)
+        self.assertIsInstance(self.change(self.follower(), request, "join"), Conflict)
+        self.assertEqual(self.roles(), "n1 n2 n3")
+        self.assertIn("cluster_id", self.change(self.follower(), {**request, "encrypts": True}, "join"))
 
     def test_voter_joins(self) -> None:
         """A node that joins is a learner at first, is promoted by itself, and can lead."""
@@ -348,7 +357,7 @@ class WipedTests(MembershipTestCase):
     def test_old_one_lives(self) -> None:
         """B24: while a node responds, no other data directory can join under its name."""
         for name, words in ((self.follower(), "stop that node first"), (self.leader(), "is the leader")):
-            request = join_request(self.cluster.config(name), "cd" * 16)
+            request = join_request(self.cluster.config(name), "cd" * 16, encrypts=False)
             answers = self.call(self.leader(), request)
             self.wait(lambda answers=answers: answers)
             self.assertIsInstance(answers[0], Conflict)
@@ -437,7 +446,7 @@ class JoinTests(MembershipTestCase):
         """A node whose answer was lost asks again and is the same member."""
         first = self.replica(self.leader())
         answers: list[Any] = []
-        request = join_request(self.cluster.config("n4"), "ab" * 16)
+        request = join_request(self.cluster.config("n4"), "ab" * 16, encrypts=False)
         life = self.cluster.nodes[self.leader()].life
         assert life is not None
         for _ in range(2):

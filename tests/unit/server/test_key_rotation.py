@@ -56,6 +56,31 @@ class RotationTests(TrioTestCase):
         self.rotate(("n1", "n2"), "none", "k2")
         self.assertEqual([1, 1, 2], [load_existing_meta(disk).format_version for disk in disks])
 
+    def test_without_a_request(self) -> None:
+        """After a reload or a restart with a key, a node replaces its plain files by itself, with one snapshot."""
+        nodes = self.cluster.nodes
+        self.cluster.crash("n3", power_loss=False)
+        nodes["n3"].keys = keys("k1")
+        self.cluster.start("n3")
+        nodes["n2"].reload_keys(keys("k1"))
+        self.run_for(15)
+        self.assertEqual([has_canary(nodes[name].disk) for name in NAMES], [True, False, False])
+        taken = [self.replica(name).counters()["snapshots_taken"] for name in NAMES]
+        self.run_for(40)
+        self.assertEqual([self.replica(name).counters()["snapshots_taken"] for name in NAMES], taken)
+
+    def test_download_delays_it(self) -> None:
+        """While a download keeps a plain snapshot, a node tries less and less often; afterwards it succeeds."""
+        node, backups, attempts = self.cluster.nodes["n2"], self.replica("n2").backups, []
+        download, take = self.wait(backups.open("linearizable")), backups.take
+        self.patch(backups, "take", lambda consistency: attempts.append(consistency) or take(consistency))
+        node.reload_keys(keys("k1"))
+        self.run_for(65)
+        self.assertEqual(len(attempts), 2)
+        self.run_in("n2", download.close)
+        self.run_for(10)
+        self.assertFalse(has_canary(node.disk))
+
     def test_no_space_for_the_new_key(self) -> None:
         """A log that cannot change its key is reported once, and raises an alarm until it has changed it."""
         node = self.cluster.nodes["n3"]

@@ -96,6 +96,7 @@ class Process:
         ask = partial(network.ask, identity)
         return SearchEnvironment(
             disk=self._disk,
+            encrypts=lambda: False,
             client_ports=self._client_ports,
             raft_port=lambda report: [port(limits=network.frame_limits, report=report)],
             ask=ask,
