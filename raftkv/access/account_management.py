@@ -21,6 +21,7 @@ from raftkv.access.token_renewals import end_of_etcd_login
 from raftkv.errors import (
     BadRequest,
     Conflict,
+    Forbidden,
     NoLeader,
     NotFound,
     OutcomeUnknown,
@@ -29,11 +30,11 @@ from raftkv.errors import (
 )
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import account_commands, account_documents
-from raftkv.kvstore.account_commands import CHANGED_MEANWHILE
+from raftkv.kvstore.account_commands import CHANGED_MEANWHILE, Account
 from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, Token, User, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
-from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole
+from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.reading.audit_trail import AuditQuery, audit_page
 from raftkv.reading.turn_budget import TurnBudget
 
@@ -47,6 +48,9 @@ _COMMANDS: Final = {
 }
 _REVOKED_AT_ONCE: Final = 100
 _LISTED_IN_STEP: Final = 500
+_TOKEN_FROM_TOKEN: Final = (
+    "an access token cannot create tokens; log in with a password or a certificate, or use a node's control socket"
+)
 
 
 class AccountManagement:
@@ -82,7 +86,7 @@ class AccountManagement:
     async def put(self, access: Access, kind: AccountKind, name: str, document: Mapping[str, Any]) -> Document:
         """Create or change one of them, and return it.
 
-        :param document: for a user or role, it may have the condition ``replaces``.
+        :param document: it may have the condition ``replaces``, which is ``None`` for one that must not exist.
         """
         fields = {field: value for field, value in document.items() if field != "replaces"}
         if kind == "user" and "password" in fields:
@@ -96,25 +100,38 @@ class AccountManagement:
             await self._check_closing(access, plaintext=False)
         elif name == OPEN_ANONYMOUS.name and "roles" in fields and not lacks_all:
             self._check_opening()
+        conditional = command
         if "replaces" in document:
             replaced = await self._replaced(access, kind, name, document["replaces"])
-            command = account_commands.if_unchanged(command, replaced)
+            conditional = account_commands.if_unchanged(command, replaced)
         if kind == "user" and "disabled" in fields and not fields["disabled"]:
             await self._end_etcd_logins(access, name)
-        await self.change(access, command, f"set the {kind} {name}")
+        try:
+            await self.change(access, conditional, f"set the {kind} {name}")
+        except Conflict as conflict:
+            if str(conflict) == CHANGED_MEANWHILE and (kind == "namespace" or document["replaces"] is None):
+                raise _exists(kind, name) if document["replaces"] is None else _missing(kind, name) from None
+            raise
+        except BadRequest:
+            if kind != "namespace" or conditional is command:
+                raise
+            await self.change(access, command, f"set the {kind} {name}")  # a leader of 0.10.0 refuses the condition
         if (error := await self._confirmed()) is not None:
             raise OutcomeUnknown(f"the {kind} was set, but cannot be read back: {error}")
         return self._document(kind, name)
 
-    async def _replaced(self, access: Access, kind: AccountKind, name: str, replaces: object) -> AccessRole | User:
-        """Return the present user or role, if it has the values of ``replaces``."""
+    async def _replaced(self, access: Access, kind: AccountKind, name: str, replaces: object) -> Account | None:
+        """Return the present one, if it has the values of ``replaces``."""
         if (error := await self._confirmed()) is not None:  # the client may have read them from another node
             raise error
         accounts = self.accounts_for(access)
-        row = accounts.user(name) if kind == "user" else accounts.role(name)
-        if row is None:
-            raise NotFound(f"there is no {kind} {name[:80]!r}")
-        if not account_documents.has_values(row, replaces):
+        row = (accounts.user if kind == "user" else accounts.role if kind == "role" else accounts.namespace)(name)
+        if replaces is None:
+            if row is not None:
+                raise _exists(kind, name)
+        elif row is None:
+            raise _missing(kind, name)
+        elif not account_documents.has_values(row, replaces):
             raise Conflict(CHANGED_MEANWHILE)
         return row
 
@@ -156,12 +173,12 @@ class AccountManagement:
             return account_documents.role_document(role)
         if kind == "namespace" and (found := [*self._local.node.namespace_documents(name)]):
             return found[0]
-        raise NotFound(f"there is no {kind} {name[:80]!r}")
+        raise _missing(kind, name)
 
     def _user(self, name: str) -> User:
         user = self._local.accounts.user(name)
         if user is None:
-            raise NotFound(f"there is no user {name[:80]!r}")
+            raise _missing("user", name)
         return user
 
     # -- open and closed ---------------------------------------------------------------------------------------------
@@ -248,7 +265,7 @@ class AccountManagement:
     async def add_token(
         self, access: Access, *, user: str, roles: Sequence[str] | None, ttl_ms: int, note: str
     ) -> Document:
-        """Create a token. By default, one for the client's user has the roles of the token in use.
+        """Create a token, unless the client uses such a token itself: the new one would outlive it.
 
         :param user: empty for the client's.
         :param ttl_ms: 0 for no expiry.
@@ -258,8 +275,8 @@ class AccountManagement:
         if owner is None:
             raise BadRequest("user: missing; the control socket has no user of its own")
         in_use = self._local.accounts.token(access.rights.caller.token)
-        if roles is None and in_use is not None and in_use.user == owner.number:
-            roles = in_use.roles
+        if in_use is not None and not in_use.is_login:
+            raise access.rights.refused(Forbidden(_TOKEN_FROM_TOKEN), f"create a token for {owner.name}")
         secret, secret_hash = new_token(self._random_bytes)
         expires_ms = ttl_ms and round(self._local.wall_seconds() * 1000) + ttl_ms
         command = account_commands.add_token(secret_hash, owner.number, roles=roles, expires_ms=expires_ms, note=note)
@@ -392,6 +409,14 @@ class AccountManagement:
         if isinstance(outcome, RaftKVError):
             raise outcome
         return outcome
+
+
+def _missing(kind: AccountKind, name: str) -> NotFound:
+    return NotFound(f"there is no {kind} {name[:80]!r}")
+
+
+def _exists(kind: AccountKind, name: str) -> Conflict:
+    return Conflict(f"the {kind} {name!r} exists; change it with 'raftkv {kind} set'")
 
 
 def _token_document(secret: str, secret_hash: bytes, expires_ms: int) -> Document:

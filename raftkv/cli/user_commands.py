@@ -15,7 +15,7 @@ from raftkv.cli.argument_parsing import Duration, check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.errors import Conflict, NotFound
+from raftkv.errors import Conflict
 
 Document = dict[str, Any]
 
@@ -102,16 +102,9 @@ def _usage(document: Mapping[str, Any], name: str) -> object:
     return f"{document[name]} of {quota}" if quota else document.get(name)
 
 
-def _require_new(calls: ClusterCalls, kind: str, name: str) -> None:
-    try:
-        calls.request("GET", account_path(kind, name))
-    except NotFound:
-        return
-    raise Failure(f"the {kind} {name!r} exists; change it with 'raftkv {kind} set'", "conflict")
-
-
-def _put(calls: ClusterCalls, kind: str, name: str, fields: Mapping[str, Any]) -> None:
-    _show(calls, kind, [calls.request("PUT", account_path(kind, name), _given(fields))])
+def _put(calls: ClusterCalls, kind: str, name: str, fields: Mapping[str, Any], *, replaces: Document | None) -> None:
+    """Set the given fields. ``replaces`` has the values that were read, and is ``None`` for a new account."""
+    _show(calls, kind, [calls.request("PUT", account_path(kind, name), {**_given(fields), "replaces": replaces})])
 
 
 def _change(calls: ClusterCalls, kind: str, name: str, fields_for: Callable[[Document], Document]) -> None:
@@ -125,7 +118,7 @@ def _change(calls: ClusterCalls, kind: str, name: str, fields_for: Callable[[Doc
         fields = fields_for(old)
         deadline = deadline or time.monotonic() + calls.timeout_seconds  # after the prompt for a password
         try:
-            return _put(calls, kind, name, {**fields, "replaces": {field: old[field] for field in _COMPARED[kind]}})
+            return _put(calls, kind, name, fields, replaces={field: old[field] for field in _COMPARED[kind]})
         except Conflict as error:
             from raftkv.kvstore.account_commands import CHANGED_MEANWHILE
 
@@ -196,11 +189,9 @@ _etcd_namespace = click.option(
 @cluster_command
 def add_user(calls: ClusterCalls, /, name: str, no_password: bool, **fields: Any) -> None:
     """Add a user. The password is asked for, or read from standard input."""
-    _require_new(calls, "user", name)
     if not no_password:
         fields["password"] = read_password(is_new=True)
-        _require_new(calls, "user", name)  # the prompt may have waited for long, and the PUT would replace a user
-    _put(calls, "user", name, fields)
+    _put(calls, "user", name, fields, replaces=None)
 
 
 @user.command("set")
@@ -290,8 +281,7 @@ def _rights_options(command: Callable[..., None]) -> Callable[..., None]:
 @cluster_command
 def add_role(calls: ClusterCalls, /, name: str, **rights: Any) -> None:
     """Add a role. For example: raftkv role add app --grant read,write:app/"""
-    _require_new(calls, "role", name)
-    _put(calls, "role", name, _changed_role(calls, {"grants": [], "cluster": []}, **rights))
+    _put(calls, "role", name, _changed_role(calls, {"grants": [], "cluster": []}, **rights), replaces=None)
 
 
 @role.command("set")
@@ -429,8 +419,7 @@ def _quotas(command: Any) -> Any:
 @cluster_command
 def add_namespace(calls: ClusterCalls, /, name: str, **quotas: int | None) -> None:
     """Add a namespace."""
-    _require_new(calls, "namespace", name)
-    _put(calls, "namespace", name, quotas)
+    _put(calls, "namespace", name, quotas, replaces=None)
 
 
 @namespace.command("set")
@@ -440,8 +429,7 @@ def add_namespace(calls: ClusterCalls, /, name: str, **quotas: int | None) -> No
 @cluster_command
 def set_namespace(calls: ClusterCalls, /, name: str, **quotas: int | None) -> None:
     """Change the quotas of a namespace."""
-    calls.request("GET", account_path("namespace", name))  # a misspelt name must not create one
-    _put(calls, "namespace", name, quotas)
+    _put(calls, "namespace", name, quotas, replaces={})
 
 
 @namespace.command("remove")
@@ -449,5 +437,5 @@ def set_namespace(calls: ClusterCalls, /, name: str, **quotas: int | None) -> No
 @click.option("--force", is_flag=True, help="Also delete its keys.")
 @cluster_command
 def remove_namespace(calls: ClusterCalls, name: str, force: bool) -> None:
-    """Remove an empty namespace."""
+    """Remove an empty namespace, in which no role has rights."""
     _remove(calls, "namespace", name, force="true" if force else None)

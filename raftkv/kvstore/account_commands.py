@@ -17,8 +17,10 @@ from raftkv.kvstore.accounts import OPEN_ANONYMOUS, Token, User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import check_number, size_of
 from raftkv.kvstore.commands import Command
-from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, WRITE_LIMIT_FIELDS
+from raftkv.kvstore.namespaces import ETCD_NAMESPACE, SHARE_FIELDS, WRITE_LIMIT_FIELDS, Namespace
 from raftkv.kvstore.rights import BUILT_IN_ROLES, CLUSTER_RIGHTS, RANGE_RIGHTS, AccessRole, Grant
+
+Account = AccessRole | User | Namespace
 
 PLAIN_NAME: Final = re.compile(r"[a-z0-9._-]{1,64}")  #: of a namespace
 MAX_LIST_LENGTH: Final = 1000  #: grants of a role; roles and certificates of a user
@@ -61,16 +63,21 @@ def remove_user(name: str) -> Command:
     return _checked(commands.SET_USER, name, None)
 
 
-def if_unchanged(command: Command, row: AccessRole | User | None) -> Command:
-    """Return a command for a role or user with a condition.
+def if_unchanged(command: Command, row: Account | None) -> Command:
+    """Return a command for a role, user or namespace with a condition.
 
-    :param row: the role must still have these rights, or the user these roles. ``None``: it must not exist.
+    That of a namespace never reaches the log; see :mod:`raftkv.server.requests.namespace_conditions`.
+
+    :param row: the role must still have these rights, the user these roles, or the namespace its number, which a new
+        one of that name would not have. ``None``: it must not exist.
     """
     return _checked(*command, condition_of(row))
 
 
-def condition_of(row: AccessRole | User | None) -> tuple[Any, ...] | None:
+def condition_of(row: Account | None) -> tuple[Any, ...] | None:
     """Return what :func:`if_unchanged` compares."""
+    if isinstance(row, Namespace):
+        return (row.number,)
     return (tuple(map(tuple, row.grants)), row.cluster) if isinstance(row, AccessRole) else row and row.roles
 
 
@@ -157,7 +164,7 @@ def _checked(*command: Any) -> Command:
 def check_account_command(command: Command) -> None:
     """Check a command with one of the ``ACCOUNT_CODES``, since a malformed one in the log would stop every node."""
     length, check = _CHECKS[command[0]]
-    if command[0] in (commands.SET_ROLE, commands.SET_USER) and len(command) == length + 1:
+    if command[0] in (commands.SET_ROLE, commands.SET_USER, commands.SET_NAMESPACE) and len(command) == length + 1:
         if command[-1] is not None:  # its elements are only compared
             _items(command[-1], "expected")
         command = command[:-1]

@@ -12,7 +12,7 @@ from typing import Any
 
 from raftkv.errors import BadRequest
 from raftkv.key_text import escaped_key
-from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, USER_FIELDS, set_namespace, set_role, set_user
+from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, USER_FIELDS, Account, set_namespace, set_role, set_user
 from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import named_range
@@ -69,8 +69,12 @@ def user_command(name: str, document: Any) -> Command:
     return set_user(name, **{key: _USER_DEFAULTS[key] if each is None else each for key, each in fields.items()})
 
 
-def has_values(row: AccessRole | User, replaces: Any) -> bool:
+def has_values(row: Account, replaces: Any) -> bool:
     """Return whether a role has the rights, or a user the roles, that the field ``replaces`` of a request names."""
+    if isinstance(row, Namespace):
+        if replaces != {}:
+            raise BadRequest("replaces: expected {} for a namespace that exists, or null for a new one")
+        return True
     try:
         if isinstance(row, User):
             roles = _fields(replaces, ("roles",), (), "").get("roles", list(row.roles))

@@ -345,9 +345,10 @@ def account_requests() -> dict[str, Schema]:
     name, text = _either(ACCOUNT_NAME), _either(_TEXT)
     right = {"enum": [*RANGE_RIGHTS, *CLUSTER_RIGHTS]}
     rule = "the values that were read. If the account has others, the status is 409; if it does not exist, 404"
+    rule += ". With null, it must not exist"
     replaces = {
-        kind: {"replaces": {**_request({field: fields[kind][field] for field in compared}), "description": rule}}
-        for kind, compared in (("User", ["roles"]), ("Role", ["grants", "cluster"]))
+        kind: {"replaces": {**_either(_request({each: fields[kind][each] for each in compared})), "description": rule}}
+        for kind, compared in (("User", ["roles"]), ("Role", ["grants", "cluster"]), ("Namespace", []))
     }
     return {
         "Login": _request({"cookie": _FLAG}, {"user": _TEXT, "password": secret}),
@@ -355,7 +356,7 @@ def account_requests() -> dict[str, Schema]:
             {**fields["User"], "password": password, "password_hash": _either(secret), **replaces["User"]}
         ),
         "SetRole": _request({**fields["Role"], **replaces["Role"]}),
-        "SetNamespace": _request(fields["Namespace"]),
+        "SetNamespace": _request({**fields["Namespace"], **replaces["Namespace"]}),
         "AddToken": _request({"user": name, "roles": _either(_list(ACCOUNT_NAME)), "ttl": _either(ttl), "note": text}),
         "CheckRight": _request(
             {"key": text, "namespace": _either(NAMESPACE_NAME)}, {"user": ACCOUNT_NAME, "right": right}

@@ -7,7 +7,7 @@ from typing import Final
 
 _REPLACES: Final = """\
 To change an account without undoing another client's change, read it, and send its `roles`, or its `grants` and
-`cluster`, in `replaces`. After 409, read it again. `{}` only requires that it exists.
+`cluster`, in `replaces`. After 409, read it again. `{}` only requires that it exists, and `null` that it does not.
 """
 
 #: What holds for all routes, in CommonMark.
@@ -148,10 +148,13 @@ The metrics count a complete download as a saved backup. A client that checks it
 """,
     "POST /v1/archive": "404 if `raft.archiveDir` is not set, and 409 if the archive cannot be written.",
     "POST /v1/auth/tokens": """\
-`roles` is a subset of the user's. Without `ttl`, the token does not expire, even if the token in use does.
+`roles` is a subset of the user's. Without `ttl`, the token does not expire. The caller needs a password, a login or a
+certificate: a token from this route gets 403.
 """,
     "PUT /v1/auth/users/{name}": f"Omitted fields are kept.\n\n{_REPLACES}",
     "PUT /v1/auth/roles/{name}": _REPLACES,
+    "PUT /v1/namespaces/{name}": "With `replaces`, it must exist (`{}`), or must not exist (`null`).",
+    "DELETE /v1/namespaces/{name}": "409 while a role has rights in it, also with `force`.",
     "POST /v1/auth/close": """\
 `plaintext` closes the cluster although members accept plain text. Any client of their RPC or Raft port can then act as
 a member.

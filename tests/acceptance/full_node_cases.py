@@ -415,7 +415,7 @@ SMALL = (
         _NAMED,
         MISSING,
     ),
-    Case("POST /v1/auth/tokens", {"body": {"user": "operator"}}, refusal=FULL),
+    Case("POST /v1/auth/tokens", {"body": {"user": "operator"}}, refusal="cannot create tokens"),
     Case("DELETE /v1/auth/tokens/{id}", {"id": "0" * 12}, refusal=MISSING),
     Case("POST /v1/auth/check", {"body": {"user": "operator", "right": "monitor"}}),
     Case("POST /v1/auth/logout", is_anonymous=True),

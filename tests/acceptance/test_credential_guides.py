@@ -170,22 +170,17 @@ class AccountTests(GuideTestCase):
         self.assertRaises(Unauthenticated, self.client(token=old).get, "key")
 
     def test_leaked_token(self) -> None:
-        """The steps also end the tokens that the leaked one has created, and keep the known ones."""
-        (disable,), (listing, remove), (enable, add), (audit,) = steps("accounts.md", "A leaked token")
+        """The leaked token creates no other. The steps end it, and keep the known ones."""
+        (listing, remove), (add,), (audit,) = steps("accounts.md", "A leaked token")
         self.type("raftkv user add web --role app --no-password")
-        known, known_id = self.new_token()
+        known, _ = self.new_token()
         leaked, leaked_id = self.new_token("token add web --ttl 1h")
-        derived, _ = self.new_token("token add", RAFTKV_TOKEN=leaked)
-        self.call(f"token remove {leaked_id}")
-        self.client(token=derived).set("planted", "value")
+        self.assertIn("cannot create tokens", self.call("token add", RAFTKV_TOKEN=leaked, status=1))
+        self.client(token=leaked).set("planted", "value")
 
-        self.type(disable)
-        self.call("token add", RAFTKV_TOKEN=derived, status=1)
-        ids = {row.split()[0] for row in self.type(listing).splitlines()[1:]}
-        self.type(*(remove.replace("ID", each) for each in ids - {known_id}))
-        new = self.type(enable, add).splitlines()[-1]
-        for token in (leaked, derived):
-            self.assertRaises(Unauthenticated, self.client(token=token).get, "planted")
+        self.assertIn(leaked_id, self.type(listing))
+        new = self.type(remove.replace("ID", leaked_id), add).splitlines()[-1]
+        self.assertRaises(Unauthenticated, self.client(token=leaked).get, "planted")
         for token in (known, new):
             self.assertEqual(self.client(token=token).get("planted"), "value")
         self.assertIn("planted", self.type(audit))

@@ -5,13 +5,21 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import subprocess
+import sys
 
 from raftkv.client.sync import KVClient
 from tests.functional import canaries
 from tests.functional.commands import CommandTestCase
-from tests.functional.processes import RAFTKV, STEADY, Node
+from tests.functional.processes import RAFTKV, STEADY, Node, environment
 
 PASSWORD = f"{canaries.PASSWORD} ö \n"
+# The command, with a prompt that a test can wait for.
+PROMPTING = """
+import runpy, raftkv.cli.user_commands as commands
+commands.read_password = lambda is_new: input("Password:\\n")
+runpy.run_module("raftkv.cli", run_name="__main__")
+"""
 
 
 class ClosedClusterTests(CommandTestCase):
@@ -37,6 +45,34 @@ class ClosedClusterTests(CommandTestCase):
         """Return the code with which a command fails."""
         return str(self.documents(line, status=1, **variables)[-1]["error"]["code"])
 
+    def test_simultaneous_additions(self) -> None:
+        """Of the commands that add one user at once, one succeeds, and the user has its role."""
+        node, roles = self.make_node(), ("admin", "all", "admin,all")
+        node.start()
+        self.wait_ready(node)
+        control = f"unix:{node.data_dir.relative_to(self.folder)}/control.sock"
+        commands = [
+            subprocess.Popen(
+                [sys.executable, "-c", PROMPTING, "user", "add", "ann", "--role", role, "-a", control],
+                cwd=self.folder,
+                env=environment(),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+            )
+            for role in roles
+        ]
+        for command in commands:
+            self.addCleanup(command.kill)
+            self.assertEqual(command.stdout.readline(), b"Password:\n")
+        for command in commands:
+            os.write(command.stdin.fileno(), PASSWORD.encode())
+        for command in commands:
+            command.communicate(timeout=60)
+        statuses = [command.returncode for command in commands]
+        self.assertEqual(sorted(statuses), [0, 1, 1])
+        self.assertEqual(node.control("GET", "/v1/auth/users/ann").json["roles"], roles[statuses.index(0)].split(","))
+
     def test_accounts(self) -> None:
         """Users, roles, tokens and namespaces take effect as the commands show them, and are audited."""
         (self.folder / "archive").mkdir()
@@ -50,7 +86,8 @@ class ClosedClusterTests(CommandTestCase):
         self.call("user add ci --no-password --role app")
         for kind, name in {"user": "ci", "role": "app", "namespace": "a"}.items():
             self.assertIn(self.documents(f"{kind} show {name}")[0], self.documents(f"{kind} list"))
-            self.assertEqual([self.error(f"{kind} add {name}"), self.error(f"{kind} set b")], ["conflict", "not_found"])
+            self.assertEqual(self.error(f"{kind} add {name}{' --no-password' * (kind == 'user')}"), "conflict")
+            self.assertEqual(self.error(f"{kind} set b"), "not_found")
 
         for line in ("token add ''", "delete k --namespace ''", "ls --token-file ''"):  # unset variables of a script
             self.call(line, status=2)

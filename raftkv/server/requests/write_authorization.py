@@ -26,12 +26,14 @@ from raftkv.kvstore.commands import (
     PUT,
     SESSION,
     SET_FEATURE_LEVEL,
+    SET_NAMESPACE,
     UNAUTHENTICATED,
 )
 from raftkv.kvstore.lease_rights import ends_changing_lease
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, WriteLimits, client_result, stored_command, stored_commands
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import WRITE, Permissions
+from raftkv.server.requests.namespace_conditions import namespace_conflict, without_condition
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.server.requests.write_costs import WriteCosts
 from raftkv.server.requests.write_rates import Counted, WriteRates
@@ -126,6 +128,7 @@ class WriteAuthorization:
                 continue
             allowed.append(write)
             if write.changes_accounts:
+                write.proposed = [*map(without_condition, write.proposed)]
                 is_settled = not self.changes_rights(write)
         return decisions
 
@@ -282,6 +285,8 @@ def _is_mixed(write: PendingWrite) -> bool:
 def _refusal(store: Store, caller: Caller, command: Command, *, is_mixed: bool) -> Result | None:
     if is_mixed and command[0] in _CHANGING_RIGHTS:
         return (ACCOUNT_CONFLICT, "a change of the accounts must be a write of its own")
+    if command[0] == SET_NAMESPACE:
+        return refusal_of(store, caller, command) or namespace_conflict(store.accounts, command)
     return refusal_of(store, caller, command)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Final
 
 from raftkv.access.credentials import new_token
@@ -74,6 +75,8 @@ class RightsModel:
         elif code == commands.REVOKE_TOKEN:
             self.tokens.pop(name, None)
         elif code == commands.SET_NAMESPACE:
+            if rest[0] is None and name in self._namespaces.intersection(chain(*self._granted.values())):
+                raise Violation("wrong state", f"the namespace {name} is removed while roles have {self._granted}")
             (self._namespaces.discard if rest[0] is None else self._namespaces.add)(name)
         self.allowed.append(
             {
@@ -135,12 +138,17 @@ class AccountWorkload(ClusterObserver):
         store = self._store(rng.choice(self._cluster.names))
         user = None if store is None else store.accounts.user(name)
         grants = [Grant(each, b"own/", b"own0", RANGE_RIGHTS) for each in _NAMESPACES if rng.random() < 0.7]
+        setting = account_commands.set_namespace(namespace, max_keys=_MAX_KEYS)
+        seen = None if store is None else store.accounts.namespace(namespace)
+        conditional = account_commands.if_unchanged(setting, seen)
+        removal = account_commands.remove_namespace(namespace, force=True)
         weights = {
             account_commands.set_role(name, grants): 10.0,
             account_commands.set_user(name, roles=[name], disabled=rng.random() < 0.15): 5,
             account_commands.remove_user(name): 0.3,
-            account_commands.set_namespace(namespace, max_keys=_MAX_KEYS): 3,
-            account_commands.remove_namespace(namespace, force=True): 0.5,
+            setting: 1,
+            conditional: 2,
+            removal: 0.5,
         }
         if user is not None:
             secret, secret_hash = new_token(rng.randbytes)
@@ -153,10 +161,18 @@ class AccountWorkload(ClusterObserver):
         def changed(result: Result) -> None:
             if command[0] == commands.ADD_TOKEN and result[0] == OK:
                 self._callers.append(Caller(command[2], token_id(command[1])))
+            elif command is conditional and result[0] == OK and result[1] != (seen is not None):
+                raise Violation("wrong answer", f"{result} for {command}")
             self._write()  # a new right must work at once, at any node
             self._read_at_any_node()
 
-        self._send(command, _CONTROL, changed)
+        if command is removal:  # the removal may overtake these changes, and must then be refused
+            for each in self.users:
+                others = [grant for grant in grants if grant.namespace != namespace]
+                self._send(account_commands.set_role(each, others), _CONTROL, lambda result: None)
+            self._cluster.clock.callLater(rng.uniform(0, 0.1), self._send, command, _CONTROL, changed)
+        else:
+            self._send(command, _CONTROL, changed)
 
     def _write(self) -> None:
         if not self._callers or self._is_over:

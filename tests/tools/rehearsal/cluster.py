@@ -12,6 +12,7 @@ import ssl
 import subprocess
 import threading
 import time
+from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
@@ -266,6 +267,11 @@ def connect(node: Node, seconds: float | None = None) -> http.client.HTTPConnect
     if node.tls:
         return http.client.HTTPSConnection("127.0.0.1", node.http_port, timeout=seconds, context=node.tls)
     return http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=seconds)
+
+
+def basic(user: str) -> dict[str, str]:
+    """Return the header with a user's password."""
+    return {"Authorization": "Basic " + b64encode(f"{user}:{PASSWORD}".encode()).decode()}
 
 
 def send(node: Node, method: str, path: str, body: Any, **headers: str) -> http.client.HTTPConnection:

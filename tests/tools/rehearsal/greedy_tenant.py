@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from tests.functional.processes import Node
-from tests.tools.rehearsal.cluster import GREEDY, NO_RESPONSE, connect, send
+from tests.tools.rehearsal.cluster import GREEDY, NO_RESPONSE, basic, connect, send
 from tests.tools.rehearsal.cluster_setup import CALL_SECONDS, LOGIN_SECONDS, SHARED_LIMITS
 from tests.tools.rehearsal.journal import Fault, counted
 from tests.tools.rehearsal.scenario import Rehearsal
@@ -106,7 +106,7 @@ class GreedyTenant:
             for each in self._run.cluster.nodes:
                 self._exhaust("watches", lambda number, each=each: self._watch(each))
             for _ in range(_TOKENS_IN_ROUND):
-                created = ask("POST", "/v1/auth/tokens", {"ttl": LOGIN_SECONDS})
+                created = ask("POST", "/v1/auth/tokens", {"ttl": LOGIN_SECONDS}, **basic(GREEDY))
                 self._run.journal.count(_GOT["tokens"], "token" in created)
             if has_rate:
                 self._exhaust("writes", lambda number: ask("PUT", f"{_PATH}/kv/key"), at_most=5 * _RATE)

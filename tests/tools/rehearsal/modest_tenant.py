@@ -21,7 +21,7 @@ from raftkv.client.sync import KVClient
 from raftkv.errors import Compacted
 from tests.functional.canaries import PASSWORD
 from tests.tools.rehearsal.clients import judged
-from tests.tools.rehearsal.cluster import ELECTION, FULL_DISK, MODEST, NO_RESPONSE, OPENED, USER
+from tests.tools.rehearsal.cluster import ELECTION, FULL_DISK, MODEST, NO_RESPONSE, OPENED, USER, basic
 from tests.tools.rehearsal.cluster_setup import CALL_SECONDS, ELECTION_SECONDS, LOCK_SECONDS, LOGIN_SECONDS
 from tests.tools.rehearsal.connections import LOST_LOGIN
 from tests.tools.rehearsal.greedy_tenant import REFUSED, GreedyTenant
@@ -88,7 +88,7 @@ def _round_counter(run: Rehearsal, client: str, credential: str) -> Callable[[],
 def _write_token_file(run: Rehearsal) -> bool:
     for node in run.cluster.nodes:
         try:
-            response = node.request("POST", "/v1/auth/tokens", {"user": MODEST, "ttl": LOGIN_SECONDS}, limit=2)
+            response = node.request("POST", "/v1/auth/tokens", {"ttl": LOGIN_SECONDS}, headers=basic(MODEST), limit=2)
         except NO_RESPONSE:
             continue
         if response.status == 200:

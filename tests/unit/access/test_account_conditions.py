@@ -1,4 +1,4 @@
-"""The field ``replaces``, with which a change of a user or role does not undo another one."""
+"""The field ``replaces``, with which a change of an account does not undo another one; the removal of namespaces."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from random import Random
 from raftkv.kvstore.account_commands import MAX_GRANT_BYTES, MAX_LIST_LENGTH
 from tests.support.served_cluster import CONTROL, HASH_SECONDS, PASSWORD, ServedClusterTestCase
 
-ROLE, USER = "/v1/auth/roles/app", "/v1/auth/users/bob"
+ROLE, USER, NAMESPACE = "/v1/auth/roles/app", "/v1/auth/users/bob", "/v1/namespaces/shop"
 
 
 def with_grant(role, prefix):
@@ -45,6 +45,42 @@ class ConditionTests(ServedClusterTestCase):
         self.assertEqual(self.simultaneous_grants(), [200, 409, 409])
         self.assertEqual(len(self.control(f"GET {ROLE}")["grants"]), 1)
 
+    def test_simultaneous_additions(self):
+        """Of three requests that add one name, one succeeds, and its fields stay."""
+        for path in (f"{USER}2", f"{ROLE}2", NAMESPACE):
+            bodies = [{"cluster": [right]} for right in ("monitor", "operate", "backup")]
+            if "roles" not in path:
+                bodies = [{"requests_per_second": rate} for rate in (1, 2, 3)]
+            sent = [
+                self.begin(f"PUT {path}", body={**body, "replaces": None}, peer=CONTROL, node=node)
+                for body, node in zip(bodies, self.nodes.values(), strict=True)
+            ]
+            won, *lost = sorted(map(self.finish, sent), key=lambda response: response.status)
+            self.assertEqual([each.status for each in (won, *lost)], [200, 409, 409])
+            self.assertEqual(self.control(f"GET {path}"), won.json())
+            late = self.control(f"PUT {path}", {"replaces": None}, 409)
+            self.assertIn("exists; change it", late["error"]["message"])
+            self.assertEqual([each.json() for each in lost], [late, late])
+
+    def test_namespace_condition_is_not_stored(self):
+        """Nodes replay the entries of a namespace that was added and changed with conditions."""
+        self.expect(200, f"PUT {NAMESPACE}", body={"replaces": None}, peer=CONTROL)
+        self.expect(200, f"PUT {NAMESPACE}", body={"max_keys": 7, "replaces": {}}, peer=CONTROL)
+        self.restart_all()
+        self.assertEqual(self.control(f"GET {NAMESPACE}")["max_keys"], 7)
+
+    def test_namespace_with_rights(self):
+        """A namespace stays while a role has rights in it, even if they are granted just before its removal."""
+        self.control(f"PUT {NAMESPACE}", {})
+        grant = {"namespace": "shop", "prefix": "", "rights": ["read"]}
+        granted = self.begin(f"PUT {ROLE}", body={"grants": [grant]}, peer=CONTROL, node=self.leader)
+        for query in ("", "?force=true"):
+            refusal = self.expect(409, f"DELETE {NAMESPACE}{query}", peer=CONTROL)
+            self.assertIn("first remove these rights from app", refusal["error"]["message"])
+        self.assertEqual(self.finish(granted).status, 200)
+        self.control(f"PUT {ROLE}", {"grants": [{**grant, "namespace": "other"}]})
+        self.control(f"DELETE {NAMESPACE}")
+
     def test_other_values(self):
         """A condition that does not hold changes nothing."""
         for path, replaces in (
@@ -63,7 +99,8 @@ class ConditionTests(ServedClusterTestCase):
 
     def test_removed(self):
         """A change does not bring back an account that is removed before it, or while it is on its way."""
-        for path in (USER, ROLE):
+        self.control(f"PUT {NAMESPACE}", {})
+        for path in (USER, ROLE, NAMESPACE):
             removal = self.begin(f"DELETE {path}", peer=CONTROL, node=self.leader)
             change = self.begin(f"PUT {path}", body={"replaces": {}}, peer=CONTROL)
             self.assertEqual(self.finish(removal).status, 200)
@@ -72,14 +109,13 @@ class ConditionTests(ServedClusterTestCase):
             self.control(f"GET {path}", status=404)
 
     def test_malformed(self):
-        """A malformed condition is refused, and so is one for a namespace."""
+        """A malformed condition is refused."""
         for path, replaces in (
-            (USER, None),
             (USER, {"roles": "admin"}),
             (USER, {"disabled": False}),
             (ROLE, []),
             (ROLE, {"grants": [7]}),
-            ("/v1/namespaces/default", {}),
+            ("/v1/namespaces/default", {"max_keys": 1}),
         ):
             self.assertIn("replaces", self.control(f"PUT {path}", {"replaces": replaces}, 400)["error"]["message"])
 

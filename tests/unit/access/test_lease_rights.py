@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftkv.kvstore.commands import error_of_result, keepalive, revoke
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
-from tests.support.served_cluster import RpcPeer, ServedClusterTestCase, bearer
+from tests.support.served_cluster import RpcPeer, ServedClusterTestCase, basic, bearer
 
 
 class FewerRolesTests(ServedClusterTestCase):
@@ -13,7 +13,7 @@ class FewerRolesTests(ServedClusterTestCase):
         self.user("prod", prefix="prod/")
         self.bob = self.user("bob", prefix="ci/")
         self.control("PUT /v1/auth/users/bob", {"roles": ["bob", "prod"]})
-        self.token = self.expect(200, "POST /v1/auth/tokens", self.bob, body={"roles": ["bob"]})["token"]
+        self.token = self.expect(200, "POST /v1/auth/tokens", basic("bob"), body={"roles": ["bob"]})["token"]
         self.prod, self.ci = (
             self.expect(200, f"PUT /v1/kv/{key}?ttl=600", self.bob, body=b"v")["lease"] for key in ("prod/k", "ci/k")
         )

@@ -158,21 +158,32 @@ class CredentialTests(ServedClusterTestCase):
         self.assertEqual([client.call("login", token="x"), client.ask(GET, (b"k",), 0)], ["unauthenticated"] * 2)
 
     def test_own_tokens(self) -> None:
-        """Users manage their own tokens, and a restricted token cannot create a wider one."""
-        ann = self.user("ann")
+        """Users manage their own tokens, and a restricted token cannot revoke a wider one."""
+        self.user("ann")
+        ann = basic("ann")
         narrow = self.expect(200, "POST /v1/auth/tokens", ann, body={"roles": [], "note": "ci", "ttl": 60})
-        child = self.expect(200, "POST /v1/auth/tokens", bearer(narrow["token"]))
-        self.expect(403, "GET /v1/kv/app/a", bearer(child["token"]))
-        self.expect(403, "POST /v1/auth/tokens", bearer(narrow["token"]), body={"roles": ["ann"]})
+        wide = self.expect(200, "POST /v1/auth/tokens", ann)
+        self.expect(403, "GET /v1/kv/app/a", bearer(narrow["token"]))
+        self.expect(403, f"DELETE /v1/auth/tokens/{wide['id']}", bearer(narrow["token"]))
         foreign = self.expect(200, LOGIN, body=ROOT)["id"]
         for name in ("root", "missing"):
             self.expect(403, "POST /v1/auth/tokens", ann, body={"user": name})
             self.expect(403, f"GET /v1/auth/tokens?user={name}", ann)
         self.expect(403, f"DELETE /v1/auth/tokens/{foreign}", ann)
-        self.expect(200, f"DELETE /v1/auth/tokens/{child['id']}", ann)
+        self.expect(200, f"DELETE /v1/auth/tokens/{wide['id']}", ann)
         listed = self.expect(200, "GET /v1/auth/tokens", ann)["tokens"]
         self.assertEqual(sorted(each["note"] for each in listed), ["", "ci"])
         self.assertEqual(len(self.control("GET /v1/auth/tokens")["tokens"]), 3)
+
+    def test_no_token_from_a_token(self) -> None:
+        """An access token creates no token, not even an administrator's; a login and a certificate do."""
+        ann, root = self.user("ann"), bearer(self.control("POST /v1/auth/tokens", {"user": "root"})["token"])
+        for header, body in ((ann, {}), (ann, {"roles": [], "ttl": 1}), (root, {}), (root, {"user": "ann"})):
+            refusal = self.expect(403, "POST /v1/auth/tokens", header, body=body)["error"]
+            self.assertIn("log in with a password or a certificate", refusal["message"])
+        self.assertEqual(len(self.control("GET /v1/auth/tokens")["tokens"]), 2)
+        self.expect(200, "POST /v1/auth/tokens", bearer(self.expect(200, LOGIN, body=ROOT)["token"]))
+        self.expect(200, "POST /v1/auth/tokens", peer=replace(REMOTE, user_names=("uri:raftkv:user:ann",)))
 
 
 class GuessingTests(ServedClusterTestCase):

@@ -148,6 +148,7 @@ class CallTests(TenantTestCase):
     def test_missing_namespace(self):
         """After the removal of its namespace, a user with all rights gets errors until it is created again."""
         self.change("a", roles=["all"])
+        self.control("DELETE /v1/auth/roles/a")
         watch = self.start("a", "Watch", create_request=ALL_KEYS)
         self.advance(0.1)
         self.control("DELETE /v1/namespaces/a")

@@ -239,6 +239,7 @@ class RightsTests(TenantTestCase):
     def test_namespace_created_again(self):
         """The stream fails, instead of ending as if the range had no more keys."""
         self.change("a", roles=["all"])
+        self.control("DELETE /v1/auth/roles/a")
         self.control("DELETE /v1/namespaces/a?force=true")
         self.advance(1)
         self.control("PUT /v1/namespaces/a", {})
@@ -247,6 +248,7 @@ class RightsTests(TenantTestCase):
     def test_namespace_removed(self):
         """Likewise if the namespace stays removed."""
         self.change("a", roles=["all"])
+        self.control("DELETE /v1/auth/roles/a")
         self.control("DELETE /v1/namespaces/a?force=true")
         self.assertEqual(self.outcome(), (KEYS[:2], "there is no namespace 'a'"))
 

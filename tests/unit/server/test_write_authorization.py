@@ -256,6 +256,7 @@ class ClosedTests(ClusterTestCase):
         self.stabilize()
         self.assertEqual(self.status("n1", put(b"k", b""), self.app._replace(namespace="a")), OK)
         self.assertEqual(self.status("n1", add_token(b"x" * 32, 1, expires_ms=1)), OK)
+        self.status("n1", set_role("app"))
         self.status("n1", remove_namespace("a", force=True))
         self.assertEqual(len(self.replica("n1").state().accounts.tokens()), 2)
         self.run_for(5)
