@@ -28,7 +28,7 @@ MUTANTS = (
         edits=(
             Edit("raftkv/membership/membership_service.py", "is False and self._encrypts():", "is False and False:"),
         ),
-        hints=("tests.unit.membership.test_cluster.ChangeTests.test_join_without_key",),
+        hints=("tests.unit.membership.test_cluster",),
     ),
     Mutant(
         name="plain-files-wait-for-a-request",
