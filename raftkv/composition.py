@@ -23,7 +23,6 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.threads import blockingCallFromThread, deferToThreadPool
 from twisted.logger import Logger
 
-from raftkv import checksums
 from raftkv.access.access_journal import append_to_file
 from raftkv.access.authorizer import Authorizer
 from raftkv.client_ports import PortEnvironment, client_ports
@@ -167,11 +166,6 @@ def compose_node(
     :raises raftkv.errors.ConfigurationError: the data directory or a port cannot be used with this configuration.
     :raises raftkv.errors.StorageError: the data cannot be read or trusted.
     """
-    if not checksums.IS_FAST:
-        raise ConfigurationError(
-            "google-crc32c is installed without its C library, and too slow for a node; "
-            "install another library: pip install crc32c"
-        )
     config = live.current
     _require_tls(config)
     # A new node would use its engine only after it has found its cluster, and accepted writes.

@@ -27,9 +27,9 @@ from itertools import takewhile
 from typing import Any, Final
 
 import lmdb
+from crc32c import crc32c
 from msgpack import Packer, packb, unpackb
 
-from raftkv.checksums import extend
 from raftkv.engine.engine_interface import Change
 
 BUCKET_BYTES: Final = 640  #: of keys and values in a new bucket; it is split at twice this size
@@ -50,11 +50,11 @@ def place_of(key: bytes) -> bytes:
 
 
 def _sealed(key: bytes, packed: bytes) -> bytes:
-    return packed + extend(0, key + packed).to_bytes(4, "little")
+    return packed + crc32c(key + packed, 0).to_bytes(4, "little")
 
 
 def _content(key: bytes, sealed: bytes) -> Any:
-    if extend(0, key + sealed) != _RESIDUE:
+    if crc32c(key + sealed, 0) != _RESIDUE:
         raise lmdb.CorruptedError("checksum mismatch")
     return unpackb(sealed[:-4])
 
@@ -110,7 +110,7 @@ class ReplacedValues(Mapping[bytes, bytes | None]):
             for key, old in _content(_undo_key(step), sealed).items():
                 if old is not None and len(old) > _PIECE_BYTES:
                     offset = sealed.index(old, offset)
-                    self._values[key] = (step, range(offset, offset + len(old)), extend(0, old))
+                    self._values[key] = (step, range(offset, offset + len(old)), crc32c(old, 0))
                     offset += len(old)
                 else:
                     self._values[key] = old
@@ -135,7 +135,7 @@ class ReplacedValues(Mapping[bytes, bytes | None]):
         offsets = range(place.start - skipped, place.stop, _PIECE_BYTES)
         value = b"".join(self._transaction.get(_undo_key(step) + at.to_bytes(8), b"") for at in offsets)
         value = value[skipped : skipped + len(place)]
-        if extend(0, value) != checksum:
+        if crc32c(value, 0) != checksum:
             raise lmdb.CorruptedError("checksum mismatch")
         return value
 

@@ -13,8 +13,8 @@ from itertools import chain
 from typing import Any, Final, cast
 
 import msgpack
+from crc32c import crc32c
 
-from raftkv.checksums import extend
 from raftkv.kvstore.commit_chunks import PAST, chunk_kind
 from raftkv.kvstore.revision_slots import is_on_disk, slots_in, value_bytes
 from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, HISTORY
@@ -86,7 +86,7 @@ class ValueIndex:
 
 
 def _first_entry(key: bytes, revision: int) -> int:
-    checksum: int = extend(0, key + revision.to_bytes(8))
+    checksum: int = crc32c(key + revision.to_bytes(8), 0)
     return checksum << _NUMBER_BITS
 
 

@@ -21,8 +21,8 @@ from itertools import accumulate, chain, pairwise, takewhile
 from typing import Any, Final, TypeVar
 
 import rocksdict
+from crc32c import crc32c
 
-from raftkv import checksums
 from raftkv.engine.engine_interface import TableSpace
 from raftkv.engine.job_process import run_in_child, serve_job
 from raftkv.engine.table_folders import TableFolders
@@ -268,7 +268,7 @@ class RocksEngine(TableFolders):
                 if file.endswith(_SHARED_SUFFIX):
                     inventory[file] = os.path.getsize(f"{self._path(name)}/{file}")
                 else:
-                    inventory[file] = checksums.value(read_whole(self.disk, f"{folder}/{file}"))
+                    inventory[file] = crc32c(read_whole(self.disk, f"{folder}/{file}"))
         return inventory
 
     def _checked_files(self, name: str) -> list[str]:

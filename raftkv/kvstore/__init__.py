@@ -28,7 +28,7 @@
 ``overlay``           recent changes over the records of a storage engine; ``commit_chunks`` has its commits
 ===================== ==============================================================================================
 
-The package imports only the standard library (without clocks, randomness and I/O), msgpack, ``raftkv.checksums``,
+The package imports only the standard library (without clocks, randomness and I/O), msgpack, crc32c,
 ``raftkv.errors`` and ``raftkv.key_text``.
 """
 

@@ -24,9 +24,8 @@ from operator import mul
 from typing import Any, Final, Generic, TypeVar
 
 import msgpack
+from crc32c import crc32c
 
-from raftkv.checksums import extend
-from raftkv.checksums import value as crc32c
 from raftkv.kvstore.weak_callbacks import weakly
 
 Record = tuple[bytes, int, int, int, int]  #: value, create_revision, mod_revision, version, lease (0: none)
@@ -58,7 +57,7 @@ def token(name: bytes, namespace: int = 0) -> int:
 
     :raises TypeError: ``name`` is not bytes.
     """
-    crc: int = extend(namespace, name)
+    crc: int = crc32c(name, namespace)
     return crc + TOKEN_OFFSET
 
 
@@ -68,7 +67,7 @@ def weight(record: Record) -> int:
     :raises TypeError: a field has the wrong type.
     """
     value, create_revision, mod_revision, version, lease = record
-    crc: int = extend(0, value)
+    crc: int = crc32c(value, 0)
     return crc + CREATED * create_revision + MODIFIED * mod_revision + VERSION * version + LEASE * lease
 
 
@@ -105,7 +104,7 @@ def answer_weight(sequence: int, kept: bytes) -> int:
 
     :param kept: fingerprint and packed result.
     """
-    crc: int = extend(0, kept)
+    crc: int = crc32c(kept, 0)
     return (sequence + SEQUENCE_OFFSET) * (crc + TOKEN_OFFSET)
 
 
@@ -123,7 +122,7 @@ def renewal_weight(number: int, before: tuple[int, ...], after: tuple[int, ...])
 
 
 def _fields_factor(*fields: Any) -> int:
-    crc: int = extend(0, msgpack.packb(fields))
+    crc: int = crc32c(msgpack.packb(fields), 0)
     return crc + len(fields) * TOKEN_OFFSET
 
 
@@ -183,7 +182,7 @@ def combine(
     total += NUMBERED * numbered_sum + LAST_NUMBER * last_number + FEATURE_LEVEL * feature_level
     total += TABLES * tables_sum
     if alarms:
-        total += ALARMS * (extend(0, msgpack.packb(alarms)) + TOKEN_OFFSET)
+        total += ALARMS * (crc32c(msgpack.packb(alarms), 0) + TOKEN_OFFSET)
     if origin:
         total += ORIGIN * token(msgpack.packb(origin))
     return f"{total % MODULUS:016x}"

@@ -18,7 +18,8 @@ from itertools import chain, compress, repeat
 from operator import itemgetter
 from typing import Any, cast
 
-from raftkv.checksums import value as crc32c
+from crc32c import crc32c
+
 from raftkv.key_text import NAMESPACE_MARK
 from raftkv.kvstore import digest
 from raftkv.kvstore.commands import (

@@ -16,8 +16,8 @@ from itertools import chain, islice
 from typing import Final
 
 import msgpack
+from crc32c import crc32c
 
-from raftkv.checksums import value as crc32c
 from raftkv.kvstore import digest
 from raftkv.kvstore.commands import (
     ANSWER_NOT_KEPT,

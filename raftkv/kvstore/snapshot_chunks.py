@@ -32,8 +32,8 @@ from itertools import chain, islice
 from typing import Any, Final
 
 import msgpack
+from crc32c import crc32c
 
-from raftkv.checksums import extend
 from raftkv.kvstore.accounts import LAST_CHANGE, Accounts
 from raftkv.kvstore.callers import Authorship
 from raftkv.kvstore.digest import MODULUS, DigestedTable, Record, records_sum
@@ -231,7 +231,7 @@ def with_end(chunks: Iterable[bytes], before_end: Callable[[], object] = bool) -
     count = checksum = 0
     for chunk in chunks:
         count += 1
-        checksum = extend(checksum, chunk)
+        checksum = crc32c(chunk, checksum)
         yield chunk
     before_end()
     yield msgpack.packb((END, count, checksum))

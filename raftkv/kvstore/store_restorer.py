@@ -11,8 +11,8 @@ from operator import is_, itemgetter
 from typing import Any, Final
 
 import msgpack
+from crc32c import crc32c
 
-from raftkv.checksums import extend
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import RevisionAuthors
 from raftkv.kvstore.digest import Record
@@ -96,7 +96,7 @@ class Restorer:
             # Malformed data can raise many kinds of exceptions here.
             raise SnapshotError(f"chunk {self._chunks} of the snapshot is malformed: {error!r}") from error
         self._chunks += 1
-        self._checksum = extend(self._checksum, chunk)
+        self._checksum = crc32c(chunk, self._checksum)
 
     def finish(self) -> Store:
         """Return the store after all chunks.

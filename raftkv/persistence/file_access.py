@@ -14,7 +14,8 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Final
 
-from raftkv import checksums
+from crc32c import crc32c
+
 from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.interfaces import IDisk
 from raftkv.persistence.own_files import own_names
@@ -114,7 +115,7 @@ def remove_temporary_files(disk: IDisk, folder: str, kind: re.Pattern[str]) -> l
 def encode_note(value: Mapping[str, Any]) -> bytes:
     """Return a mapping as one line of JSON, and a line with the checksum of the first."""
     line = json.dumps(value, sort_keys=True).encode()
-    return b"%b\ncrc32c:%08x\n" % (line, checksums.value(line))
+    return b"%b\ncrc32c:%08x\n" % (line, crc32c(line))
 
 
 def decode_note(data: bytes, path: str) -> dict[str, Any]:
@@ -124,7 +125,7 @@ def decode_note(data: bytes, path: str) -> dict[str, Any]:
     :raises raftkv.errors.CorruptData: the checksum does not match.
     """
     line, newline, checksum = data.partition(b"\n")
-    if not newline or checksum != b"crc32c:%08x\n" % checksums.value(line):
+    if not newline or checksum != b"crc32c:%08x\n" % crc32c(line):
         raise CorruptData(path, 0, "the checksum does not match")
     value: dict[str, Any] = json.loads(line)
     return value

@@ -10,7 +10,8 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
-from raftkv import checksums
+from crc32c import crc32c
+
 from raftkv.errors import CorruptData, InvariantViolation
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import storage_errors, write_whole
@@ -48,7 +49,7 @@ def encode_slot(slot: HardStateSlot) -> bytes:
     if len(vote) > _MAX_VOTE_BYTES:
         raise InvariantViolation(f"a member id of {len(vote)} bytes does not fit into the hard state")
     fields = (MAGIC, slot.generation, slot.hard_state.term, slot.log_batch, length)
-    checksum = checksums.extend(checksums.value(_FIELDS.pack(*fields, 0)), vote)
+    checksum = crc32c(vote, crc32c(_FIELDS.pack(*fields, 0)))
     return (_FIELDS.pack(*fields, checksum) + vote).ljust(SECTOR_BYTES, b"\0")
 
 
@@ -61,7 +62,7 @@ def decode_slot(sector: bytes) -> HardStateSlot | None:
         return None
     vote = sector[_FIELDS.size : _FIELDS.size + max(0, length)]
     fields = _FIELDS.pack(magic, generation, term, log_batch, length, 0)
-    if checksums.extend(checksums.value(fields), vote) != checksum:
+    if crc32c(vote, crc32c(fields)) != checksum:
         return None
     voted_for = None if length < 0 else vote.decode()
     return HardStateSlot(

@@ -38,7 +38,8 @@ from collections.abc import Iterator
 from enum import IntEnum, IntFlag
 from typing import Final, NamedTuple
 
-from raftkv import checksums
+from crc32c import crc32c
+
 from raftkv.persistence.file_cipher import PLAIN, FileCipher
 
 SECTOR_BYTES: Final = 512
@@ -162,7 +163,7 @@ def decode_map(image: bytes) -> frozenset[int] | None:
 
 
 def _map_checksum(body: bytes | bytearray) -> bytes:
-    checksum = checksums.value(bytes(body))
+    checksum = crc32c(bytes(body))
     return bytes(0x80 | checksum >> shift & 0x7F for shift in range(0, 7 * _MAP_CHECKSUM_BYTES, 7))
 
 
@@ -193,7 +194,7 @@ def encode_record(
     if cipher is not PLAIN and record_type is RecordType.ENTRY:
         payload, nonce = cipher.seal_in_parts(payload, entry_context(index, term, kind))
         flags |= _SEALED
-    payload_checksum = checksums.extend(checksums.value(payload), nonce) if nonce else checksums.value(payload)
+    payload_checksum = crc32c(nonce, crc32c(payload)) if nonce else crc32c(payload)
     length = len(payload) + len(nonce)
     zeros = b""
     # Each part of an encrypted payload has at least 16 random bytes, or its last byte, which is never zero.
@@ -203,7 +204,7 @@ def encode_record(
         zeros = encode_map(zero_parts(payload, position + HEADER_BYTES + size), size)
     header = HEADER.pack(MAGIC, length, batch, index, term, record_type, kind, flags, payload_checksum, previous, 0)
     header = header[:_CHECKED_BYTES]
-    checksum = checksums.extend(salt, header)
+    checksum = crc32c(header, salt)
     pieces = [header, _CHECKSUM.pack(checksum), zeros, payload, nonce, _PADDING[length % ALIGNMENT]]
     return pieces, aligned(HEADER_BYTES + len(zeros) + length), checksum
 
@@ -221,7 +222,7 @@ def decode_header(data: bytes, start: int, salt: int) -> LogRecord | None:
     if magic != MAGIC or length > MAX_PAYLOAD_BYTES:
         return None
     payload_start = start + HEADER_BYTES
-    if checksums.extend(salt, data[start : start + _CHECKED_BYTES]) != checksum:
+    if crc32c(data[start : start + _CHECKED_BYTES], salt) != checksum:
         return None
     parts: frozenset[int] | None = _NOTHING
     if flags & _ZEROS:
@@ -258,8 +259,7 @@ def mended_header(data: bytes, start: int, salt: int) -> LogRecord | None:
         image[bit // 8] ^= 1 << bit % 8
         if (
             bytes(image[:4]) == MAGIC
-            and checksums.extend(salt, bytes(image[:_CHECKED_BYTES]))
-            == (_CHECKSUM.unpack_from(image, _CHECKED_BYTES)[0])
+            and crc32c(bytes(image[:_CHECKED_BYTES]), salt) == (_CHECKSUM.unpack_from(image, _CHECKED_BYTES)[0])
         ):
             record = decode_header(data[:start] + bytes(image) + data[start + HEADER_BYTES :], start, salt)
             return record._replace(is_mended=True) if record is not None else None
@@ -272,7 +272,7 @@ def payload_checks_out(data: bytes, record: LogRecord, payload: bytes) -> bool:
 
     A damaged map does not matter here: it only serves to recognise interrupted writes.
     """
-    return record.payload_end <= len(data) and checksums.value(payload) == record.payload_checksum
+    return record.payload_end <= len(data) and crc32c(payload) == record.payload_checksum
 
 
 def unsealed(record: LogRecord, payload: bytes, cipher: FileCipher) -> bytes | None:
@@ -304,12 +304,12 @@ def is_torn(data: bytes, start: int, salt: int) -> bool:
 
 def _lacks_one_bit(data: bytes, record: LogRecord, start: int, stop: int) -> bool:
     """Return whether the payload is valid with one bit set in a part of zeros."""
-    before = checksums.value(data[record.payload_start : start])
+    before = crc32c(data[record.payload_start : start])
     rest = data[stop : record.payload_end]
     part = bytearray(stop - start)
     for bit in range(8 * len(part)):
         part[bit // 8] = 1 << bit % 8
-        if checksums.extend(checksums.extend(before, bytes(part)), rest) == record.payload_checksum:
+        if crc32c(rest, crc32c(bytes(part), before)) == record.payload_checksum:
             return True
         part[bit // 8] = 0
     return False

@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from raftkv import checksums
+from crc32c import crc32c
+
 from raftkv.errors import CorruptData, InvariantViolation
 from raftkv.interfaces import EntriesAnswer, EntriesRequest, IDisk, IFile
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, storage_errors
@@ -196,8 +197,7 @@ class LogRepair:
             return (slot.term, slot.kind, slot.length) == (entry.term, int(entry.kind), len(entry.payload) + SEAL_BYTES)
         return slot.term == entry.term and (
             slot.checksum < 0
-            or (slot.kind, slot.length, slot.checksum)
-            == (int(entry.kind), len(entry.payload), checksums.value(entry.payload))
+            or (slot.kind, slot.length, slot.checksum) == (int(entry.kind), len(entry.payload), crc32c(entry.payload))
         )
 
     def _put(self, entry: Entry) -> None:
@@ -347,6 +347,6 @@ class LogRepair:
             finally:
                 file.close()
         plain = self.survey.ciphers[slot.file].unseal(payload, entry_context(slot.index, slot.term, slot.kind))
-        if checksums.value(payload) != slot.checksum or plain is None:
+        if crc32c(payload) != slot.checksum or plain is None:
             raise CorruptData(path, slot.offset, f"the payload of entry {slot.index} is damaged")
         return Entry(index=slot.index, term=slot.term, kind=_KINDS[slot.kind], payload=plain)

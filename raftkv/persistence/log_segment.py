@@ -22,7 +22,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple, NoReturn
 
-from raftkv import checksums
+from crc32c import crc32c
+
 from raftkv.errors import ConfigurationError, DamagedLog
 from raftkv.persistence.file_cipher import LABEL_BYTES, SALT_BYTES
 from raftkv.persistence.log_record import (
@@ -89,8 +90,7 @@ def log_identity(cluster_id: str, incarnation: str) -> bytes:
 
 def log_salt(identity: bytes) -> int:
     """Return the start value of a log's header checksums."""
-    salt: int = checksums.value(identity)
-    return salt
+    return crc32c(identity)
 
 
 def key_salt(identity: bytes, sequence: int) -> bytes:
@@ -119,7 +119,7 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
         header.identity,
     )
     fields = (fields + header.label).ljust(_CHECKED_BYTES, b"\0")
-    return fields + _CHECKSUM.pack(checksums.value(fields))
+    return fields + _CHECKSUM.pack(crc32c(fields))
 
 
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
@@ -138,10 +138,7 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     magic, version, flags, sequence, capacity, first_index, previous_term, next_batch, lost_term, previous, identity = (
         _HEADER.unpack_from(sector)
     )
-    if (
-        magic != SEGMENT_MAGIC
-        or checksums.value(sector[:_CHECKED_BYTES]) != (_CHECKSUM.unpack_from(sector, _CHECKED_BYTES)[0])
-    ):
+    if magic != SEGMENT_MAGIC or crc32c(sector[:_CHECKED_BYTES]) != (_CHECKSUM.unpack_from(sector, _CHECKED_BYTES)[0]):
         raise DamagedLog(path, 0, "the header of the segment is damaged")
     if version not in (FORMAT_VERSION, ENCRYPTED_VERSION):
         _refuse_version(path, version)
@@ -170,7 +167,7 @@ def mended_segment_header(data: bytes) -> SegmentHeader | None:
     for bit in range(8 * SECTOR_BYTES):
         sector[bit // 8] ^= 1 << bit % 8
         checksum: int = _CHECKSUM.unpack_from(sector, _CHECKED_BYTES)[0]
-        if checksums.value(bytes(sector[:_CHECKED_BYTES])) == checksum:
+        if crc32c(bytes(sector[:_CHECKED_BYTES])) == checksum:
             try:
                 return decode_segment_header(bytes(sector), "")
             except (DamagedLog, ConfigurationError):
@@ -195,7 +192,7 @@ def _is_version_1(sector: bytes) -> bool:
     """Return whether a header has format version 1, whose checksum is at another offset."""
     magic, version, *_, checksum = _HEADER_1.unpack_from(sector)
     fields = sector[: _HEADER_1.size - _CHECKSUM.size] + bytes(_CHECKSUM.size)
-    return magic == SEGMENT_MAGIC and version == 1 and bool(checksums.value(fields) == checksum)
+    return magic == SEGMENT_MAGIC and version == 1 and bool(crc32c(fields) == checksum)
 
 
 def _refuse_version(path: str, version: int) -> NoReturn:

@@ -25,8 +25,8 @@ from typing import Final
 
 import msgpack
 import zstandard
+from crc32c import crc32c
 
-from raftkv import checksums
 from raftkv.errors import CorruptData, InvariantViolation, KeyUnavailable, StorageError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.file_access import TEMPORARY_SUFFIX, remove_temporary_files, storage_errors
@@ -406,7 +406,7 @@ def names_from(index: int, names: Sequence[str]) -> list[str]:
 
 def encode_tail(tail: ArchiveTail) -> bytes:
     fields = (TAIL_MARK, tail.frames, tail.last_index, tail.last_term, tail.digest)
-    return TAIL.pack(*fields, checksums.value(TAIL.pack(*fields, 0)))
+    return TAIL.pack(*fields, crc32c(TAIL.pack(*fields, 0)))
 
 
 def decode_tail(data: bytes, path: str, offset: int) -> ArchiveTail:
@@ -417,7 +417,7 @@ def decode_tail(data: bytes, path: str, offset: int) -> ArchiveTail:
     if len(data) != TAIL.size or data[:4] != TAIL_MARK:
         raise CorruptData(path, offset, "the end of the file is missing")
     _mark, frames, last_index, last_term, digest, checksum = TAIL.unpack(data)
-    if checksums.value(data[:-4] + bytes(4)) != checksum:
+    if crc32c(data[:-4] + bytes(4)) != checksum:
         raise CorruptData(path, offset, "the end of the file is damaged")
     return ArchiveTail(frames=frames, last_index=last_index, last_term=last_term, digest=digest)
 

@@ -24,8 +24,8 @@ from typing import Any, Final
 
 import msgpack
 import zstandard
+from crc32c import crc32c
 
-from raftkv import checksums
 from raftkv.errors import CorruptData
 from raftkv.persistence.file_cipher import LABEL_BYTES
 from raftkv.raft.configuration import Configuration
@@ -64,7 +64,7 @@ class HeadFormat:
     def encode(self, document: Mapping[str, Any], label: bytes = b"") -> bytes:
         """Return a head with this body, and the label of the file's key."""
         body: bytes = msgpack.packb({**document, LABEL_FIELD: label} if label else document)
-        return _FIXED.pack(self.magic, self.version + bool(label), len(body), checksums.value(body)) + body
+        return _FIXED.pack(self.magic, self.version + bool(label), len(body), crc32c(body)) + body
 
     def body_bytes(self, fixed: bytes, path: str) -> int:
         """Return the length of the body.
@@ -86,7 +86,7 @@ class HeadFormat:
 
         :raises raftkv.errors.CorruptData: it is damaged.
         """
-        if checksums.value(body) != _FIXED.unpack(fixed)[3]:
+        if crc32c(body) != _FIXED.unpack(fixed)[3]:
             raise CorruptData(path, FIXED_BYTES, f"the head of {self.what} is damaged")
         try:
             document: dict[str, Any] = msgpack.unpackb(body, max_array_len=0, max_map_len=_MAX_FIELDS, max_ext_len=0)
@@ -211,7 +211,7 @@ def frame_context(digest: hashlib.blake2b) -> bytes:
 def encode_frame(data: bytes, raw_length: int) -> bytes:
     """Return a frame with compressed data."""
     fixed = FRAME.pack(FRAME_MARK, len(data), raw_length, 0)
-    checksum = checksums.extend(checksums.value(fixed), data)
+    checksum = crc32c(data, crc32c(fixed))
     return FRAME.pack(FRAME_MARK, len(data), raw_length, checksum) + data
 
 
@@ -231,7 +231,7 @@ def decode_frame_head(fixed: bytes, path: str, offset: int) -> FrameHead:
 def frame_checks_out(frame: FrameHead, data: bytes) -> bool:
     """Return whether the data of a frame is complete and its checksum is right."""
     fixed = FRAME.pack(FRAME_MARK, frame.length, frame.raw_length, 0)
-    return len(data) == frame.length and checksums.extend(checksums.value(fixed), data) == frame.checksum
+    return len(data) == frame.length and crc32c(data, crc32c(fixed)) == frame.checksum
 
 
 def decompress(data: bytes, raw_length: int, path: str, offset: int) -> bytes:
@@ -251,7 +251,7 @@ def decompress(data: bytes, raw_length: int, path: str, offset: int) -> bytes:
 
 def encode_tail(tail: SnapshotTail) -> bytes:
     fields = (TAIL_MARK, tail.file_checksum, tail.chunks, tail.raw_bytes, tail.digest)
-    return TAIL.pack(*fields, checksums.value(TAIL.pack(*fields, 0)))
+    return TAIL.pack(*fields, crc32c(TAIL.pack(*fields, 0)))
 
 
 def decode_tail(data: bytes, path: str, offset: int) -> SnapshotTail:
@@ -262,6 +262,6 @@ def decode_tail(data: bytes, path: str, offset: int) -> SnapshotTail:
     if len(data) != TAIL.size or data[:4] != TAIL_MARK:
         raise CorruptData(path, offset, "the end of the snapshot is missing")
     _mark, file_checksum, chunks, raw_bytes, digest, checksum = TAIL.unpack(data)
-    if checksums.value(data[:-4] + bytes(4)) != checksum:
+    if crc32c(data[:-4] + bytes(4)) != checksum:
         raise CorruptData(path, offset, "the end of the snapshot is damaged")
     return SnapshotTail(chunks=chunks, raw_bytes=raw_bytes, digest=digest, file_checksum=file_checksum)

@@ -145,15 +145,6 @@ class RefusedStartTests(FunctionalTestCase):
         done = self.run_twistd("-n", "raftkv", "--config", "none.yaml")
         self.assert_refused(done, "none.yaml: the configuration file cannot be read: No such file or directory")
 
-    def test_slow_checksums(self) -> None:
-        """Without a library that computes checksums in C, the line says what to install."""
-        patch = self.folder / "patch"
-        patch.mkdir()
-        hidden = 'import sys\nsys.modules["google_crc32c.cext"] = sys.modules["crc32c"] = None\n'
-        (patch / "sitecustomize.py").write_text(hidden)
-        done = self.run_twistd("-n", "raftkv", "--config", self.make_node().path.name, first_path=str(patch))
-        self.assert_refused(done, "pip install crc32c")
-
     def test_port_in_use(self) -> None:
         """If a port is in use, the message names its setting."""
         for setting in ("rpcAddr", "httpAddr", "raft.bindAddr"):

@@ -71,7 +71,6 @@ class LayeringTests(SynchronousTestCase):
         "__init__": set(),
         "errors": set(),
         "alarms": set(),
-        "checksums": set(),
         "fault_tolerance": set(),
         "file_kinds": set(),
         "host_port": set(),
@@ -87,11 +86,11 @@ class LayeringTests(SynchronousTestCase):
         "config": {"quantities", "host_port", "errors", "discovery", "file_kinds"},
         "transport": {"host_port", "file_kinds", "errors", "config", "tls", "private_files"},
         "raft": {"errors"},
-        "kvstore": {"key_text", "errors", "checksums"},
+        "kvstore": {"key_text", "errors"},
         "interfaces": {"errors", "raft"},
-        "persistence": {"errors", "interfaces", "config", "raft", "checksums", "private_files", "file_kinds"},
-        "snapshot": {"errors", "interfaces", "raft", "persistence", "checksums"},
-        "engine": {"errors", "interfaces", "raft", "kvstore", "persistence", "snapshot", "checksums"},
+        "persistence": {"errors", "interfaces", "config", "raft", "private_files", "file_kinds"},
+        "snapshot": {"errors", "interfaces", "raft", "persistence"},
+        "engine": {"errors", "interfaces", "raft", "kvstore", "persistence", "snapshot"},
         "reading": {"key_text", "errors", "interfaces", "kvstore"},
         "access": {"log_lines", "errors", "interfaces", "config", "transport", "kvstore", "reading", "watches"},
         "protocols": {
@@ -173,7 +172,7 @@ class LayeringTests(SynchronousTestCase):
     }
 
     # The libraries that the parts without I/O may import, besides the standard library without IMPURE.
-    PURE: ClassVar[dict[str, set[str]]] = {"raft": set(), "http2": set(), "kvstore": {"msgpack"}}
+    PURE: ClassVar[dict[str, set[str]]] = {"raft": set(), "http2": set(), "kvstore": {"msgpack", "crc32c"}}
     IMPURE: ClassVar[set[str]] = {"time", "random", "os", "socket", "threading", "asyncio", "datetime", "secrets"}
 
     # Top level: they may import every part, and no part imports them.

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import random
 from contextlib import closing
-from functools import reduce
 
 import msgpack
+from crc32c import crc32c
 
-from raftkv.checksums import extend
 from raftkv.config import NodeConfig
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
@@ -35,7 +34,7 @@ def falsify(disk: IDisk, kind: int, keyring: Keyring = NO_KEYS) -> str:
     rows[0][0] += {RECORDS: b"?", HISTORY: 2**40}[kind]
     packed = [msgpack.packb(chunk) for chunk in chunks[:-1]]
     writer = directory.create(info.meta, info.revision)
-    for each in (*packed, msgpack.packb((END, len(packed), reduce(extend, packed, 0)))):
+    for each in (*packed, msgpack.packb((END, len(packed), crc32c(b"".join(packed))))):
         writer.write(each)
     return writer.commit().name
 

@@ -8,8 +8,8 @@ from functools import partial
 from typing import TypeVar
 
 import msgpack
+from crc32c import crc32c
 
-from raftkv import checksums
 from raftkv.engine.engine_interface import TableSpace
 from raftkv.errors import CorruptData
 from raftkv.persistence.data_directory import ENGINE_FOLDER
@@ -34,7 +34,7 @@ class SimulatedTable:
 
     def _checked(self) -> bytes:
         data = self._disk.read(self._file) if self._disk.exists(self._file) else b""
-        if data[:4] != checksums.value(data[4:]).to_bytes(4):
+        if data[:4] != crc32c(data[4:]).to_bytes(4):
             raise CorruptData(f"{self._disk.root}/{self._file}", 0, "the table is missing or damaged")
         return data[4:]
 
@@ -76,7 +76,7 @@ class SimulatedEngine:
         data = msgpack.packb({key: value for key, value in values.items() if value is not None})
         with storage_errors("write", f"{self.disk.root}/{ENGINE_FOLDER}/{name}"):
             with closing(self.disk.open(f"{ENGINE_FOLDER}/{name}", create=True)) as file:
-                file.write_at(0, checksums.value(data).to_bytes(4) + data)
+                file.write_at(0, crc32c(data).to_bytes(4) + data)
                 file.sync()
             self.disk.sync_folder(ENGINE_FOLDER)
 

@@ -322,7 +322,7 @@ MUTANTS = (
         edits=(
             Edit(
                 HARD_STATE,
-                "if checksums.extend(checksums.value(fields), vote) != checksum:",
+                "if crc32c(vote, crc32c(fields)) != checksum:",
                 "if False:",
             ),
         ),
@@ -421,7 +421,7 @@ MUTANTS = (
         name="payload-checksum-ignored",
         rule="A payload is read only if its checksum holds.",
         reference="our design, B41",
-        edits=(Edit(RECORD, "and checksums.value(payload) == record.payload_checksum", "and True"),),
+        edits=(Edit(RECORD, "and crc32c(payload) == record.payload_checksum", "and True"),),
         hints=DAMAGE,
     ),
     Mutant(
@@ -431,7 +431,7 @@ MUTANTS = (
         edits=(
             Edit(
                 RECORD,
-                "if checksums.extend(salt, data[start : start + _CHECKED_BYTES]) != checksum:",
+                "if crc32c(data[start : start + _CHECKED_BYTES], salt) != checksum:",
                 "if False:",
             ),
         ),
@@ -444,7 +444,7 @@ MUTANTS = (
         edits=(
             Edit(
                 SEGMENT,
-                "    salt: int = checksums.value(identity)\n    return salt\n",
+                "    return crc32c(identity)\n",
                 "    return 0\n",
             ),
         ),

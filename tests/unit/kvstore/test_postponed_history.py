@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import functools
 import random
 import tracemalloc
 
 import msgpack
+from crc32c import crc32c
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.checksums import extend
 from raftkv.kvstore import Store, history, snapshot_chunks, store_restorer
 from raftkv.kvstore.commands import OK, Command, compact, delete, delete_range, get, pack_batch, put, transaction
 from raftkv.kvstore.snapshot_chunks import END, HISTORY
@@ -148,6 +147,6 @@ class PostponedHistoryTests(SynchronousTestCase):
         """Changes that do not fit the records are never served, and are not taken for the fault of a command."""
         chunks = snapshot(self.store)[:-1]
         chunks.remove([chunk for chunk in chunks if msgpack.unpackb(chunk)[0] == HISTORY][3])
-        store = start([*chunks, msgpack.packb((END, len(chunks), functools.reduce(extend, chunks, 0)))])
+        store = start([*chunks, msgpack.packb((END, len(chunks), crc32c(b"".join(chunks))))])
         self.assertRaises(history.WrongHistory, apply, store, transaction((), (get(b"key", revision=2),), ()))
         self.assertRaises(history.WrongHistory, store.changes, 30, 1)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import functools
 from typing import Any
 
 import msgpack
+from crc32c import crc32c
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.checksums import extend
 from raftkv.errors import InvariantViolation
 from raftkv.kvstore import Restorer, SnapshotError, Store, snapshot_chunks
 from raftkv.kvstore.commands import delete, expire_sessions, in_session, put, transaction
@@ -169,7 +168,7 @@ class RestoreTests(SynchronousTestCase):
         place[last] = value
         chunks = [*self.chunks[:n], msgpack.packb(chunk), *self.chunks[n + 1 :]]
         if n < len(chunks) - 1:
-            checksum = functools.reduce(extend, chunks[:-1], 0)
+            checksum = crc32c(b"".join(chunks[:-1]))
             chunks[-1] = msgpack.packb((END, len(chunks) - 1, checksum))
         return chunks
 

@@ -401,7 +401,7 @@ class FormatTests(SynchronousTestCase):
             str(error),
         )
         fields = (log_segment.SEGMENT_MAGIC, 1, 0, 1, 4096, 1, 0, 1, 0, IDENTITY)
-        checksum = log_segment.checksums.value(log_segment._HEADER_1.pack(*fields, 0))
+        checksum = log_segment.crc32c(log_segment._HEADER_1.pack(*fields, 0))
         older = log_segment._HEADER_1.pack(*fields, checksum).ljust(HEADER_BYTES, b"\0")
         self.assertIn("an older raftkv", str(self.assertRaises(ConfigurationError, decode_segment_header, older, "")))
 

@@ -9,9 +9,9 @@ from dataclasses import replace
 from functools import partial
 
 import zstandard
+from crc32c import crc32c
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv import checksums
 from raftkv.errors import CorruptData, InvariantViolation, StorageError
 from raftkv.kvstore.snapshot_chunks import SnapshotError
 from raftkv.kvstore.store_restorer import Restorer
@@ -207,7 +207,7 @@ class DamageTests(SnapshotTestCase):
         """A start finds a change that no CRC-32C can see, a multiple of its polynomial."""
         value = random.Random(1).randbytes(100)
         changed = (int.from_bytes(value, "little") ^ 0x105EC76F1).to_bytes(100, "little")
-        self.assertEqual(checksums.value(value), checksums.value(changed))
+        self.assertEqual(crc32c(value), crc32c(changed))
         older, file = self.take(5), f"snapshots/{self.take(9, [value]).name}"
         self.disk.replace(file, self.disk.read(file).replace(value, changed))
         self.assertEqual(self.directory.newest(), older)
