@@ -31,6 +31,7 @@ from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
+from raftkv.client.programs.registered_keys import RegisteredKeys
 from raftkv.client.programs.semaphore_program import SemaphoreProgram, read_semaphore
 from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.programs.update_queues import UpdateQueues
@@ -64,6 +65,7 @@ class Calls(KeyCalls):
         self._label = label
         self._engine = self._sender = engine
         self._fence = checked_fence(lock)
+        self._registered = RegisteredKeys()
 
     def _update_queues(self) -> UpdateQueues:
         return self._engine.update_queues
@@ -97,6 +99,8 @@ class Calls(KeyCalls):
         timeout: float | None,
     ) -> Awaitable[list[Written]]:
         def send(part: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
+            if lease is None:
+                return self._put_part(part, fence(), timeout, stop)
             return self._send_until(operations.put_together(part, fence(), lease), timeout, stop)
 
         return BulkProgram(self._runtime(), send, progress).collect(parts_of_pairs(pairs))
@@ -218,6 +222,9 @@ class Calls(KeyCalls):
         for longer than ``ttl``, it is set again. A value that another program has set since is not replaced, and not
         deleted at the end. Without a block, call ``start()`` of the result, and later ``stop()``.
 
+        To change the value, call ``set`` of the result. This client's own writes of the key keep its lease too, unless
+        they name a ``lease`` or ``ttl``.
+
         The registration also outlasts a revoked lease, a full cluster or quota, a revoked token or role, and a recovery
         from the loss of the majority: it keeps the key, or sets it again.
 
@@ -229,7 +236,9 @@ class Calls(KeyCalls):
             this program may have registered meanwhile. The end of the block waits only briefly for the cluster, and
             does not fail. ``None``: both fail like a call.
         """
-        return RegistrationProgram(self._engine, key, value, ttl=ttl, timeout=timeout, start_within=start_within)
+        return RegistrationProgram(
+            self._engine, self._registered, key, value, ttl=ttl, timeout=timeout, start_within=start_within
+        )
 
     def register_service(
         self,

@@ -36,6 +36,7 @@ from raftkv.client.programs.bulk_program import (
     parts_of_lines,
 )
 from raftkv.client.programs.iteration import ItemIteration, Iteration, PageIteration
+from raftkv.client.programs.registered_keys import RegisteredKeys, with_leases
 from raftkv.client.programs.sized_pages import SizedPages
 from raftkv.client.programs.update_queues import IS_NESTED, UpdateQueues, call_marked
 from raftkv.client.requests import Compare, Get, Put, Transaction, TransactionOperation
@@ -146,6 +147,7 @@ class KeyCalls:
     _encoder: Encoder
     _sender: Any
     _fence: CheckedFence = None  # the client's keyword `lock`
+    _registered = RegisteredKeys()  # stays empty unless the client has one of its own
 
     def _fence_for(self, lock: FenceLike | None) -> CheckedFence:
         """Return the fence of a write. With the blocking client, a coroutine would not see the caller's blocks."""
@@ -202,10 +204,38 @@ class KeyCalls:
         fence: CheckedFence,
         timeout: float | None,
     ) -> Awaitable[Written]:
+        if key in self._registered and lease is None and ttl is None:
+            return self._put_registered(key, value, condition, fence, timeout)
         return self._encoder.put(key, value, condition, lease, ttl, fence).send(self._sender, timeout)
 
+    async def _put_registered(
+        self, key: bytes, value: bytes, condition: Condition, fence: CheckedFence, timeout: float | None
+    ) -> Written:
+        registration = self._registered[key]
+        written = await with_leases(
+            {key: registration}, lambda leases: self._put(key, value, condition, leases[key], None, fence, timeout)
+        )
+        registration.remember(value, written.revision)
+        return written
+
     def _transact(self, whole: Transaction, fence: CheckedFence, timeout: float | None) -> Awaitable[TransactionResult]:
+        if self._registered:
+            return self._registered.transact(
+                whole, lambda each: self._encoder.transaction(each, fence).send(self._sender, timeout)
+            )
         return self._encoder.transaction(whole, fence).send(self._sender, timeout)
+
+    async def _put_part(
+        self, pairs: Sequence[Pair], fence: CheckedFence, timeout: float | None, stop: Flag
+    ) -> list[Written]:
+        """Write one part of a bulk call, without a lease of the caller."""
+        if not self._registered or self._registered.keys().isdisjoint(dict(pairs)):
+            return await self._send_until(self._encoder.put_together(pairs, fence), timeout, stop)
+        result = await self._registered.transact(
+            Transaction(success=[Put(*pair) for pair in pairs]),
+            lambda whole: self._send_until(self._encoder.transaction(whole, fence), timeout, stop),
+        )
+        return [Written(revision=result.revision)] * len(pairs)
 
     # -- one key -------------------------------------------------------------------------------------------------------
 
@@ -272,7 +302,7 @@ class KeyCalls:
     ) -> Awaitable[Written]:
         """Set a key. Completes once a majority has the write on disk; retries apply it only once.
 
-        Without ``lease`` or ``ttl``, a key that had an expiry loses it.
+        Without ``lease`` or ``ttl``, a key that had an expiry loses it, unless this client has registered it.
 
         :param if_mod_revision: compare-and-set: only if this is the key's ``mod_revision``; 0: only if the key does not
             exist. ``None`` is refused.
@@ -460,6 +490,8 @@ class KeyCalls:
                 await runtime.wait(Flag(), pause)
                 timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
             else:
+                for key in self._registered.keys() & values.keys():
+                    self._registered[key].remember(values[key], revision)
                 return {key: _after_put(read[key], value, revision) for key, value in values.items()}
 
     async def _write_unless_changed(
@@ -559,7 +591,7 @@ class KeyCalls:
         fence = self._fencing(lock)
 
         def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
-            return self._send_until(self._encoder.put_together(pairs, fence()), timeout, stop)
+            return self._put_part(pairs, fence(), timeout, stop)
 
         return BulkProgram(self._runtime(), send, progress).stream(parts_of_lines(lines))
 

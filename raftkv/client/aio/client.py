@@ -155,6 +155,7 @@ class Registration(Handle[RegistrationProgram]):
     """A key that exists during an ``async with`` block, or from :meth:`start` to :meth:`stop`."""
 
     start = coroutine_self(RegistrationProgram.start)
+    set = coroutine(RegistrationProgram.set)
     stop = coroutine(RegistrationProgram.stop)
     __aenter__ = coroutine_self(RegistrationProgram.enter)
     __aexit__ = coroutine(RegistrationProgram.leave)

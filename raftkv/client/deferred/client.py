@@ -161,6 +161,7 @@ class Registration(Handle[RegistrationProgram]):
     """A key that exists during an ``async with`` block, or from :meth:`start` to :meth:`stop`."""
 
     start = deferred_self(RegistrationProgram.start)
+    set = deferred(RegistrationProgram.set)
     stop = deferred(RegistrationProgram.stop)
     __aenter__ = deferred_self(RegistrationProgram.enter)
     __aexit__ = deferred(RegistrationProgram.leave)

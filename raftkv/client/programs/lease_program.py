@@ -9,17 +9,20 @@ nothing had happened. But once a loss was reported to the user's program, it sta
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from types import TracebackType
 from typing import Final
 
 from raftkv.client import operations
-from raftkv.client.model import GrantedLease
+from raftkv.client.model import GrantedLease, TransactionResult
 from raftkv.client.process import this_process
 from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
 from raftkv.client.programs.grants import give_back, see_through, take
 from raftkv.client.programs.recovery import Recovery, Start
+from raftkv.client.programs.registered_keys import RegisteredKeys, with_leases
 from raftkv.client.remedies import Remedy, remedy_of
+from raftkv.client.requests import Compare, Put, Transaction, missing
 from raftkv.client.results import NotReached, UnexpectedAnswer, key_bytes, value_bytes
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.runtime import Flag
@@ -332,6 +335,7 @@ class RegistrationProgram:
     exist, and the end of the lease deletes only what was set with it. So an old instance of a program cannot remove the
     registration of the new one.
 
+    :param registered: has this registration while it runs.
     :param ttl: seconds after which the key is deleted if the user's program stops.
     :param timeout: for each of the calls, in seconds; ``None``: the client's.
     :param start_within: seconds after which the block begins even without the key; ``None``: it fails instead.
@@ -340,6 +344,7 @@ class RegistrationProgram:
     def __init__(
         self,
         engine: Engine,
+        registered: RegisteredKeys,
         key: str | bytes,
         value: str | bytes,
         *,
@@ -353,6 +358,9 @@ class RegistrationProgram:
         self._engine = engine
         self._key = key_bytes(key)
         self._value = value_bytes(value)
+        self._revision = 0  # at which the program has changed the value
+        self._registered = registered
+        self._replacing: Flag | None = None  # set at the end of the first attempt
         self._ttl = ttl
         self._timeout = timeout
         self._what = f"the registration of {decode_key(self._key)!r}"
@@ -377,6 +385,50 @@ class RegistrationProgram:
             if not self._stop.is_set:
                 await self.leave()
 
+    async def set(self, value: str | bytes, *, timeout: float | None = None) -> bool:
+        """Change the value, which is also used if the key has to be set again. It takes no fence from a block.
+
+        :param timeout: seconds for each request; ``None``: the registration's.
+        :return: ``False`` if the key has another program's value, as that of a newer instance, which stays.
+        :raises raftkv.errors.Conflict: the registration has not been started, or has ended.
+        """
+        key, data = self._key, value_bytes(value)
+        if self._stop.is_set:
+            raise Conflict(f"{self._what} is not running; use 'with', or start() first")
+
+        def send(leases: Mapping[bytes, int]) -> Awaitable[TransactionResult]:
+            put = [Put(key, data, leases[key])]
+            if_missing = Transaction(compare=[missing(key)], success=put)
+            whole = Transaction(compare=[Compare(key, "lease", "=", leases[key])], success=put, failure=[if_missing])
+            seconds = self._timeout if timeout is None else timeout
+            return self._engine.call(operations.transaction(whole, None), timeout_seconds=seconds)
+
+        result = await with_leases({key: self}, send)
+        self.remember(data, result.revision)
+        return bool(result or result.results[0])
+
+    def remember(self, value: bytes, revision: int) -> None:
+        """Note a write of the key by this client. Their responses can arrive in any order."""
+        if revision >= self._revision:
+            self._value, self._revision = value, revision
+        self._was_set, self._is_first_attempt = True, False
+
+    async def lease_for_write(self) -> int:
+        """Return the lease for a write of the program; a new one if the last has ended."""
+        if self._process is this_process():
+            if self._replacing is not None:  # it has no condition, and could overwrite the newer value
+                await self._engine.runtime.wait(self._replacing, math.inf)
+            await self._renew_lease(self._stop)
+        return self._lease.kept.id
+
+    async def has_lost_lease(self) -> bool:
+        """Ask the cluster whether the lease has ended while this process is registered."""
+        if self._stop.is_set or self._process is not this_process():
+            return False
+        keeper = self._lease.kept
+        await keeper.renew()
+        return keeper.is_gone
+
     async def enter(self) -> None:
         """Set the key, in place of an older registration, and set it again whenever it has disappeared."""
         if not self._stop.is_set:
@@ -385,9 +437,12 @@ class RegistrationProgram:
         self._lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
         self._was_set, self._is_first_attempt = False, True
         self._process = this_process()
+        self._revision = 0
+        self._registered[self._key] = self
+        self._stop.on_set(self._unlist)
         try:
             if self._start_within is None:
-                self._lease = await self._new_lease()
+                await self._renew_lease(self._stop)
                 await self._set()
                 self._engine.spawn(self._run(self._stop, self._over))
             else:
@@ -466,27 +521,41 @@ class RegistrationProgram:
         """Return whether the key may have to be set, with a new lease if the last one has ended."""
         if stop.is_set:
             return False
-        if self._lease.keeper is None or self._lease.keeper.over.is_set:
-            lease = await self._new_lease()
-            if stop.is_set:
-                await lease.revoke()
-            else:
-                self._lease = lease
+        if await self._renew_lease(stop):
             return True
         # A stale read is enough, because the write has a condition.
         read = operations.get_record(self._key, Reading("stale"))
         return await self._engine.call(read, timeout_seconds=self._timeout, stop=stop) is None
 
-    async def _new_lease(self) -> LeaseProgram:
+    async def _renew_lease(self, stop: Flag) -> bool:
+        """Get a new lease if there is none; return whether there was none."""
+        old = self._lease
+        if old.keeper is not None and not old.keeper.over.is_set and not old.keeper.is_gone:
+            return False
         lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
         await lease.enter()
-        return lease
+        if stop.is_set or self._lease is not old:  # a write of the program and the background can both get here
+            await lease.revoke()
+        else:
+            self._lease = lease
+            self._revision = 0  # a cluster that was bootstrapped again has lower revisions
+        return True
 
     async def _set(self, stop: Flag | None = None) -> None:
         """Set the key; after the first attempt, only if it does not exist."""
-        await self._engine.call(
-            operations.put(self._key, self._value, None if self._is_first_attempt else 0, self._lease.kept.id),
-            timeout_seconds=self._timeout,
-            stop=stop,
-        )
-        self._was_set, self._is_first_attempt = True, False
+        done = Flag()
+        if self._is_first_attempt:
+            self._replacing = done
+        try:
+            await self._engine.call(
+                operations.put(self._key, self._value, None if self._is_first_attempt else 0, self._lease.kept.id),
+                timeout_seconds=self._timeout,
+                stop=stop,
+            )
+            self._was_set, self._is_first_attempt = True, False
+        finally:
+            done.set()
+
+    def _unlist(self) -> None:
+        if self._registered.get(self._key) is self:
+            del self._registered[self._key]

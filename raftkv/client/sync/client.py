@@ -181,6 +181,7 @@ class Registration(Handle[RegistrationProgram]):
     """A key that exists during a ``with`` block, or from :meth:`start` to :meth:`stop`."""
 
     start = blocking_self(RegistrationProgram.start)
+    set = blocking(RegistrationProgram.set)
     stop = blocking(RegistrationProgram.stop)
     __enter__ = blocking_self(RegistrationProgram.enter)
     __exit__ = blocking_end(RegistrationProgram.leave)
