@@ -2,7 +2,8 @@
 
 - The key ``NAME`` has the start of the last finished period, in Unix time.
 - A job starts only after a fenced write has succeeded, and its end counts only if another one succeeds.
-- A job that has returned or raised is finished. One that was cancelled, or whose leadership has ended, is not.
+- A job that has returned, raised or called ``sys.exit()`` is finished. One that was cancelled, or whose leadership has
+  ended, is not.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
 from functools import partial
+from itertools import pairwise
+from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
 from raftkv.client import operations
@@ -179,7 +182,7 @@ class PeriodicProgram:
             raise
 
     async def _call_job(self, leadership: object) -> BaseException | None:
-        """Return the error of a finished job, if any. Raise a cancellation that has interrupted it, or its exit.
+        """Return the error of a finished job, if any. Raise a cancellation that has interrupted it, or a signal's exit.
 
         The job is a task of its own, since it can turn a cancellation into any error or result.
         """
@@ -205,8 +208,10 @@ class PeriodicProgram:
         error = task.error
         if cancellation is not None and (task.is_cancelled or error is not None):
             raise (error.__context__ if isinstance(error, Stopped) else error) or cancellation
-        if error is not None and exit_in(error, []):
+        if error is not None and (ending := exit_in(error, [])) and not _is_exit_of_job(ending):
             raise error
+        if isinstance(error, SystemExit) and error.code in (None, 0):
+            return None
         if any(inspect.isgenerator(each) or inspect.isasyncgen(each) for each in task.results):
             return TypeError("the job has returned a generator, whose code does not run")
         return error
@@ -228,6 +233,18 @@ class PeriodicProgram:
     async def _write(self, lock: LockProgram, *puts: Put, timeout_seconds: float | None = None) -> None:
         request = operations.transaction(Transaction(success=puts), checked_fence(lock.fence))
         await self._engine.call(request, timeout_seconds=timeout_seconds)
+
+
+def _is_exit_of_job(ending: BaseException) -> bool:
+    """Return whether the job has called ``sys.exit()``, as a command of click does, and not a signal handler.
+
+    With an event loop or green threads, a handler can run within the job. It gets the interrupted frame as an argument.
+    """
+    for (outer, _), (inner, _) in pairwise(walk_tb(ending.__traceback__)):
+        for value in inner.f_locals.values():
+            if any(each is outer for each in (value if type(value) is tuple else (value,))):
+                return False
+    return isinstance(ending, SystemExit)
 
 
 def _now_text() -> str:

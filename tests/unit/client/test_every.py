@@ -200,10 +200,23 @@ class RunTests(EveryTestCase):
         self.assertEqual((self.runs, self.errors), ([0, 0], []))
 
     def test_exit(self) -> None:
-        """``sys.exit()`` ends the candidate, and leaves the run to the next leader."""
+        """``sys.exit()`` ends only the run, which has succeeded if the status is 0."""
 
         async def end(_: object) -> None:
-            sys.exit(3)
+            sys.exit([0, None, 3, "no disk"][len(self.runs) - 1])
+
+        self.start(self.job(end))
+        for hour, state in enumerate(["succeeded", "succeeded", "failed", "failed"]):
+            self.now = hour * HOUR
+            self.cluster.wait_for(lambda: self.warnings or self.stored("report") == str(MIDNIGHT + self.now))
+            self.assertEqual(self.last_run()["state"], state)
+        self.assertEqual([error.code for _, error in self.errors], [3, "no disk"])
+
+    def test_exit_of_a_signal_handler(self) -> None:
+        """That exit ends the candidate, and leaves the run to the next leader."""
+
+        async def end(_: object) -> None:
+            (lambda *_: sys.exit(3))(signal.SIGTERM, sys._getframe())  # as Python calls a handler
 
         self.start(self.job(end))
         self.cluster.wait_for(lambda: bool(self.warnings))
