@@ -176,8 +176,8 @@ class LostMajorityTests(WipedTestCase, CommandTestCase):
             node.start()
         self.wait_until(lambda: all(node.status() for node in lost), "both to run")
         time.sleep(6 * lost[0].settings["raft"]["electionTimeout"])  # twice the wait for a node that is not needed
-        self.assertEqual(lost[0].request("GET", "/v1/kv/k").status, 503)
         self.assertIn("3 are needed to found the cluster", self.not_ready(lost[0]))
+        self.assertEqual(lost[0].request("GET", "/v1/kv/k").status, 503)
 
     def test_doctor_names_the_way_out(self) -> None:
         """The empty nodes found another cluster. Both sides raise an alarm, and the advice restores the old data."""
