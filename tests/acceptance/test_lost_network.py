@@ -34,7 +34,8 @@ class LostNetworkTests(FunctionalTestCase):
     def test_watch(self) -> None:
         """A watch is closed after a minute if its client does not acknowledge the data."""
         network = make_network(self, "node", "client")
-        node = self.make_node(httpAddr=":8080", **WAIVERS)
+        node = self.make_node(httpAddr=":8080")
+        node.configure(**WAIVERS)
         node.wrapper = network.wrapper("node")
         node.start()
         self.wait_until(lambda: "has caught up" in node.log(), "the node")

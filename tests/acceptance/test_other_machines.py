@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from typing import Any
 
-from tests.acceptance.host_networks import make_network
+from tests.acceptance.host_networks import WAIVERS, make_network
 from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, etcd_program
 from tests.support.released.programs import released_program
 
@@ -218,3 +219,53 @@ class MemberTests(MachinesTestCase):
         self.assertEqual(named, ["plaintext on n1, n2 and n3", "true on n1, n2 and n3"])
         warnings = json.loads(self.output("n1", *RAFTKV, "config", "check", "--json", first.path))["warnings"]
         self.assertEqual([warning["key"] for warning in warnings], ["tls.mode", "auth.anonymous"])
+
+
+class ProcedureTests(MachinesTestCase):
+    """The manual's procedures, on a cluster with both waivers."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.members = [self.node_on(host, peers=HOSTS) for host in HOSTS]
+        for node in self.members:
+            node.configure(**WAIVERS)
+            node.start()
+        self.wait_serving(*self.members)
+        first = self.members[0]
+        self.assertEqual(first.control("PUT", "/v1/kv/k", b"secret").status, 200)
+        alice = {"roles": ["admin"], "password": "password"}
+        self.assertEqual(first.control("PUT", "/v1/auth/users/alice", alice).status, 200)
+
+    def test_closing(self) -> None:
+        """Another machine is served after each step of "Close a running cluster", and in the end only with a login."""
+        for node in self.members:
+            self.reload(self.with_tls(node), tls={"dir": f"certs/{node.name}", "mode": "migrating"})
+        self.assertIn("secret", self.curl("/v1/kv/k"))
+        for node in self.members:
+            self.reload(node, tls={"dir": f"certs/{node.name}"})
+        login = ("-u", "alice:password")
+        self.wait_until(lambda: "secret" in self.curl("/v1/kv/k", scheme="https"), "a read with TLS")
+        self.assertIn('"open":false', self.curl("/v1/auth/close", *login, "-X", "POST", scheme="https"))
+        self.assertIn("unauthenticated", self.curl("/v1/kv/k", scheme="https"))
+        for node in self.members:
+            self.reload(node, auth=None)
+        self.wait_serving(*self.members)
+        self.assertIn("secret", self.curl("/v1/kv/k", *login, scheme="https"))
+
+    def test_lost_majority(self) -> None:
+        """A closed cluster without TLS gets its members back after a recovery, and stays closed meanwhile."""
+        survivor, *lost = self.members
+        self.assertEqual(survivor.control("POST", "/v1/auth/close", {"plaintext": True}).status, 200)
+        self.assertIn("unauthenticated", self.curl("/v1/kv/k"))
+        for node in self.members:
+            node.stop()
+        self.output("n1", *RAFTKV, "recover", survivor.data_dir, "--force-new-cluster", "--node-id", "n1", "--yes")
+        survivor.start()
+        self.wait_serving(survivor)
+        for node in lost:
+            shutil.rmtree(node.data_dir)
+            node.start()
+        self.wait_serving(*lost)
+        self.assertEqual(len(survivor.control("GET", "/v1/cluster").json["members"]), 3)
+        self.assertIn("unauthenticated", self.curl("/v1/kv/k"))
+        self.assertIn("secret", self.curl("/v1/kv/k", "-u", "alice:password"))
