@@ -76,6 +76,7 @@ class NameServerTests(FunctionalTestCase):
             node.configure(
                 raft={**raft, "peers": {each: f"{each}.test:8082" for each in HOSTS}},
                 tls={"dir": f"certs/{name}"},
+                auth={"anonymous": True},
                 httpAddr=f"{address}:8080",
                 rpcAddr=f"{address}:8081",
                 httpAdvertisedAddr=f"{name}.test:8080",

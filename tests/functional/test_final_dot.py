@@ -99,6 +99,7 @@ class FinalDotTests(CommandTestCase):
             for name, port in ports.items()
         ]
         for node in nodes:
+            node.configure(auth={"anonymous": True})  # their names count as other machines
             node.start(first_path=str(self.folder))
         self.wait_ready(*nodes)
         for node in nodes:

@@ -88,7 +88,9 @@ class CacheTests(ProxyTestCase):
     def test_nginx(self) -> None:
         """nginx with a cache for all cacheable responses returns no old values."""
         node = self.started()
-        self.check_cache(node, self.run_nginx("proxy_cache all; proxy_cache_valid any 10m;", node))
+        self.check_cache(
+            node, self.run_nginx("proxy_set_header Host $http_host; proxy_cache all; proxy_cache_valid any 10m;", node)
+        )
 
 
 class GrpcProxyTests(ProxyTestCase, EtcdctlTestCase):
