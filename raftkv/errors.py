@@ -53,6 +53,10 @@ class RaftKVError(Exception):
     outcome: Outcome = "not_applied"
     retry_after_seconds: float | None = None
 
+    def json_values(self) -> dict[str, int]:
+        """Return the values of :attr:`json_fields`."""
+        return {name: getattr(self, name) for name in self.json_fields}
+
 
 class BadRequest(RaftKVError):
     """The request is malformed; the message names the field, the value and what was expected."""
@@ -352,12 +356,19 @@ class LockHeld(RaftKVError):
     code = "lock_held"
     lock_prefix = ""
     fields = (("name", bytes), ("token", int))
-    json_fields = ("token",)
+    json_fields = ("token", "holder")
 
     def __init__(self, name: bytes, token: int) -> None:
         super().__init__(name, token)
         self.name = name
         self.token = token
+
+    def json_values(self) -> dict[str, int]:
+        """Return the holder's token as ``holder``. A script that ignores the status would write with ``token``.
+
+        So that is -1, which no request accepts. Clients of 0.10.0 need the field, and take 0 for a free lock.
+        """
+        return {"token": -1 if self.token else 0, "holder": self.token}
 
     def __str__(self) -> str:
         name = self.lock_prefix + self.name.decode("utf-8", "backslashreplace")

@@ -245,7 +245,7 @@ def round_trips(cluster: RaftKVHosts) -> Figures:
         "new lease": ("POST", "/v1/leases", {"ttl": 600}),
         "keepalive": ("POST", f"/v1/leases/{lease}/keepalive", None),
         "free lock": ("POST", "/v1/locks/{}", {"ttl": 600, "wait": 10}),
-        "release": ("DELETE", "/v1/locks/{}", None),
+        "release": ("DELETE", "/v1/locks/{}?force=true", None),
     }
     figures = {}
     for call, (role, name) in itertools.product(calls, zip(("leader", "follower"), cluster.roles(), strict=False)):

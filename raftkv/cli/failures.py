@@ -85,7 +85,7 @@ def failure_of(error: RaftKVError) -> Failure:
     """Return an error of the client for the user of a command."""
     from raftkv.errors import LockHeld, LockNotHeld, PreconditionFailed
 
-    fields = {name: getattr(error, name) for name in error.json_fields}
+    fields: dict[str, Any] = error.json_values()
     if needs := getattr(error, "needs", None):
         fields["needs"] = needs
     is_condition = isinstance(error, PreconditionFailed | LockHeld | LockNotHeld)

@@ -14,7 +14,7 @@ from typing import Any, Final
 import orjson
 
 from raftkv.client.results import UnexpectedAnswer
-from raftkv.errors import BY_CODE, Forbidden, MissingRight, Outcome, RaftKVError
+from raftkv.errors import BY_CODE, Forbidden, LockHeld, MissingRight, Outcome, RaftKVError
 
 MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024  #: of a response or an event; many times the largest value in JSON
 _SHOWN_BYTES: Final = 200  # of a malformed response, in messages
@@ -137,6 +137,8 @@ def error_of(answer: Answer, *, is_write: bool, key: bytes = b"", lock: bytes = 
         cls = BY_CODE.get((code, ""))
         if cls is Forbidden and body.has("needs"):
             made: RaftKVError | None = MissingRight(message, dict(body.object("needs").raw))
+        elif cls is LockHeld and body.has("holder"):  # a node of 0.10.0 has it in "token"
+            made = LockHeld(lock, body.integer("holder"))
         elif cls is None or not cls.fields:
             made = cls(message) if cls is not None else None
         else:

@@ -112,7 +112,7 @@ def parameter_schemas(limits: Limits) -> dict[str, tuple[str, Schema]]:
         "lease": ("id of the lease that the key is attached to; 0 for none", _integer()),
         "ttl": ("seconds after which the key is deleted; cannot be combined with lease", _ttl(limits)),
         "token": ("fencing token of the holder", _integer(1)),
-        "force": ("allow the loss of the quorum, or of the keys of a namespace", _FLAG),
+        "force": ("allow the loss of the quorum, of the keys of a namespace, or of any holder's lock", _FLAG),
         "user": ("only those of this user", _TEXT),
         "namespace": ("only those of this namespace", _TEXT),
         "compact": ("remove older snapshots, and the log before this one", _FLAG),
@@ -288,7 +288,7 @@ def _node_responses() -> dict[str, Schema]:
     """Return the schemas of the responses about nodes and snapshots, and of errors."""
     count, name = _integer(), _either(_TEXT)
     error = _response({"code": _TEXT, "message": _TEXT, "outcome": {"enum": ["not_applied", "unknown"]}})
-    numbers = {field: count for kind in BY_CODE.values() for field in kind.json_fields}
+    numbers = {field: count for kind in BY_CODE.values() for field in kind.json_fields} | {"token": _integer(-1)}
     voter = _response({"state": {"enum": list(get_args(VoterState))}, "reason": _TEXT})
     snapshot = {"cluster_id": _TEXT, **dict.fromkeys(("index", "term", "revision", "bytes"), count), "checksum": _TEXT}
     return {

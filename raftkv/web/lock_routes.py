@@ -34,6 +34,7 @@ from raftkv.web.request_parameters import (
     Parameters,
     check_json_type,
     election_of,
+    flag_of,
     number_of,
     percent_decoded,
     range_of,
@@ -54,7 +55,7 @@ _VALUE_FIELDS: Final = frozenset({"value", "value_base64"})
 # The parts of their declarations that locks and elections share.
 _writing: Final = partial(Operation, right="keys", is_store_write=True, is_direct=True)
 _acquiring: Final = partial(_writing, body="json", needs_document=False, response="Acquired")
-_releasing: Final = partial(_writing, passes_overload=True, query=TOKEN, response="Released")
+_releasing: Final = partial(_writing, passes_overload=True, query=TOKEN | {"force"}, response="Released")
 
 
 class LockRoutes:
@@ -258,7 +259,13 @@ def _acquired(text: str, result: Result) -> HttpResponse:
 
 
 def _release(store: StoreAccess, exchange: Exchange, parameters: Parameters, name: bytes, text: str) -> None:
-    store.write(exchange, commands.unlock(name, token=number_of(parameters, "token")), partial(_released, text))
+    token = number_of(parameters, "token")
+    if bool(token) == flag_of(parameters, "force"):
+        raise BadRequest(
+            "token: expected either the holder's token, or force=true to release the lock of any holder; "
+            "unlock(name) and 'raftkv lock --release' send that after an upgrade from 0.10.0"
+        )
+    store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
 
 
 def _released(text: str, result: Result) -> HttpResponse:

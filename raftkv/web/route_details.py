@@ -9,6 +9,7 @@ _REPLACES: Final = """\
 To change an account without undoing another client's change, read it, and send its `roles`, or its `grants` and
 `cluster`, in `replaces`. After 409, read it again. `{}` only requires that it exists, and `null` that it does not.
 """
+_RELEASE: Final = "Needs the holder's `token`, or `force=true` for any holder."
 
 #: What holds for all routes, in CommonMark.
 GENERAL: Final = """\
@@ -90,17 +91,20 @@ before the response, or before a repeat of the request, the response is 404 `lea
 `ttl` is 10 seconds by default, and starts when the lock is acquired. With `lease`, all requests with that lease are one
 holder. The header `X-Label` can replace `label`; it is percent-encoded, and `;default` marks a default label.
 
+409 `lock_held` has the holder's token in `holder`. Its `token` is -1, or 0 for a free lock; neither is valid.
+
 A waiter loses its place when it closes the connection, or within a minute if its machine disappears. If the node fails,
 repeat the request on another one with the same `X-Client-Id` and `X-Request-Seq`, which keeps the place. A client has
 to handle these cases too:
 
-- 409 `lock_held` with the token 0: the place was given up, or the lock was acquired and lost before the response. Ask
+- 409 `lock_held` with `holder` 0: the place was given up, or the lock was acquired and lost before the response. Ask
   again, with a new sequence number.
 - If a request with a `lease` or a client id has acquired the lock, closing its connection does not release it. If its
   first node was cut off for more than ten seconds, it stays in the queue until its wait is over.
 - 504 `timeout`, if there is no leader when the wait should end: the lock may still be acquired.
 """,
-    "DELETE /v1/locks/{name}": "Without `token`, releases the lock regardless of its holder.",
+    "DELETE /v1/locks/{name}": _RELEASE,
+    "DELETE /v1/elections/{name}": _RELEASE,
     "PUT /v1/elections/{name}": "If another client has deleted the election's key, the response is 412.",
     "GET /health/ready": """\
 A node has caught up when it has applied everything that the leader had committed when the node first asked it. It stays

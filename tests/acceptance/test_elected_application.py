@@ -35,8 +35,9 @@ class ElectedApplicationTests(CommandTestCase):
         hosts = {name: self.network.addresses[name] for name in NODES}
         peers = {name: f"{host}:8082" for name, host in hosts.items()}
         for name, host in hosts.items():
-            settings = {"electionTimeout": 1.0, "heartbeatInterval": 0.1, **WAIVERS}
-            node = self.make_node(name, peers=peers, httpAddr=f"{host}:8080", rpcAddr=f"{host}:8081", **settings)
+            timing = {"electionTimeout": 1.0, "heartbeatInterval": 0.1}
+            node = self.make_node(name, peers=peers, httpAddr=f"{host}:8080", rpcAddr=f"{host}:8081", **timing)
+            node.configure(**WAIVERS)
             node.wrapper = self.network.wrapper(name)
             node.start()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -100,7 +101,7 @@ class ElectedApplicationTests(CommandTestCase):
         self.elected()
 
     def release(self) -> None:
-        self.ask("DELETE", "/v1/locks/elections%2Fjob")
+        self.ask("DELETE", "/v1/locks/elections%2Fjob?force=true")
 
     def test_failures(self) -> None:
         """No process exits, the job resumes each time, and no write of a former leader is accepted."""

@@ -74,6 +74,15 @@ class ActionTests(RemovalTestCase):
         empty = replace(REMOVALS["namespace"], writes=REMOVALS["namespace"].writes[:1])
         self.check_late_change(REMOVALS["namespace"], first=empty)
 
+    def test_namespace_with_rights(self) -> None:
+        """The page names the role that keeps an empty namespace from being removed."""
+        empty = replace(REMOVALS["namespace"], writes=REMOVALS["namespace"].writes[:1])
+        self.ask(empty)
+        grant = {"namespace": self.name, "prefix": "", "rights": ["read"]}
+        self.administer("PUT", "/v1/auth/roles/tenant", {"grants": [grant]})
+        self.click(empty.action)
+        self.see("first remove these rights from tenant")
+
     def test_no_cancel_of_sent_copy(self) -> None:
         """While a copy is under way, neither Cancel nor Escape pretends to stop it."""
         form = FORMS["copy of a folder"]

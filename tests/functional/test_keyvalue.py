@@ -245,5 +245,5 @@ class WaitTests(KeyValueTestCase):
         self.assertEqual(answers, [(503, "not_applied"), (503, "unknown")])
         self.waiting(self.first, "l", 1)
         repeated = Waiting(self.followers[1], "/v1/locks/l", {"ttl": 60, "wait": 60}, session)
-        self.ask(self.first, "DELETE", "/v1/locks/l")
+        self.ask(self.first, "DELETE", "/v1/locks/l?force=true")
         self.assertEqual(repeated.answer().status, 200)

@@ -26,7 +26,7 @@ class RecoverTests(ClusterTestCase):
         kept = other.request("PUT", "/v1/kv/kept", b"1").json["revision"]
         self.assert_same_state(nodes)
         survivor.kill()
-        self.wait_until(lambda: other.request("DELETE", "/v1/locks/passed").status == 200, "a leader")
+        self.wait_until(lambda: other.request("DELETE", "/v1/locks/passed?force=true").status == 200, "a leader")
         lost = other.request("POST", "/v1/locks/job", {"ttl": 600}).json
         revision = other.request("PUT", "/v1/kv/a", b"lost").json["revision"]
         other.kill()

@@ -169,7 +169,7 @@ def unlock(name: str | bytes, *, token: int | None = None) -> Operation[Unlocked
     :param token: the holder's token; ``None`` releases the lock regardless of its holder.
     """
     encoded = name_bytes(name)
-    query: Query = [] if token is None else [("token", str(positive("token", token)))]
+    query: Query = [("force", "true")] if token is None else [("token", str(positive("token", token)))]
     return Operation(
         method="DELETE",
         target="/v1/locks/" + path_segment(encoded) + query_string(query),

@@ -28,7 +28,7 @@ _RESULTS: Final = {
     "precondition_failed": (commands.PRECONDITION_FAILED, "mod_revision"),
     "compacted": (commands.COMPACTED, "compact_revision"),
     "future_revision": (commands.FUTURE_REVISION, "revision"),
-    "lock_held": (commands.LOCK_HELD, "token"),
+    "lock_held": (commands.LOCK_HELD, "holder"),
     "lock_not_held": (commands.LOCK_NOT_HELD, "token"),
     "answer_not_kept": (commands.ANSWER_NOT_KEPT, "revision"),
 }
@@ -211,7 +211,7 @@ def _route(command: Command, headers: list[str], short: bool) -> tuple[str, byte
         case (commands.LOCK, _, name, lease, ttl_ms, wait_ms):
             return f"POST /v1/locks/{quote(name)}", {"wait": wait_ms / 1000, **(_ttl(ttl_ms) or {"lease": lease})}
         case (commands.UNLOCK, _, name, token, 0):
-            return target(f"DELETE /v1/locks/{quote(name)}", token=token), b""
+            return target(f"DELETE /v1/locks/{quote(name)}", token=token, force=not token), b""
     raise NotExpressible
 
 

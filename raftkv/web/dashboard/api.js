@@ -158,7 +158,7 @@ export async function putAccount(kind, before, document) {
   };
   // A role is replaced as a whole; a user and a namespace keep the fields that are left out.
   const fields = kind === "role" ? roleFields(document) : changesOf(before, document);
-  const replaces = before.name && { user: { roles: before.roles }, role: roleFields(before) }[kind];
+  const replaces = before.name ? { user: { roles: before.roles }, role: roleFields(before), namespace: {} }[kind] : null;
   await check(); // `replaces` covers only rights
   try {
     await request("PUT", accountPath(kind, document.name), {}, { ...fields, replaces });
@@ -342,7 +342,7 @@ export function lockRemoval(name) {
     const { token, lease, label, waiters = [] } = await get(path);
     return token ? { token, lease, label, next: waiters.slice(0, 1) } : gone("The lock has no holder.");
   };
-  const apply = (shown) => request("DELETE", path, { token: shown?.token }).then(({ released }) => released, falseFor("lock_not_held"));
+  const apply = (shown) => request("DELETE", path, shown?.token ? { token: shown.token } : { force: true }).then(({ released }) => released, falseFor("lock_not_held"));
   return { read, apply };
 }
 
@@ -356,7 +356,10 @@ export function accountRemoval(kind, name) {
 export function namespaceRemoval(name) {
   const path = accountPath("namespace", name);
   const read = () => get(path).then(({ keys, bytes, leases, locks }) => ({ keys, size: bytes, leases, locks }));
-  const apply = (shown) => (!shown || Object.values(shown).some(Boolean) ? request("DELETE", path, { force: true }) : request("DELETE", path).catch(falseFor("conflict")));
+  const hasContent = (facts) => Object.values(facts).some(Boolean);
+  // Roles with rights in it are a conflict too.
+  const falseIfFilled = async (error) => (error.code === "conflict" && hasContent(await read()) ? false : Promise.reject(error));
+  const apply = (shown) => (!shown || hasContent(shown) ? request("DELETE", path, { force: true }) : request("DELETE", path).catch(falseIfFilled));
   return { read, apply };
 }
 

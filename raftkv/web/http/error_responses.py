@@ -76,8 +76,7 @@ def error_response(error: errors.RaftKVError, *, is_write: bool) -> HttpResponse
         }
     }
     headers: Headers = JSON
-    for name in error.json_fields:
-        document[name] = getattr(error, name)
+    document.update(error.json_values())
     if isinstance(error, errors.MissingRight):
         document["needs"] = error.needs
     if isinstance(error, errors.Unauthenticated):

@@ -59,7 +59,7 @@ const path = { name: "job" };
 const lock = (await client.POST("/v1/locks/{name}", { params: { path }, body: { ttl: 600 } })).data!;
 const refused = (await client.POST("/v1/locks/{name}", { params: { path }, body: {} })).error!;
 const fence = { "X-Lock": `job=${lock.token}` };
-show("lock", refused.error.code, refused.token === lock.token);
+show("lock", refused.error.code, refused.holder === lock.token);
 show("renew", (await client.POST("/v1/leases/{id}/keepalive", { params: { path: { id: lock.lease } } })).data?.ttl);
 show("fenced", (await put("report", "done", fence)).data?.key);
 const release = await client.DELETE("/v1/locks/{name}", { params: { path, query: { token: lock.token } } });

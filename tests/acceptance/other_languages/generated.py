@@ -63,7 +63,7 @@ for event in get_v1_watch.sync(client=client, prefix="app/", from_revision=done.
 
 lock = post_v1_locks_name.sync("job", client=client, body=models.AcquireLock(ttl=600))
 refused = post_v1_locks_name.sync("job", client=client, body=models.AcquireLock())
-show("lock", refused.error.code, refused.token == lock.token)
+show("lock", refused.error.code, refused.holder == lock.token)
 show("renew", post_v1_leases_id_keepalive.sync(lock.lease, client=client).ttl)
 show("fenced", put("report", "done", x_lock=f"job={lock.token}").key)
 show("release", delete_v1_locks_name.sync("job", client=client, token=lock.token).released)

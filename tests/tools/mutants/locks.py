@@ -28,6 +28,26 @@ PROPOSALS_TESTS = ("tests.unit.server.test_proposals",)
 
 MUTANTS = (
     Mutant(
+        name="loser-gets-the-token",
+        rule="The refusal of a lock has no working token.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/web/http/error_responses.py",
+                "document.update(error.json_values())",
+                'document.update(error.json_values(), **{"token": error.token} if hasattr(error, "token") else {})',
+            ),
+        ),
+        hints=("tests.unit.web.test_lock_routes",),
+    ),
+    Mutant(
+        name="release-without-token-or-force",
+        rule="A release of any holder's lock needs force.",
+        reference="our design",
+        edits=(Edit("raftkv/web/lock_routes.py", 'bool(token) == flag_of(parameters, "force")', "False"),),
+        hints=("tests.unit.web.test_lock_routes",),
+    ),
+    Mutant(
         name="lock-held-with-no-lease",
         rule="The lease of a key stays while a lock is held with it.",
         reference="B62",

@@ -47,7 +47,7 @@ def lose_majority(run: Rehearsal) -> None:
     check_data(run, survivor)
     with journal.disturbing(OUTAGE, ELECTION, COMPACTION, *(node.name for node in cluster.nodes)):
         kill(survivor)
-        cluster.call(leader, "DELETE", f"/v1/locks/{_PASSED_ON}")
+        cluster.call(leader, "DELETE", f"/v1/locks/{_PASSED_ON}?force=true")
         grants += [cluster.call(leader, "POST", f"/v1/locks/{name}", request) for name in (_PASSED_ON, _UNKNOWN)]
         journal.wait_until(lambda: run.ledger.revision > grants[-1]["token"] + 30, "writes that the survivor lacks")
         lost = [node for node in cluster.nodes if node is not survivor]
@@ -66,7 +66,7 @@ def lose_majority(run: Rehearsal) -> None:
     check_data(run, *cluster.nodes)
     for name in (_UNKNOWN, _PASSED_ON):
         check_new_grant(run, cluster.call(survivor, "POST", f"/v1/locks/{name}", request), grants)
-        cluster.call(survivor, "DELETE", f"/v1/locks/{name}")
+        cluster.call(survivor, "DELETE", f"/v1/locks/{name}?force=true")
 
 
 def _recover(run: Rehearsal, survivor: Node, kept: int) -> None:

@@ -20,7 +20,7 @@ class WaiterTests(ServedClusterTestCase):
         self.queue_up("/v1/locks/l", *labels)
         expected = [label or None for label in labels]
         self.assertEqual(self.control("GET /v1/locks/l").get("waiters"), expected[:10])
-        self.control("DELETE /v1/locks/l")
+        self.control("DELETE /v1/locks/l?force=true")
         (lock,) = self.control("GET /v1/locks")["locks"]
         self.assertEqual(lock["label"], "z")
         self.assertEqual(lock["waiters"], expected[1:])

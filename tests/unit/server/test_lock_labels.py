@@ -52,7 +52,7 @@ class LabelTests(ServedClusterTestCase):
             self.expect(200, "POST /v1/snapshots?compact=true", node=self.nodes[name])
             self.restart(name)
         self.assertEqual(self.label("a"), "<b>first</b> \u00e4\n")
-        self.expect(200, "DELETE /v1/locks/a")
+        self.expect(200, "DELETE /v1/locks/a?force=true")
         self.assertEqual([lock["label"] for lock in self.expect(200, "GET /v1/locks")["locks"]], ["sec ond"])
         self.assertFalse(waiting.value())
 

@@ -266,7 +266,7 @@ class BadTests(TenureTestCase):
             ("POST", "/v1/leases/1/keepalive"),
             ("DELETE", "/v1/leases/1"),
             ("POST", "/v1/locks/l"),
-            ("DELETE", "/v1/locks/l"),
+            ("DELETE", "/v1/locks/l?force=true"),
         ):
             refused = self.ask(method, target, 'If-Match: "1"', body=b'{"ttl":5}')
             self.assert_refused(refused, 400, "bad_request", "If-Match")

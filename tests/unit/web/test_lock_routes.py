@@ -53,7 +53,23 @@ class LockTests(LockTestCase):
         for body in ("{}", '{"wait":0}', ""):
             refused = self.post("/v1/locks/l", body)
             self.assert_refused(refused, 409, "lock_held", "'l'")
-            self.assertEqual((refused.json()["token"], refused.error["outcome"]), (1, "not_applied"))
+            self.assertEqual((refused.json()["holder"], refused.error["outcome"]), (1, "not_applied"))
+
+    def test_loser(self) -> None:
+        """The token in a refusal neither writes under the lock nor releases it, and does not mean a free lock."""
+        self.take()
+        token = self.post("/v1/locks/l", "{}").json()["token"]
+        self.assertEqual(self.ask("PUT", "/v1/kv/a", f"X-Lock: l={token}", body=b"").status, 400)
+        self.assertEqual(self.ask("DELETE", f"/v1/locks/l?token={token}").status, 400)
+        self.assertEqual(token, -1)
+
+    def test_release_of_any_holder(self) -> None:
+        """A release needs either a token or force."""
+        self.post("/v1/elections/e", "{}")
+        for path in ("/v1/locks/elections/e", "/v1/elections/e"):
+            for query in ("", "?force=false", "?force=true&token=1"):
+                self.assert_refused(self.ask("DELETE", path + query), 400, "bad_request", "force=true")
+        self.assertTrue(self.ask_json("DELETE", "/v1/elections/e?force=true")["released"])
 
     def test_get(self) -> None:
         """The holder, the duration and the number of waiters are reported."""
@@ -98,8 +114,8 @@ class LockTests(LockTestCase):
         refused = self.ask("DELETE", "/v1/locks/l?token=9")
         self.assert_refused(refused, 412, "lock_not_held")
         self.assertEqual(refused.json()["token"], 1)
-        self.assertTrue(self.ask_json("DELETE", "/v1/locks/l")["released"])
-        self.assertFalse(self.ask_json("DELETE", "/v1/locks/l")["released"])
+        self.assertTrue(self.ask_json("DELETE", "/v1/locks/l?force=true")["released"])
+        self.assertFalse(self.ask_json("DELETE", "/v1/locks/l?force=true")["released"])
         refused = self.ask("DELETE", "/v1/locks/l?token=1")
         self.assert_refused(refused, 412, "lock_not_held", "it is free")
         self.assertEqual(refused.json()["token"], 0)
@@ -181,7 +197,7 @@ class WaitTests(LockTestCase):
         self.pass_time(0.5)
         refused = self.answered()
         self.assert_refused(refused, 409, "lock_held")
-        self.assertEqual(refused.json()["token"], 1)
+        self.assertEqual(refused.json()["holder"], 1)
         self.assertEqual(self.ask_json("GET", "/v1/locks/l")["waiting"], 0)
 
     def test_client_that_leaves(self) -> None:
@@ -231,7 +247,7 @@ class WaitTests(LockTestCase):
         self.pass_time(2)
         self.assert_refused(self.answered(), 409, "lock_held")
         self.assert_refused(self.post("/v1/locks/l", '{"wait":2}', *headers), 409, "lock_held")
-        self.ask_json("DELETE", "/v1/locks/l")
+        self.ask_json("DELETE", "/v1/locks/l?force=true")
         refused = self.post("/v1/locks/l", '{"wait":2}', *headers)
         self.assert_refused(refused, 409, "lock_held", "ended", "the lock is free")
         self.assertEqual(refused.json()["token"], 0)
@@ -329,7 +345,7 @@ class FenceTests(LockTestCase):
             self.post("/v1/txn", '{"success":[{"op":"put","key":"t","value":""}]}', header),
             self.post("/v1/leases", '{"ttl":5}', header),
             self.post("/v1/locks/other", '{"ttl":5}', header),
-            self.ask("DELETE", "/v1/locks/other", header),
+            self.ask("DELETE", "/v1/locks/other?force=true", header),
             self.ask("DELETE", "/v1/kv/k", header),
             self.ask("DELETE", "/delete?key=k", header),
             self.ask("DELETE", "/v1/kv?prefix=", header),
@@ -441,7 +457,7 @@ class ElectionTests(LockTestCase):
         self.campaign()
         refused = self.campaign("n2")
         self.assert_refused(refused, 409, "lock_held")
-        self.assertEqual(refused.json()["token"], 1)
+        self.assertEqual(refused.json()["holder"], 1)
         self.wait("/v1/elections/e", '{"value":"n2","wait":60}')
         self.behind(lambda store: self.assertEqual(store.store.lock(b"elections/e").waiting, 1))
         self.behind(lambda store: store.apply(commands.unlock(b"elections/e", token=1)))
@@ -474,7 +490,7 @@ class ElectionTests(LockTestCase):
         self.campaign()
         headers = ("X-Client-Id: c", "X-Request-Seq: 1")
         first = self.ask_json("PUT", "/v1/elections/e?token=1", *headers, body=b'{"value":"x"}')
-        self.ask_json("DELETE", "/v1/elections/e")
+        self.ask_json("DELETE", "/v1/elections/e?force=true")
         self.assertEqual(self.ask_json("PUT", "/v1/elections/e?token=1", *headers, body=b'{"value":"x"}'), first)
 
     def test_key_that_somebody_changed(self) -> None:
