@@ -176,6 +176,7 @@ class LostMajorityTests(WipedTestCase, CommandTestCase):
             node.start()
         self.wait_until(lambda: all(node.status() for node in lost), "both to run")
         time.sleep(6 * lost[0].settings["raft"]["electionTimeout"])  # twice the wait for a node that is not needed
+        self.assertEqual([node.name for node in lost if (node.data_dir / "meta").exists()], [], "they have founded one")
         self.assertIn("3 are needed to found the cluster", self.not_ready(lost[0]))
         self.assertEqual(lost[0].request("GET", "/v1/kv/k").status, 503)
 
