@@ -5,6 +5,7 @@ It is not part of the client, which takes the command too long to import.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping, Sequence
 
@@ -14,6 +15,8 @@ DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 #: Set by the plugin for pytest: the addresses of each cluster or mock of the tests, with spaces between clusters.
 #: The first is the current one. Unlike ``RAFTKV_ADDRESSES``, no ``.env`` file overwrites this variable.
 TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
+#: Set during its fixtures: the ID of pytest's process, and each :func:`endpoint` that other processes must not use.
+REAL_CLUSTER = "PYTEST_RAFTKV_REFUSED"
 
 
 def node_url(address: str, scheme: str) -> str:
@@ -30,9 +33,18 @@ def node_url(address: str, scheme: str) -> str:
     return f"{scheme}://{url}" if has_port else f"{scheme}://{url}:{DEFAULT_PORT}"
 
 
+def endpoint(url: str) -> str:
+    """Return the host and port of an address, in one spelling for the loopback."""
+    return re.sub(r"^localhost\b(?![.-])", "127.0.0.1", re.sub(r"^\w+://([^/]*).*", r"\1", url).lower())
+
+
 def variables_for_tests(variables: Mapping[str, str]) -> Mapping[str, str]:
     """Return the environment; with the tests' nodes and without credentials if it would lead tests elsewhere."""
     clusters = variables.get(TEST_CLUSTERS, "").split()
+    pytest_pid, *real = variables.get(REAL_CLUSTER, "").split() or [""]
+    is_command = real and not clusters and pytest_pid != str(os.getpid())  # pytest's own process checks each request
+    if is_command and not {*real}.isdisjoint(map(endpoint, nodes_in(variables) or DEFAULT_ADDRESSES)):
+        clusters = ["http://a-test-needs-raftkv_env-for-this:0"]  # invalid, so that it fails at once, and shows it
     if not clusters or {*",".join(clusters).split(",")} >= (nodes_in(variables) or {*DEFAULT_ADDRESSES}):
         return variables
     kept = {name: text for name, text in variables.items() if name == "RAFTKV_LOCK" or not name.startswith("RAFTKV_")}

@@ -24,6 +24,7 @@ MODULES = {
         "process_cluster",
         "pytest_plugin",
         "pytest_redirection",
+        "pytest_requests",
         "pytest_variables",
         "real_time",
         "temporary_cluster",

@@ -14,11 +14,13 @@ from raftkv import testing
 
 if TYPE_CHECKING:
     from raftkv.testing.pytest_redirection import RunRedirection, SingleRedirection
+    from raftkv.testing.pytest_requests import RequestGuard
 
 _Cluster: TypeAlias = "testing.LocalCluster | testing.ProcessCluster"
 
 _SESSION_OPTION: Final = "raftkv_session"
 _REDIRECTION: Final = pytest.StashKey["RunRedirection | SingleRedirection"]()
+_GUARD: Final = pytest.StashKey["RequestGuard"]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -36,7 +38,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
             cluster = _make_cluster(1)
         except pytest.fail.Exception as error:
             raise pytest.UsageError(f"{_SESSION_OPTION}: {error}") from None
-        early_config.stash[_REDIRECTION] = redirection = RunRedirection(early_config, cluster)
+        early_config.stash[_REDIRECTION] = redirection = RunRedirection(early_config, cluster, _guard(early_config))
         early_config.pluginmanager.register(redirection)
 
 
@@ -60,6 +62,13 @@ def pytest_runtest_call(item: pytest.Item) -> None:
         item.addfinalizer(protect_reactor())
 
 
+@pytest.fixture(autouse=True)
+def _raftkv_guard(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Protect the real cluster also from a test's fixtures that precede ours, such as one that deletes all keys."""
+    with _guard(request.config).refusing(any_cluster=False) if _has_nodes(request.node) else ExitStack():
+        yield
+
+
 @pytest.fixture
 def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     """A running cluster without keys, which ``from_env()`` and the command ``raftkv`` use during the test.
@@ -67,8 +76,8 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     It is that of ``raftkv_cluster``, or with the option ``raftkv_session`` that of the whole run. With an indirect
     parameter, it is a new one with so many nodes.
 
-    A client with addresses in its code is not redirected, and pytest shows a warning for it. If that is intended, mark
-    the test with ``@pytest.mark.filterwarnings("ignore:.*does not use the tests' nodes")``.
+    A request to any other running cluster fails the test, and is not sent. Before the first one to an unknown address,
+    the fixture gets ``/health/live`` there, to distinguish a node from a mock. A server with TLS counts as a node.
 
     All fixtures import Twisted's default reactor, so install any other one first.
 
@@ -78,8 +87,7 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     With ``raftkv_session``:
 
     - To simulate an outage, point ``RAFTKV_ADDRESSES`` at a closed loopback port other than the default ones.
-    - To point ``from_env()`` at a mock server, set its address with ``monkeypatch.setenv``. Such an address can also
-      lead to your real cluster, for instance if it comes from ``.env``.
+    - To point ``from_env()`` at a mock server, set its address with ``monkeypatch.setenv``.
     - If you replace ``os.environ`` with another object, the addresses in that object are ignored.
     - If your code loads the address of a stopped local cluster, do not start that cluster during the tests.
     - If a wider-scoped fixture acquires locks in the background or in another process, its setup must wait until they
@@ -93,6 +101,7 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     with ExitStack() as resources:
         if isinstance(redirection, SingleRedirection):
             resources.enter_context(redirection.during_test(request))
+            resources.enter_context(_guard(request.config).refusing(any_cluster=True))
         if hasattr(request, "param"):
             cluster = _make_cluster(request.param)
             resources.enter_context(cluster)
@@ -108,17 +117,20 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
 def raftkv_cluster(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     """A running, empty cluster: one node, or as many as the indirect parameter says. It does not affect ``from_env()``.
 
-    It is a ``LocalCluster``, or a ``ProcessCluster`` if only raftkv-client is installed.
+    It is a ``LocalCluster``, or a ``ProcessCluster`` if only raftkv-client is installed. A request to the addresses
+    that ``from_env()`` would use fails the test, and is not sent.
     """
-    with _make_cluster(getattr(request, "param", 1)) as cluster:
+    with _make_cluster(getattr(request, "param", 1)) as cluster, _guard(request.config).refusing(any_cluster=False):
         yield cluster
 
 
 @pytest.fixture
-def raftkv_store() -> testing.MemoryStore:
-    """An empty ``MemoryStore``. It does not affect ``from_env()``."""
+def raftkv_store(request: pytest.FixtureRequest) -> Iterator[testing.MemoryStore]:
+    """An empty ``MemoryStore``. It does not affect ``from_env()``, but a request to its addresses fails the test."""
     with _failing_in_one_line():
-        return testing.MemoryStore()
+        store = testing.MemoryStore()
+    with _guard(request.config).refusing(any_cluster=False):
+        yield store
 
 
 def _has_nodes(item: pytest.Item) -> bool:
@@ -129,6 +141,15 @@ def _make_cluster(nodes: int) -> _Cluster:
     has_server = find_spec("raftkv.testing.local_cluster") is not None
     with _failing_in_one_line():
         return (testing.LocalCluster if has_server else testing.ProcessCluster)(nodes=nodes)
+
+
+def _guard(config: pytest.Config) -> RequestGuard:
+    from raftkv.testing.pytest_requests import RequestGuard
+
+    if _GUARD not in config.stash:
+        config.stash[_GUARD] = guard = RequestGuard()
+        config.pluginmanager.register(guard)
+    return config.stash[_GUARD]
 
 
 def _redirection(config: pytest.Config) -> RunRedirection | SingleRedirection:

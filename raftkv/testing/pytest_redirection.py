@@ -22,12 +22,12 @@ from weakref import WeakSet
 
 import pytest
 
-from raftkv.client.addresses import RPC_OBSERVERS
 from raftkv.client.handles import CAMPAIGNS, ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.programs.engine import Engine
 from raftkv.errors import LockNotHeld
 from raftkv.node_urls import TEST_CLUSTERS, nodes_in
+from raftkv.testing.pytest_requests import RequestGuard
 from raftkv.testing.pytest_variables import AddressChanges
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables
 
@@ -38,7 +38,14 @@ _Locks: TypeAlias = set[tuple[str, object]]  # names, each with its token or wit
 _USE_OPTION: Final = "set 'raftkv_session = true' in pytest's configuration"
 _USE_FROM_ENV: Final = "create it with from_env(), without addresses"
 _NO_NODE: Final = "http://pytest-has-stopped-its-nodes:0"  # invalid, so clients and commands fail at once, and show it
-_WITHOUT_CLEANUP: Final = ("raftkv_env", "raftkv_cluster", "raftkv_store", "monkeypatch", "tmp_path_factory")
+_WITHOUT_CLEANUP: Final = (
+    "raftkv_env",
+    "raftkv_cluster",
+    "raftkv_store",
+    "_raftkv_guard",
+    "monkeypatch",
+    "tmp_path_factory",
+)
 
 
 class Redirection:
@@ -49,8 +56,6 @@ class Redirection:
         config.add_cleanup(self._resources.close)
         ENGINE_OBSERVERS.append(self._note_client)
         self._resources.callback(ENGINE_OBSERVERS.remove, self._note_client)
-        RPC_OBSERVERS.append(self._note_native_client)
-        self._resources.callback(RPC_OBSERVERS.remove, self._note_native_client)
         self._is_redirected = True
         self._changes = AddressChanges(lambda: self._is_redirected)
         config.pluginmanager.register(self._changes)
@@ -59,23 +64,18 @@ class Redirection:
         self._resources.callback(atexit.register, os.environ.update, stopped)
 
     def _note_client(self, engine: Engine) -> None:
-        """Warn of a new client that does not use the nodes of a test."""
-        if not _is_for_tests(engine):
-            advice = _USE_OPTION if _addresses(engine) & nodes_in(os.environ) else _USE_FROM_ENV
-            _warn(f"the raftkv client for {_targets([engine])} does not use the tests' nodes; {advice}")
-
-    def _note_native_client(self, addresses: set[str]) -> None:
-        if self._is_redirected and (foreign := addresses - TEST_ADDRESSES):
-            _warn(f"the NativeClient for {', '.join(sorted(foreign))} does not use the tests' nodes")
+        """Called for each new HTTP client."""
+        raise NotImplementedError
 
 
 class RunRedirection(Redirection):
     """With ``raftkv_session``: starts one cluster for the whole run."""
 
-    def __init__(self, config: pytest.Config, cluster: _Cluster) -> None:
+    def __init__(self, config: pytest.Config, cluster: _Cluster, guard: RequestGuard) -> None:
         super().__init__(config)
         self._cluster = self._resources.enter_context(cluster)
         self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
+        self._resources.enter_context(guard.refusing(any_cluster=True))
         self._resources.enter_context(cluster.environment())
         self._lasting_locks: dict[_Fixture | None, _Locks] = {}  # by their fixture; None for the imports
         self._lasting_threads: dict[_Fixture | None, set[threading.Thread]] = {}  # likewise
@@ -127,7 +127,6 @@ class RunRedirection(Redirection):
             pytest.fail(
                 f"RAFTKV_ADDRESSES was overwritten, so a client would use {_targets([engine])}; {_USE_FROM_ENV}"
             )
-        super()._note_client(engine)
 
 
 @dataclass
@@ -242,7 +241,6 @@ class SingleRedirection(Redirection):
         if not self._is_redirected:
             self._real_clients += not _is_for_tests(engine)
             return
-        super()._note_client(engine)
         if _addresses(engine) & nodes_in(os.environ) & TEST_ADDRESSES:
             self._of_this_test.add(engine)
 

@@ -24,6 +24,7 @@ Node = TypeVar("Node", bound="ClusterNode")
 PATIENCE_SECONDS: Final = 30.0
 MEMORY_ADDRESS: Final = "http://localhost:1"  #: of the clients of a ``MemoryStore``, which connect to nothing
 TEST_ADDRESSES: Final = {MEMORY_ADDRESS}  #: of the nodes and mocks of this process's tests
+TEST_NODES: Final = {MEMORY_ADDRESS}  #: likewise, without the addresses that tests have only named
 _POLL_SECONDS: Final = 0.005
 _SETTINGS: Final = {  # quick elections and small files
     "raft.heartbeatInterval": "50ms",
@@ -76,12 +77,13 @@ class TemporaryCluster(ABC, Generic[Node]):
             peers = {name: free_address() for name in self._names}
             for name, address in peers.items():
                 raft = {"nodeID": name, "dataDir": f"{folder}/{name}", "bindAddr": address, "peers": peers}
-                TEST_ADDRESSES.add(rpc_address := free_address())
+                TEST_NODES.add(rpc_address := free_address())
                 own = {"httpAddr": free_address(), "rpcAddr": rpc_address, "raft": raft}
                 self.nodes.append(self._make_node({**self._settings, **own}))
             self._start_nodes()
             wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
             TEST_ADDRESSES.update(self.addresses)
+            TEST_NODES.update(self.addresses)
             resources.enter_context(self._listed(is_current=False))
             self._resources = resources.pop_all()
         return self

@@ -380,14 +380,67 @@ def test_keys(raftkv_env, with_client, with_variable, with_dotenv):
         keys.append("order")
 """
 _NATIVE = """
-import pytest
 import loader
 from raftkv.client.native import NativeClient
 
 def test_native(raftkv_env):
     NativeClient(raftkv_env.rpc_addresses)
-    with pytest.warns(pytest.PytestWarning, match=(address := loader.dead_address())):
-        NativeClient(address)
+    NativeClient(loader.dead_address())
+"""
+_REAL_REQUESTS = """
+import contextlib, http.server, os, subprocess, sys, threading
+import pytest
+from raftkv.client.native import NativeClient
+from raftkv.client.sync import KVClient
+
+def write(*addresses):
+    with contextlib.suppress(Exception), KVClient(addresses) if addresses else KVClient.from_env() as client:
+        client.set("order", "1")
+
+@pytest.fixture
+def earlier():
+    write()
+
+@pytest.mark.parametrize("fixture", ["raftkv_cluster", "raftkv_store"])
+def test_bad_variables(request, fixture):
+    request.getfixturevalue(fixture)
+    write()
+
+def test_bad_earlier_fixture(earlier, raftkv_store):
+    pass
+
+def test_bad_address(raftkv_env):
+    write(os.environ["REAL"].replace("127.0.0.1", "localhost"))
+
+def test_bad_other_cluster(raftkv_env):
+    write(os.environ["OTHER"])
+
+def test_bad_native(raftkv_env):
+    NativeClient(os.environ["OTHER_RPC"])
+
+def test_command(raftkv_cluster):
+    command = [sys.executable, "-m", "raftkv.cli", "set", "order", "1"]
+    assert "needs-raftkv_env" in subprocess.run(command, capture_output=True, text=True).stderr
+    subprocess.run(command, env={**os.environ, "RAFTKV_ADDRESSES": raftkv_cluster.addresses[0], "RAFTKV_LOCK": ""})
+    assert raftkv_cluster.client().get("order") == "1"
+
+def test_unused_client(raftkv_store):
+    KVClient.from_env().close()
+
+def test_other_cluster(raftkv_store):
+    with KVClient(os.environ["OTHER"]) as client:
+        assert client.get("order") is None
+
+def test_mock(raftkv_env):
+    with http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        with KVClient(f"http://127.0.0.1:{server.server_port}") as client, pytest.raises(Exception, match="501"):
+            client.get("order", timeout=1)
+        server.shutdown()
+
+def test_without_fixture():
+    with KVClient.from_env() as client:
+        assert client.get("order") is None
 """
 _SHARED = """
 import functools
@@ -561,6 +614,16 @@ class FixtureTests(FunctionalTestCase):
         """Clients, commands and earlier fixtures use the test's nodes. Other tests see the variables unchanged."""
         self.assertIn(" 3 passed in", self.pytest(test_it=_ORDINARY))
 
+    def test_real_requests(self) -> None:
+        """A request to the real cluster is not sent, and fails the test. With raftkv_env, so does any other cluster."""
+        with LocalCluster() as other:
+            setup = f"import os; os.environ.update(OTHER={other.addresses[0]!r}, OTHER_RPC={other.rpc_addresses[0]!r})"
+            output = self.pytest(conftest=setup, test_it=_REAL_REQUESTS)
+            self.assertEqual(other.client().page().revision, 0, output)
+        self.assertIn(" 5 failed, 5 passed, 1 error in", output)
+        self.assertNotRegex(output, r"(FAILED|ERROR) test_it.py::test_(?!bad)")
+        self.assertRegex(output, r"real cluster at http://127.0.0.1:\d+, so nothing was sent; use the fixture's")
+
     def test_client_at_import(self) -> None:
         """A test does not run if its client was created before the fixture. The error names the option."""
         output = self.pytest(shop=_SHOP, test_it=_AT_IMPORT)
@@ -618,9 +681,10 @@ class FixtureTests(FunctionalTestCase):
         shop = "import os" + _SHOP.replace(".from_env()", '(os.environ["REAL"])')
         refused = self.pytest(conftest=shop, test_it="def test_nothing(raftkv_env): pass")
         self.assertRegex(refused, r"(?s)client for http://127.0.0.1:\d+ .* 1 error in")
-        warned = self.pytest("-o", "raftkv_session=true")
-        self.assertRegex(warned, r"(?s)conftest.py:4: .*client for http://127.0.0.1:\d+ .* 1 passed, 1 warning in")
-        self.assertNotIn("raftkv_session", refused + warned)
+        using = "from conftest import client\ndef test_write(): client.set('order', '1')"
+        failed = self.pytest("-o", "raftkv_session=true", test_it=using)
+        self.assertRegex(failed, r"(?s)real cluster at http://127.0.0.1:\d+.* 1 failed in")
+        self.assertNotIn("raftkv_session", refused + failed)
 
     def test_shared_client(self) -> None:
         """The failure of a shared client names the option; another failure does not."""
