@@ -172,27 +172,30 @@ class Calls(KeyCalls):
         It is a mapping from keys without the prefix to text values: ``cache("flags/")["dark"]`` is the value of
         ``flags/dark``.
 
-        During an outage or a refusal, as for a revoked token or role, the cache keeps its content, and afterwards it
-        catches up. It loads again after the cluster was recovered from the loss of its majority.
+        During an outage, the cache keeps its content, and afterwards it catches up. After a minute of refusals, as for
+        a revoked token or role, reads fail with :exc:`~raftkv.client.StaleCache` until it is served again. It loads
+        again after the cluster was recovered from the loss of its majority.
 
         :param prefix: the prefix; an empty one copies all keys.
         :param max_stale: the maximum age of the data in seconds, at least 0.3. If the cluster was not heard for longer,
             reads fail with :exc:`~raftkv.client.StaleCache`; ``None``: no limit.
         :param timeout: seconds for each request that fills it; ``None``: the client's.
         :param start_within: the longest wait of the start, in seconds. If no leader has filled the cache by then, or
-            the client is refused, the cache starts with a node's stale copy, or else with ``fallback``. It catches up
-            in the background; see ``is_current``. If the credentials are rejected, it logs the error and tries again.
-            ``None``: the start fails instead.
+            the client is refused, the cache starts with a node's stale copy, or else with ``fallback``. Without either,
+            reads fail with ``StaleCache``. It catches up in the background; see ``is_current``. ``None``: the start
+            fails instead.
         :param fallback: values by keys without the prefix, for ``start_within``. The first copy from the cluster
-            replaces them all, and ``on_change`` gets the differences.
+            replaces them all, and ``on_change`` gets the differences. With it, refusals do not make reads fail.
         """
         return CacheProgram(
             self._engine, prefix, max_stale=max_stale, timeout=timeout, start_within=start_within, fallback=fallback
         )
 
-    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> SettingsProgram[T]:
+    def settings(
+        self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
+    ) -> SettingsProgram[T]:
         """Make the program of typed settings, which :meth:`raftkv.client.handles.CallsHandle.settings` describes."""
-        return SettingsProgram(self._engine, prefix, model, start_within=start_within)
+        return SettingsProgram(self._engine, prefix, model, start_within=start_within, fallback=fallback)
 
     # -- leases that are kept alive ------------------------------------------------------------------------------------
 

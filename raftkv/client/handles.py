@@ -192,7 +192,7 @@ class CacheHandle(RecordMapping, Handle[CacheProgram]):
         return self.snapshot().records()
 
     def on_change(self, callback: OnChange) -> Callable[[], None]:
-        """Call a function with the events of each change, after it was applied.
+        """Call a function with the events of each change, after it was applied. This keeps the cache running.
 
         :param callback: called with a tuple of :class:`~raftkv.client.Event`, whose keys have the prefix. It must not
             wait. If it is registered before the start, the first events contain all keys.
@@ -220,7 +220,7 @@ class CacheHandle(RecordMapping, Handle[CacheProgram]):
 
     def __del__(self) -> None:
         if hasattr(self, "_program"):
-            self._program.stop()
+            self._program.abandon()
 
 
 class SettingsHandle(Handle[SettingsProgram[T]]):
@@ -237,17 +237,20 @@ class SettingsHandle(Handle[SettingsProgram[T]]):
         """The latest valid settings: the same object until they change. This sends no request.
 
         It is read-only, so a mock has to patch it on ``type(settings)``. That affects other settings objects too.
+
+        :raises raftkv.client.StaleCache: without ``fallback``: there is no copy yet, the cluster has refused the client
+            for a minute, or no valid value of a stored key is known.
         """
-        return self._program.read().current
+        return self._program.read()
 
     @property
     def ignored(self) -> dict[str, str]:
         """The reason for each key that does not apply, by the key without the prefix. A reason can show the value."""
-        return dict(self._program.read().ignored)
+        return dict(self._program.ignored)
 
     @property
     def is_current(self) -> bool:
-        """Whether the settings follow the cluster, as for a cache. Ignored keys do not affect it."""
+        """Whether the settings follow the cluster, as for a cache, and ``current`` can be read."""
         return self._program.is_current
 
     def __del__(self) -> None:
@@ -414,7 +417,9 @@ class CallsHandle(Handle[Calls]):
         return counters
 
     # Each flavour overrides it, since returns() cannot carry the type of the model. Editors inherit the docstring.
-    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> SettingsHandle[T]:
+    def settings(
+        self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
+    ) -> SettingsHandle[T]:
         """Make typed settings that follow the keys with a prefix, during a ``with`` block or after ``start()``.
 
         With the prefix ``shop/settings/``, ``current.page_size`` is the value of ``shop/settings/page_size``, or else
@@ -424,15 +429,17 @@ class CallsHandle(Handle[Calls]):
 
         1. JSON, such as ``50``, ``null`` or ``["de", "fr"]``.
         2. Plain text. So ``hello`` equals ``"hello"``, and ``1.10`` stays as it is for a ``str``.
-        3. A boolean: ``true`` or ``false``, ``on`` or ``off``, ``yes`` or ``no``, ``1`` or ``0``, in any case.
+        3. A number such as ``.25``, ``5.``, ``+3`` or ``0x1F``.
+        4. A boolean: ``true`` or ``false``, ``on`` or ``off``, ``yes`` or ``no``, ``1`` or ``0``, in any case.
 
         If the value is a single line, its trailing newline is removed, so ``echo`` can supply it. To keep the newline,
         store a JSON string that ends with one. Spaces are not removed, and a value that has several lines or is only a
         newline stays as it is. A leading byte order mark is ignored. The store itself keeps all bytes.
 
-        **Invalid values.** After an invalid value, a running worker keeps the field's last value, and a new worker has
-        its default. If a transaction has an invalid value, a running worker takes none of its values, and a new worker
-        takes the valid ones. A forked worker inherits the last values of its parent.
+        **Invalid values.** After an invalid value, a running worker keeps the field's last value, and a new one takes
+        the last valid one from the history. Without one, the field has its value in ``fallback``, or else ``current``
+        raises until the key is corrected. If a transaction has an invalid value, a running worker takes none of its
+        values, and a new worker takes the valid ones. A forked worker inherits the last values of its parent.
 
         A worker checks ignored values again after each change, so such a value takes effect as soon as a change to
         another field makes it valid. If the worker has ignored a transaction because of one invalid value, the other
@@ -444,16 +451,20 @@ class CallsHandle(Handle[Calls]):
         reads ``true`` as 1 unless the model is strict. For a ``dict`` or a nested model in a ``BaseSettings``,
         pydantic-settings merges the stored value with that of the environment.
 
-        Each change builds a new instance. So each ``default_factory`` runs again, and a ``BaseSettings`` reads the
+        Each change builds a new instance, but a field's ``default_factory`` runs once. A ``BaseSettings`` reads the
         environment and ``.env`` again: an edit of that file applies with the next change. While ``.env`` is invalid,
         changes to the settings do not take effect. A variable that matches no field makes the file invalid, unless the
         class has ``extra="ignore"``.
 
-        :param model: a dataclass, or a model of pydantic 2. Each field needs a default that is safe at any time. Its
-            validators run in the client's thread or event loop, so they must not wait or use the client. For a
-            ``BaseSettings``, a value from the environment counts as a default.
-        :param start_within: the longest wait of the start, in seconds. If no node has responded by then, or the client
-            is refused, the settings start with their defaults, and catch up later. ``None``: the start fails instead.
+        :param prefix: ends with a separator, such as ``/``.
+        :param model: a dataclass, or a model of pydantic 2. Each field needs a default. Its validators run in the
+            client's thread or event loop, so they must not wait or use the client. For a ``BaseSettings``, a value from
+            the environment counts as a default.
+        :param start_within: the longest wait of the start, in seconds. If no leader has responded by then, or the
+            client is refused, the settings catch up in the background, and ``current`` raises meanwhile. ``None``: the
+            start fails instead.
+        :param fallback: an instance of ``model`` that is safe at any time. Until a leader responds, ``current`` has a
+            node's stale copy, or else this instance. While the client is refused, it keeps its last values.
         :raises TypeError: a field has no valid default, or that of a dataclass has an unsupported type.
         """
         raise NotImplementedError

@@ -91,3 +91,8 @@ def remedy_of(error: BaseException) -> Remedy:
     if isinstance(error, results.UnexpectedAnswer) and worth_retrying(error):
         return Remedy.TIME  # the response of a proxy whose node is unavailable
     return next((REMEDIES[kind] for kind in type(error).__mro__ if kind in REMEDIES), Remedy.PROGRAM)
+
+
+def is_refusal(error: Exception) -> bool:
+    """Return whether an error, or its cause, lasts until an operator acts."""
+    return any(remedy_of(each) in (Remedy.OPERATOR, Remedy.ACCESS) for each in (error, error.__cause__) if each)

@@ -9,7 +9,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Final, Protocol
 
 from raftkv.client.call_hook import OnCall
-from raftkv.client.remedies import Remedy, remedy_of
+from raftkv.client.remedies import Remedy, is_refusal, remedy_of
 
 # Of each kind of line, so that an outage does not fill the log, and each step of a rolling restart is there.
 _LINES_PER_INTERVAL: Final = 5
@@ -111,14 +111,14 @@ class Reporter:
 
         A refusal is a warning: the client has read its credentials again already, and no caller receives the error.
         """
-        if _is_refusal(error):
+        if is_refusal(error):
             self.warn(now, _REFUSED, what=what, reason=str(error))
         else:
             self._log(now, _FAILED, what=what, reason=str(error))
 
     def continues(self, what: str, error: Exception) -> None:
         """Report why something that lasts as long as its process pauses. The caller does so once for each cause."""
-        self._write(_REFUSED if _is_refusal(error) else _FAILED, is_warning=True, what=what, reason=str(error))
+        self._write(_REFUSED if is_refusal(error) else _FAILED, is_warning=True, what=what, reason=str(error))
 
     def cut_off(self, what: str, reason: str) -> None:
         """Report a cache or an observer whose watch retries during an outage. The caller does so once."""
@@ -202,11 +202,6 @@ class Reporter:
             message += " ({suppressed} similar lines were suppressed)"
             fields["suppressed"], lines.suppressed = lines.suppressed, 0
         self._write(message, **fields)
-
-
-def _is_refusal(error: Exception) -> bool:
-    """Return whether an error, or its cause, lasts until an operator acts."""
-    return any(remedy_of(each) in (Remedy.OPERATOR, Remedy.ACCESS) for each in (error, error.__cause__) if each)
 
 
 @dataclass(slots=True)

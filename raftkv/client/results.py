@@ -55,20 +55,26 @@ class FenceLost(LockNotHeld):
 
 
 class StaleCache(RaftKVError):
-    """A cache has not heard from the cluster for longer than its ``max_stale``, so its data may be too old.
+    """A cache or settings cannot be read at the moment, and recover by themselves. The text has the cause.
+
+    There is no copy yet, the copy is older than ``max_stale``, the cluster has refused the client for a minute, or a
+    setting has no valid value.
 
     :ivar age: seconds since the last message from the cluster; infinite if the cache has started without a leader.
-    :ivar max_stale: the limit.
+    :ivar max_stale: the limit; infinite if there is none.
     """
 
     code = "stale_cache"
 
-    def __init__(self, age: float, max_stale: float) -> None:
-        super().__init__(age, max_stale)
+    def __init__(self, age: float, max_stale: float, reason: str = "") -> None:
+        super().__init__(age, max_stale, reason)
         self.age = age
         self.max_stale = max_stale
+        self._reason = reason
 
     def __str__(self) -> str:
+        if self._reason:
+            return self._reason
         if self.age == math.inf:
             return f"the cache has not reached a leader since its start; max_stale is {self.max_stale:g} s"
         return f"the cache has not heard from the cluster for {self.age:.1f} s; max_stale is {self.max_stale:g} s"

@@ -39,8 +39,8 @@ not run again that day. But if you move a job from 23:00 to 02:00 and deploy at 
 run counts as missed.
 
 If you have started ``settings`` with the same client, a new leader waits until they are current before it first runs
-the job. So after an outage, the job sees the stored values instead of the defaults. After ten seconds it runs anyway,
-and the client logs a warning.
+the job. So after an outage, the job sees the stored values. After ten seconds it runs anyway, and the client logs a
+warning.
 
 If the account cannot write the key ``NAME``, the job is repeated. An interrupted run stays ``running`` in
 ``NAME.last-run`` until the next leader repeats it. A clock that is behind does not cause a run to be repeated. If the

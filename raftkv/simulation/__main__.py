@@ -18,6 +18,7 @@ from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_se
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.rollout_simulation import run_rollout_seed
 from raftkv.simulation.semaphore_simulation import run_semaphore_seed
+from raftkv.simulation.settings_simulation import run_settings_seed
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
 from raftkv.simulation.simulation import run_seed
 from raftkv.simulation.tally import Tally, describe
@@ -31,6 +32,7 @@ _SCENARIOS: dict[str, tuple[Run, str]] = {
     "kubernetes": (run_kubernetes_seed, "only send the traffic of Kubernetes, and check the guarantees of etcd's API"),
     "rollouts": (run_rollout_seed, "only let a tool replace machines by their readiness"),
     "semaphores": (run_semaphore_seed, "only let Python clients compete for a semaphore"),
+    "settings": (run_settings_seed, "only let Python clients follow settings through typos and refusals"),
 }
 
 

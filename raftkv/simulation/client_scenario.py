@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from random import Random
-from typing import Final
+from typing import Any, Final
 
+from twisted.internet.defer import Deferred
 from twisted.logger import globalLogPublisher
 
 from raftkv.client_ports import ClientPorts, PortEnvironment, client_ports
@@ -22,6 +23,7 @@ from raftkv.simulation.final_checks import LoggedFailures, describe_event
 from raftkv.simulation.liveness import LIVENESS_SECONDS
 from raftkv.simulation.log_replay import AppliedWrites
 from raftkv.simulation.outcome import Outcome, outcome_of
+from raftkv.simulation.ports.grpc_client import LOOPBACK
 from raftkv.simulation.random_settings import draw_cluster, draw_leases
 from raftkv.simulation.shrinking import Reduction
 from raftkv.testing.clock import NodeClock
@@ -61,6 +63,7 @@ class ClientScenario(ClusterObserver):
         cluster.applied_writes = _RepeatedWrites()
         cluster.observers.append(self)
         self._ports: dict[str, ClientPorts] = {}
+        self._running = 0  # coroutines of clients
 
     def simulate(self) -> None:
         """Start the nodes, the clients and the faults, and check the result."""
@@ -114,6 +117,20 @@ class ClientScenario(ClusterObserver):
     def _require(self, condition: Callable[[], bool], what: str) -> None:
         if not self.cluster.clock.run_while(lambda: not condition(), limit_seconds=LIVENESS_SECONDS):
             raise Violation("liveness", f"not within {LIVENESS_SECONDS:g} seconds: {what}")
+
+    def _start(self, program: Coroutine[Any, Any, None]) -> None:
+        def ended(_: None) -> None:
+            self._running -= 1
+
+        self._running += 1
+        running = Deferred.fromCoroutine(program).addCallback(ended)
+        running.addErrback(lambda failure: self.cluster.clock.callLater(0, failure.raiseException))
+
+    def _accept(self, name: str) -> tuple[Any, NodeClock] | None:
+        life = self.cluster.nodes[name].life
+        if life is None or life.replica is None:
+            return None
+        return self._ports_of(name, life.replica, life.clock).site.buildProtocol(LOOPBACK), life.clock
 
     def _ports_of(self, name: str, replica: Replica, clock: NodeClock) -> ClientPorts:
         cluster = self.cluster

@@ -8,7 +8,7 @@ A holder is a caller whose ``acquire`` has returned, for as long as the log has 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from random import Random
 from typing import Any, Final
 
@@ -23,10 +23,8 @@ from raftkv.raft.messages import Entry
 from raftkv.simulation.checkers import Violation
 from raftkv.simulation.client_scenario import ClientScenario
 from raftkv.simulation.outcome import Outcome, paused_collector
-from raftkv.simulation.ports.grpc_client import LOOPBACK
 from raftkv.simulation.ports.python_client import ClientMachine
 from raftkv.simulation.shrinking import COMPLETE, Reduction
-from raftkv.testing.clock import NodeClock
 
 _FAULT_SECONDS: Final = 12.0
 _CALLERS: Final = (4, 2, 1, 1)  # of each client
@@ -44,7 +42,6 @@ class SemaphoreSimulation(ClientScenario):
         self._limit = self._rng.randint(1, 3)
         self._holders: dict[bytes, Lock] = {}  # by the name of their lock
         self._working: set[bytes] = set()  # those that have not begun their release
-        self._running = 0
         self._is_over = False
         self._bystander = self.machine(timeout=2).client
         self.faults = self._draw_faults(reduction, self._burst, self._burst)
@@ -150,20 +147,6 @@ class SemaphoreSimulation(ClientScenario):
     def _burst(self, node: str, calls: int) -> None:
         for _ in range(min(calls, 4)):
             self._start(self._attempt(self._bystander.increment("other")))
-
-    def _start(self, program: Coroutine[Any, Any, None]) -> None:
-        def ended(_: None) -> None:
-            self._running -= 1
-
-        self._running += 1
-        running = Deferred.fromCoroutine(program).addCallback(ended)
-        running.addErrback(lambda failure: self.cluster.clock.callLater(0, failure.raiseException))
-
-    def _accept(self, name: str) -> tuple[Any, NodeClock] | None:
-        life = self.cluster.nodes[name].life
-        if life is None or life.replica is None:
-            return None
-        return self._ports_of(name, life.replica, life.clock).site.buildProtocol(LOOPBACK), life.clock
 
 
 @paused_collector()

@@ -99,15 +99,17 @@ with KVClient.from_env() as client:
     client.election("shop/saver").lead(work, "")
 """,
     "service": """
-import dataclasses, logging, signal, sys, time, logged
+import contextlib, dataclasses, logging, signal, sys, time, logged
 from service_discovery import announce
+from raftkv.client import StaleCache
 from raftkv.client.sync import KVClient
 
 client, Settings = KVClient.from_env(), dataclasses.make_dataclass("Settings", [("page_size", int, 20)])
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 with client, client.settings("shop/settings/", Settings) as settings, announce(client, "shop", sys.argv[1]):
     while True:
-        logging.info("page size %d", settings.current.page_size)
+        with contextlib.suppress(StaleCache):
+            logging.info("page size %d", settings.current.page_size)
         time.sleep(0.5)
 """,
 }

@@ -117,10 +117,10 @@ class WebWorkerTests(ClosedNodeTestCase):
     def test_gunicorn(self) -> None:
         """Preloaded workers follow changes, and inherit the last valid value."""
         options = ("--preload", "--max-requests=15", "--max-requests-jitter=10", "-c", "hooks.py")
-        self.check({77}, lambda: None, "gunicorn", f"--bind=127.0.0.1:{self.port}", *options, "django_site")
+        self.check(lambda: None, "gunicorn", f"--bind=127.0.0.1:{self.port}", *options, "django_site")
 
     def test_uvicorn(self) -> None:
-        """A worker that starts after a mistyped value has the default, beside an older one with the last value."""
+        """A worker that starts after a mistyped value takes the last valid one from the history."""
 
         def replace_worker() -> None:
             pid = self.pages[-1][0]
@@ -129,9 +129,9 @@ class WebWorkerTests(ClosedNodeTestCase):
             self.wait_until(lambda: f"Finished server process [{pid}]" in self.program.log(200), "its end", 120)
 
         options = (f"--port={self.port}", "--no-access-log", "--timeout-worker-healthcheck=60")
-        self.check({77, 20}, replace_worker, "uvicorn", *options, "fastapi_site:app")
+        self.check(replace_worker, "uvicorn", *options, "fastapi_site:app")
 
-    def check(self, sizes_after_typo: set[int], replace_worker: Callable[[], None], *command: str) -> None:
+    def check(self, replace_worker: Callable[[], None], *command: str) -> None:
         """Change a setting, mistype it, kill the leader, and correct the setting."""
         began = self.client.set("shop/settings/page_size", "50").revision
         server = self.program.spawn([sys.executable, "-Bm", *command, "--workers=2"])
@@ -143,7 +143,6 @@ class WebWorkerTests(ClosedNodeTestCase):
         old, typo = {pid for pid, _, _ in self.pages}, len(self.pages)
         replace_worker()
         self.visit_until(lambda pages: {pid for pid, _, _ in pages} - old, "a new worker")
-        self.visit_until(lambda pages: {size for _, size, _ in pages} >= sizes_after_typo, "pages of all workers")
         self.visit_for_runs(3)
 
         self.wait_until(
@@ -151,7 +150,7 @@ class WebWorkerTests(ClosedNodeTestCase):
             "a leader",
         )[0].kill()
         self.visit_for_runs(4)
-        self.assertEqual({size for _, size, _ in self.pages[typo:]}, sizes_after_typo)
+        self.assertEqual({size for _, size, _ in self.pages[typo:]}, {77})
         self.change("page_size", "60", (60, True))
         self.visit_for_runs(2)
         server.terminate()

@@ -115,7 +115,7 @@ class Watch(WatchHandle, _Iterator[Event]):
 class Cache(CacheHandle):
     """A local copy of all keys with a prefix, which is kept current during an ``async with`` block.
 
-    It also ends with :meth:`close`, or when it is garbage collected.
+    It also ends with :meth:`close`, or when it is garbage collected and has no callback.
     """
 
     start = coroutine_self(CacheProgram.start)
@@ -325,8 +325,11 @@ class KVClient(ClientHandle):
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
 
-    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
-        return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
+    def settings(
+        self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
+    ) -> LiveSettings[T]:
+        program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)
+        return LiveSettings(self._engine, program)
 
     settings.__doc__ = ClientHandle.settings.__doc__  # for functools.wraps, which sees no inherited text
 

@@ -121,7 +121,7 @@ class Watch(WatchHandle, _Iterator[Event]):
 class Cache(CacheHandle):
     """A local copy of all keys with a prefix, which is kept current during an ``async with`` block.
 
-    It also ends with :meth:`close`, or when it is garbage collected.
+    It also ends with :meth:`close`, or when it is garbage collected and has no callback.
     """
 
     start = deferred_self(CacheProgram.start)
@@ -405,8 +405,11 @@ class KVClient(CallsHandle):
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
 
-    def settings(self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0) -> LiveSettings[T]:
-        return LiveSettings(self._engine, self._program.settings(prefix, model, start_within=start_within))
+    def settings(
+        self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
+    ) -> LiveSettings[T]:
+        program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)
+        return LiveSettings(self._engine, program)
 
     settings.__doc__ = CallsHandle.settings.__doc__  # for functools.wraps, which sees no inherited text
 

@@ -7,6 +7,7 @@
   revision. Only if a node reports no history is the ID of the cluster requested, which needs the right ``monitor``.
 - An outage does not end the cache. The copy becomes older meanwhile, which the user can limit.
 - With ``start_within``, it can begin with a provisional copy, which has no watch and is replaced like a compacted one.
+- Without a fallback, reads fail while there is no copy of the stored keys, and after a minute of refusals.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from raftkv.client.programs.recovery import Recovery, Start
 from raftkv.client.programs.sized_pages import SizedPages
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.record_mapping import CacheSnapshot, text_key
+from raftkv.client.remedies import is_refusal
 from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes, key_bytes, value_bytes
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, Backoff, check_timeout
 from raftkv.client.runtime import Flag
@@ -50,9 +52,11 @@ from raftkv.key_text import decode_key, encode_key
 
 T = TypeVar("T")
 OnChange = Callable[[tuple[Event, ...]], object]
+ReadAt = Callable[[int], Awaitable[Mapping[str, Record]]]  #: returns the range at a revision
 
 _PAGE_RECORDS: Final = 1_000
 _FILLS: Final = 3  # attempts at the start: with very many writes, the range can be compacted while it is read
+_REFUSED_SECONDS: Final = 60.0  # enough to replace a token or a role
 
 
 @dataclass(slots=True, kw_only=True)
@@ -67,6 +71,10 @@ class _Copy:
     :ivar read_at: when the range was requested, on the clock of the runtime.
     :ivar failed_at: when a request for the copy last failed.
     :ivar streams: how many streams of the watch are known to be of this cluster.
+    :ivar earlier: the result of :meth:`CacheProgram._read_earlier`.
+    :ivar refused_since: the time of the first refusal since the cluster was last heard.
+    :ivar problem: why it must not be read; empty if it may.
+    :ivar is_stored: false for a fallback, and for the empty copy in its place.
     """
 
     records: dict[str, Record]
@@ -78,6 +86,10 @@ class _Copy:
     failed_at: float = -math.inf
     streams: int = 0
     changes: int = field(default=0)
+    earlier: Mapping[str, Record] = field(default_factory=dict)
+    refused_since: float = math.inf
+    problem: str = ""
+    is_stored: bool = True
 
     def read(self, look: Callable[[dict[str, Record]], T]) -> tuple[T, int]:
         """Return the result of one look at the records, and their revision.
@@ -97,6 +109,24 @@ class _Copy:
         age = max(0.0, now - self.read_at)
         heard = None if self.watch is None else self.watch.silent_seconds
         return age if heard is None else min(age, heard)
+
+    def note_failure(self, error: Exception, now: float, *, may_expire: bool) -> None:
+        """Note that a request for it has failed.
+
+        :param may_expire: whether it can become unreadable.
+        """
+        self.failed_at = now
+        if may_expire and not self.is_stored:
+            self.problem = f"has no copy yet: {error}"
+        elif may_expire and is_refusal(error):
+            self.refused_since = min(self.refused_since, now)
+            if now - self.refused_since >= _REFUSED_SECONDS:
+                self.problem = f"has been refused for more than a minute: {error}"
+
+    def end_refusal_if_heard(self, now: float) -> None:
+        """Make it readable if the cluster has sent a message since the last failure."""
+        if self.age(now) < now - self.failed_at:
+            self.refused_since, self.problem = math.inf, ""
 
     def close(self) -> None:
         """End the watch."""
@@ -148,7 +178,8 @@ class CacheProgram:
             raise BadRequest("fallback: needs start_within, the seconds after which the cache starts with it")
         if fallback is not None and max_stale is not None:
             raise BadRequest("fallback: could never be read, since its age exceeds any max_stale; give only one")
-        self._fallback = _fallback_records(self.prefix, {} if fallback is None else fallback)
+        self._fallback = None if fallback is None else _fallback_records(self.prefix, fallback)
+        self._takes_stale_copy = True
         self._start_within = start_within
         self._what = f"{self._noun} of {self.prefix!r}"
         self._engine = engine
@@ -161,6 +192,7 @@ class CacheProgram:
         self._opened_in: Process | None = None  # the process that started it last, until it is closed
         self._reopening: tuple[Process, Flag] | None = None
         self._callbacks: dict[object, OnChange] = {}
+        self._is_abandoned = False  # the user has no reference to it
         self._moved = Flag()  # set, and replaced, when the revision changes or the cache ends
         self._stop = Flag()
         self._stop.set()
@@ -216,11 +248,19 @@ class CacheProgram:
             )
         handle = object()
         self._callbacks[handle] = callback
-        return lambda: self._callbacks.pop(handle, None) and None
+
+        def remove() -> None:
+            self._callbacks.pop(handle, None)
+            if self._is_abandoned:
+                self.abandon()
+
+        return remove
 
     def _current(self) -> _Copy:
         if self._process is this_process() and (copy := self._copy) is not None:  # in this order, see start()
             return copy
+        if self._is_starting and not self._is_inherited:  # Twisted serves requests while a service starts
+            return self._without_keys("its start has not ended")
         if not self._is_inherited:
             raise Conflict(f"{self._noun} is not filled in this process; use 'with', or start() first")
         if self.run_blocking is None:
@@ -232,8 +272,27 @@ class CacheProgram:
     def _is_inherited(self) -> bool:
         return self._opened_in not in (None, this_process())
 
+    @property
+    def _is_started(self) -> bool:
+        return not self._stop.is_set and self._process is this_process()
+
+    @property
+    def _is_starting(self) -> bool:
+        return self._is_started and self._start_within is not None
+
+    def _without_keys(self, reason: str) -> _Copy:
+        """Return what stands in for the first copy: the fallback, or else one that cannot be read."""
+        problem = f"has no copy yet: {reason}" if self._fallback is None else ""
+        return _Copy(records=self._fallback or {}, revision=0, problem=problem, is_stored=False)
+
+    def _stale(self, problem: str) -> StaleCache:
+        age = self.silent_seconds
+        return StaleCache(math.inf if age is None else age, self._max_stale, f"{self._what} {problem}")
+
     def _fresh(self) -> _Copy:
         copy = self._current()
+        if problem := copy.problem:
+            raise self._stale(problem)
         if self._max_stale != math.inf and (age := self.silent_seconds or 0.0) > self._max_stale:
             raise StaleCache(age, self._max_stale)
         return copy
@@ -242,11 +301,13 @@ class CacheProgram:
 
     async def start(self) -> None:
         """Read the range, and keep it current from then on."""
-        if not self._stop.is_set and self._process is this_process():
+        if self._is_started:
             raise Conflict(f"{self._noun} was started already; close it first, or make another one")
         # A fork in the middle of a revision has left a part of it.
         inherited = self._copy if self._copy is not None and self._copy.changes % 2 == 0 else None
+        inherited = inherited if inherited is not None and inherited.is_stored else None
         self._stop, self._over, self._shown, self._copy = Flag(), Flag(), Flag(), None
+        self._moved = Flag()
         self._shown.set()
         self._process = this_process()  # only now, or another thread could read the parent's copy
         try:
@@ -276,7 +337,7 @@ class CacheProgram:
         start = Start(self._engine, seconds)
         self._engine.spawn(self._run(stop, self._over, start))
         await start.wait(0.5)
-        stale = None if self._copy is not None else await self._read_stale(start.deadline)
+        stale = await self._read_stale(start.deadline) if self._copy is None and self._takes_stale_copy else None
         if stale is None:
             await start.wait()
         start.finish()
@@ -284,10 +345,14 @@ class CacheProgram:
             if stale is not None and (inherited is None or stale.revision >= inherited.revision):
                 copy, source = stale, "a node's stale copy"
             elif inherited is not None:
-                copy, source = _Copy(records=inherited.records, revision=inherited.revision), "its parent's copy"
+                copy = _Copy(records=inherited.records, revision=inherited.revision, earlier=inherited.earlier)
+                # Otherwise each new worker of a refused parent would serve its old copy for another minute.
+                copy.refused_since, copy.problem = inherited.refused_since, inherited.problem
+                source = "its parent's copy"
             else:
-                copy, source = _Copy(records=self._fallback, revision=0), "its fallback"
-            start.report(f"{self._what} starts with {source if copy.records else 'no keys'}")
+                copy = self._without_keys(start.reason)
+                source = "no copy, so that reads fail" if copy.problem else "its fallback"
+            start.report(f"{self._what} starts with {source}")
             await self._show(copy, stop)
         await self._engine.runtime.wait(self._shown, math.inf)
 
@@ -296,14 +361,11 @@ class CacheProgram:
         needless = Flag()
         forget = self._moved.on_set(needless.set)
         try:
-            records, revision = await self._read(
-                Reading("stale"), needless, deadline, await self._basic_login(deadline)
-            )
+            return await self._read_copy(Reading("stale"), needless, deadline, await self._basic_login(deadline))
         except RaftKVError:  # the task in the background logs why the cluster does not serve the cache
             return None
         finally:
             forget()
-        return _Copy(records=records, revision=revision)
 
     async def _basic_login(self, deadline: float) -> str:
         """Return the header ``Authorization`` with the password if the client has yet to log in; else an empty text.
@@ -356,16 +418,19 @@ class CacheProgram:
         until = now() + timeout
         while True:
             moved = self._moved
-            reached = self._current().revision
-            if reached >= revision:
+            copy = self._current()
+            reached = copy.revision
+            if reached >= revision and not copy.problem:
                 return reached
             if not await self._engine.runtime.wait(moved, until - now()):
+                if copy.problem:
+                    raise RequestTimeout(f"{self._what} {copy.problem}", "not_applied")
                 message = f"the cache is at revision {reached}, and did not reach {revision} within {timeout:g} s"
                 raise RequestTimeout(message, "not_applied")
 
     async def close(self) -> None:
         """End the cache. It cannot be read after that, because it would be out of date."""
-        is_mine = self._process is this_process() and not self._stop.is_set
+        is_mine = self._is_started
         self.stop()
         if is_mine:
             await self._engine.runtime.wait(self._over, SETTLING_SECONDS)
@@ -380,6 +445,12 @@ class CacheProgram:
         """End the cache without waiting, from any thread."""
         self._opened_in = None
         self._end()
+
+    def abandon(self) -> None:
+        """End the cache as soon as it has no callbacks, since the user cannot read it any more; from any thread."""
+        self._is_abandoned = True
+        if not self._callbacks:
+            self.stop()
 
     def _end(self) -> None:
         copy, self._copy = self._copy, None
@@ -405,7 +476,7 @@ class CacheProgram:
                         return
                     now = runtime.now()
                     if (copy := self._copy) is not None:
-                        copy.failed_at = now
+                        copy.note_failure(error, now, may_expire=self._fallback is None)
                     if isinstance(error, Compacted | FutureRevision | _ClusterReplaced):
                         is_gone = True
                         self._engine.reporter.refilled(now, self._what, str(error))
@@ -453,14 +524,25 @@ class CacheProgram:
                 records.update({record.key: record for record in page.records})
         return records, page.revision
 
+    async def _read_copy(
+        self, reading: Reading, stop: Flag, deadline: float = math.inf, authorization: str = ""
+    ) -> _Copy:
+        """Return a copy without a watch."""
+
+        async def read_at(revision: int) -> dict[str, Record]:
+            return (await self._read(reading._replace(revision=revision), stop, deadline, authorization))[0]
+
+        records, revision = await self._read(reading, stop, deadline, authorization)
+        return _Copy(records=records, revision=revision, earlier=await self._read_earlier(records, read_at))
+
     async def _fill(self, stop: Flag, start: Start | None = None) -> None:
         """Read the whole range through the leader, and begin to watch it after that."""
         read_at = self._engine.runtime.now()
         replacements = self._engine.core.route.replacements
-        records, revision = await self._read(LATEST, stop)
+        copy = await self._read_copy(LATEST, stop)
         cluster = None if self._engine.core.route.history else await self._cluster_id(stop)
         await self._engine.runtime.wait(self._shown, math.inf)  # the callbacks may still get the provisional copy
-        first = revision + 1
+        first = copy.revision + 1
         watch = WatchProgram(
             self._engine,
             lambda progress: operations.watch(
@@ -472,14 +554,7 @@ class CacheProgram:
             is_resumed=True,
             owner=self._what,
         )
-        copy = _Copy(
-            records=records,
-            revision=revision,
-            cluster=cluster,
-            replacements=replacements,
-            watch=watch,
-            read_at=read_at,
-        )
+        copy = replace(copy, cluster=cluster, replacements=replacements, watch=watch, read_at=read_at)
         await self._show(copy, stop)
         if start is not None:
             start.end()
@@ -489,8 +564,8 @@ class CacheProgram:
         if stop is not self._stop:  # the cache has ended, and was started again
             copy.close()
             return
-        if copy.watch is not None or copy.revision:  # not the fallback
-            self._before_copy(copy.records)
+        if copy.is_stored:
+            self._before_copy(copy.records, copy.earlier)
         before, self._copy = self._copy, copy
         if before is not None:
             before.close()
@@ -518,8 +593,13 @@ class CacheProgram:
                 copy.cluster, copy.streams = cluster, copy.watch.streams
             if copy.replacements != self._engine.core.route.replacements:
                 raise _ClusterReplaced
+            if copy.refused_since != math.inf:
+                copy.end_refusal_if_heard(self._engine.runtime.now())
+                await self._announce(list)
             await self._apply(copy, copy.watch)
-            await copy.watch.step()
+            # A watch that has had a stream retries a refused certificate for ever; a new call reports it.
+            patience = SILENCE_SECONDS + 2 * self._engine.core.policy.attempt_timeout_seconds
+            await copy.watch.step(self._engine.runtime.now() + patience)
             if self._engine.closing.is_set:  # Twisted continues here before the flag's other callbacks have run
                 self.stop()
 
@@ -545,7 +625,11 @@ class CacheProgram:
         copy.changes += 1
         await self._announce(lambda: events)
 
-    def _before_copy(self, records: Mapping[str, Record]) -> None:
+    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Mapping[str, Record]:
+        """For a subclass: return the records from the history that it needs beside those of a new copy."""
+        return {}
+
+    def _before_copy(self, records: Mapping[str, Record], earlier: Mapping[str, Record]) -> None:
         """For a subclass: readers are about to see another copy of the cluster's keys."""
 
     def _before_events(self, events: Iterable[Event]) -> None:

@@ -82,6 +82,7 @@ class Start:
 
     :param seconds: the argument ``start_within``.
     :ivar deadline: on the clock of the runtime.
+    :ivar reason: why the first attempt has not succeeded.
     :ivar ended: set at the end of the first attempt.
     :raises ClientClosed: the client is closed.
     """
@@ -93,7 +94,7 @@ class Start:
         self.ended = Flag()
         self._engine = engine
         self._seconds = seconds
-        self._reason = "no leader has responded in time"
+        self.reason = "no leader has responded in time"
         self._error: Exception | None = None  # for the caller
 
     def end(self, error: Exception | None = None) -> bool:
@@ -101,7 +102,7 @@ class Start:
         if self.ended.is_set:
             return False
         if error is not None:
-            self._reason = str(error)
+            self.reason = str(error)
         is_final = error is not None and remedy_of(error) is Remedy.PROGRAM
         self._error = error if is_final else None
         self.ended.set()
@@ -126,4 +127,4 @@ class Start:
 
         :param what: says how it starts.
         """
-        self._engine.reporter.started_behind(what, self._reason)
+        self._engine.reporter.started_behind(what, self.reason)

@@ -1,6 +1,8 @@
 """A cache that keeps a valid instance of the user's class of settings, whatever its keys contain.
 
 - ``current`` is always valid. If all stored values are valid together, it has exactly those.
+- A field never starts with its default while its key exists. It has the last valid value in the history, or else that
+  of the fallback, or else ``current`` cannot be read.
 - Only the client's thread or event loop changes it, before the cache shows the change. Readers need no lock.
 - The log gets neither a value nor the text of a validator, which can contain one.
 """
@@ -8,19 +10,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from itertools import groupby
-from typing import Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from raftkv.client.model import Event
 from raftkv.client.process import Process, this_process
-from raftkv.client.programs.cache_program import CacheProgram
+from raftkv.client.programs.cache_program import CacheProgram, ReadAt
 from raftkv.client.programs.engine import Engine
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.results import Record
-from raftkv.errors import Conflict, RaftKVError
+from raftkv.errors import BadRequest, Compacted, RaftKVError
 
 T = TypeVar("T")
+
+_MAX_EARLIER_READS: Final = 100  # after a change of a field's type, its whole history is invalid
 
 
 class _Write(NamedTuple):
@@ -39,15 +44,19 @@ class _Write(NamedTuple):
 class SettingsState(Generic[T]):
     """The settings at one revision. All keys are without the prefix.
 
-    :ivar accepted: the values that ``current`` was made of.
+    :ivar current: made of ``accepted`` and the defaults.
     :ivar ignored: the reason for each key whose last write does not apply.
     :ivar writes: ``None`` before the first copy from the cluster.
+    :ivar pending: the writes of fields that do not apply.
+    :ivar lacking: those of their keys for which no valid value is known.
     """
 
     current: T
-    accepted: Mapping[str, bytes]
-    ignored: Mapping[str, str]
-    writes: Mapping[str, _Write] | None
+    accepted: Mapping[str, bytes] = field(default_factory=dict)
+    ignored: Mapping[str, str] = field(default_factory=dict)
+    writes: Mapping[str, _Write] | None = None
+    pending: Mapping[str, _Write] = field(default_factory=dict)
+    lacking: frozenset[str] = frozenset()
 
 
 class SettingsProgram(CacheProgram, Generic[T]):
@@ -55,22 +64,48 @@ class SettingsProgram(CacheProgram, Generic[T]):
 
     _noun = "the settings cache"
 
-    def __init__(self, engine: Engine, prefix: str | bytes, model: type[T], *, start_within: float | None) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        prefix: str | bytes,
+        model: type[T],
+        *,
+        start_within: float | None,
+        fallback: T | None = None,
+    ) -> None:
         super().__init__(engine, prefix, start_within=start_within)
+        if self.prefix[-1:].isalnum():
+            raise BadRequest(f"prefix: {self.prefix!r} lacks a separator at its end; write {self.prefix + '/'!r}")
         self._model = SettingsModel(model)
-        self._state = SettingsState(current=self._model.build({}), accepted={}, ignored={}, writes=None)
+        if fallback is not None and not isinstance(fallback, model):
+            raise TypeError(f"fallback must be an instance of {model.__name__}, not {type(fallback).__name__}")
+        self._fallback = None if fallback is None else {}
+        self._takes_stale_copy = fallback is not None  # a node that is cut off may lack a key
+        self._fallback_instance = fallback
+        self._state = self._defaults = SettingsState(current=self._model.build({}))
+        self._readable = fallback
+        self._problem = "has no copy yet"  # why there is nothing readable
         self._warned: set[tuple[str, bytes | None]] = set()  # ignored keys, with the values of those that are known
         self._resumed_in: Process | None = None  # the process in which a job has started them, and the user has not
 
-    def read(self) -> SettingsState[T]:
-        """Return the state; from any thread. In the child of a fork, this starts the cache like any read of it."""
-        try:
-            self._current()
-        except Conflict:
-            # Twisted serves requests while a service starts, and the defaults are safe if the start may end with them.
-            if not self._is_started or self._start_within is None:
-                raise
-        return self._state
+    def read(self) -> T:
+        """Return the settings; from any thread. In the child of a fork, this starts the cache like any read of it."""
+        if problem := self._current().problem:
+            raise self._stale(problem)
+        if (readable := self._readable) is None:
+            raise self._stale(self._problem)
+        return readable
+
+    @property
+    def ignored(self) -> Mapping[str, str]:
+        """The reason for each key that does not apply, also while the settings cannot be read."""
+        self._current()
+        return self._state.ignored
+
+    @property
+    def is_current(self) -> bool:
+        """Whether they follow the cluster, and can be read."""
+        return super().is_current and self._readable is not None
 
     async def start(self) -> None:
         """Read the settings, and keep them current from then on."""
@@ -81,10 +116,6 @@ class SettingsProgram(CacheProgram, Generic[T]):
         self._warned = set()  # each worker logs what it ignores, also if its parent has done so
         self._engine.settings.add(self)
         await super().start()
-
-    @property
-    def _is_started(self) -> bool:
-        return not self._stop.is_set and self._process is this_process()
 
     @property
     def is_behind(self) -> bool:
@@ -104,14 +135,47 @@ class SettingsProgram(CacheProgram, Generic[T]):
             self._resumed_in = None
             self._engine.reporter.failed(self._engine.runtime.now(), self._what, error)
 
-    def _before_copy(self, records: Mapping[str, Record]) -> None:
+    def _writes_of(self, records: Mapping[str, Record]) -> dict[str, _Write]:
+        return {
+            key.removeprefix(self.prefix): _Write(record.value, record.mod_revision, is_early=True)
+            for key, record in records.items()
+        }
+
+    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Mapping[str, Record]:
+        """Undo invalid writes, the newest first, since it can make older ones invalid. Return the valid records."""
+        valid, reads = dict(records), 0
+        while pending := self._applied(self._defaults, self._writes_of(valid)).pending:
+            newest = max(write.revision for write in pending.values())
+            before: Mapping[str, Record] = {}
+            if newest > 1 and (reads := reads + 1) <= _MAX_EARLIER_READS:
+                with suppress(Compacted):  # the keys have no earlier value
+                    before = await read_at(newest - 1)
+            for key in [self.prefix + key for key, write in pending.items() if write.revision == newest]:
+                del valid[key]
+                if key in before:
+                    valid[key] = before[key]
+        return valid
+
+    def _before_copy(self, records: Mapping[str, Record], earlier: Mapping[str, Record]) -> None:
         known = self._state.writes
         writes = dict.fromkeys(self._state.accepted, _Write(None, 0))
-        for record in records.values():
-            key = record.key.removeprefix(self.prefix)
-            early = _Write(record.value, record.mod_revision, is_early=True)
-            writes[key] = early if known is None or known.get(key) == early else early._replace(is_early=False)
-        self._update(writes)
+        unseen = set()
+        for key, early in self._writes_of(records).items():
+            late = early._replace(is_early=False)
+            writes[key] = early if known is None or known.get(key) == early else late
+            if known is None or known.get(key) not in (early, late):
+                unseen.add(key)
+        state = self._applied(self._state, writes)
+        # A valid value may have preceded such a write. A worker that has seen the write has seen that value too.
+        if missed := (unseen | state.lacking) & state.pending.keys():
+            last_valid = {
+                key: write
+                for key, write in self._writes_of(earlier).items()
+                if key in missed and (key not in state.accepted or write.revision != writes[key].revision)
+            }
+            state = self._applied(self._applied(state, writes | last_valid), writes)
+            state = replace(state, lacking=frozenset(missed.difference(state.accepted)))
+        self._show_state(state)
 
     def _before_events(self, events: Iterable[Event]) -> None:
         # One revision at a time, so that the result does not depend on which events arrive together.
@@ -120,11 +184,29 @@ class SettingsProgram(CacheProgram, Generic[T]):
             for event in together:
                 value = None if event.record is None else event.record.value
                 writes[event.key.removeprefix(self.prefix)] = _Write(value, revision)
-            self._update(writes)
+            self._show_state(self._applied(self._state, writes))
 
-    def _update(self, writes: Mapping[str, _Write]) -> None:
-        """Apply all writes that leave the settings valid, and report the others."""
-        current, accepted, fields = self._state.current, self._state.accepted, self._model.keys
+    def _show_state(self, state: SettingsState[T]) -> None:
+        before, self._state = self._state, state
+        if before.writes is None or state.current is not before.current or state.lacking != before.lacking:
+            self._readable = self._completed(state) if state.lacking else state.current
+        self._report(state.ignored, state.pending)
+
+    def _completed(self, state: SettingsState[T]) -> T | None:
+        """Return the settings with the fallback's values for the lacking keys; if there are none, note why."""
+        keys = ", ".join(repr(self.prefix + key) for key in sorted(state.lacking))
+        self._problem = f"has no valid value for {keys}; correct or delete the key ('ignored' has the reason)"
+        if self._fallback_instance is None:
+            return None
+        try:
+            return self._model.complete(state.accepted, self._fallback_instance, state.lacking)
+        except (Exception, SystemExit):  # a validator can raise anything
+            self._problem += "; the fallback's value is invalid beside the stored ones"
+            return None
+
+    def _applied(self, state: SettingsState[T], writes: Mapping[str, _Write]) -> SettingsState[T]:
+        """Return the state after all writes that leave the settings valid."""
+        current, accepted, fields = state.current, state.accepted, self._model.keys
         pending = {key: write for key, write in writes.items() if key in fields and write.value != accepted.get(key)}
         reasons: dict[str, str] = {}
         before = None
@@ -145,8 +227,10 @@ class SettingsProgram(CacheProgram, Generic[T]):
         writes = {key: write for key, write in writes.items() if write.value is not None or key in pending}
         ignored = {key: "there is no such field" for key in writes if key not in fields}
         ignored |= {key: reasons[key] for key in pending}
-        self._state = SettingsState(current=current, accepted=accepted, ignored=ignored, writes=writes)
-        self._report(ignored, pending)
+        lacking = frozenset(key for key in state.lacking if key in pending and key not in accepted)
+        return SettingsState(
+            current=current, accepted=accepted, ignored=ignored, writes=writes, pending=pending, lacking=lacking
+        )
 
     def _report(self, ignored: Mapping[str, str], pending: Mapping[str, _Write]) -> None:
         """Log each ignored key once, and a field's key again if it gets another invalid value."""

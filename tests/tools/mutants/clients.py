@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
+CACHE_PROGRAM = "raftkv/client/programs/cache_program.py"
 LEAD_PROGRAM = "raftkv/client/programs/lead_program.py"
 LEADER_CHECKS = "raftkv/client/programs/leader_checks.py"
 LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
@@ -41,6 +42,75 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(PERIODIC_PROGRAM, "(task.is_cancelled or error is not None)", "error is not None"),),
         hints=("tests.unit.client.test_every",),
+    ),
+    Mutant(
+        name="no-copy-counts-as-empty",
+        rule="Without a copy or a fallback, reads fail.",
+        reference="our design",
+        edits=(Edit(CACHE_PROGRAM, '{reason}" if self._fallback is None else ""', '{reason}" if False else ""'),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="refused-copy-serves",
+        rule="Reads fail after a minute of refusals.",
+        reference="our design",
+        edits=(Edit(CACHE_PROGRAM, "min(self.refused_since, now)", "now"),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="outage-counts-as-refusal",
+        rule="A copy serves through an outage.",
+        reference="our design",
+        edits=(Edit(CACHE_PROGRAM, "may_expire and is_refusal(error)", "may_expire"),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="child-forgets-refusals",
+        rule="A child does not serve the copy that its parent may not.",
+        reference="our design",
+        edits=(Edit(CACHE_PROGRAM, "inherited.refused_since, inherited.problem", 'math.inf, ""'),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="settings-take-stale-copy",
+        rule="Settings take a node's stale copy only with a fallback.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "_takes_stale_copy = fallback is not None", "_takes_stale_copy = True"),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="typo-gives-default",
+        rule="A stored key without a valid value does not give its field's default.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "self._completed(state) if state.lacking else ", ""),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="typo-ignores-history",
+        rule="A new worker takes the last valid value from the history.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "writes | last_valid", "writes"),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="uwsgi-forks-a-thread",
+        rule="The blocking client does not run before uWSGI forks without hooks.",
+        reference="our design",
+        edits=(Edit("raftkv/client/sync/runtime.py", "if self._has_uwsgi:", "if False:"),),
+        hints=("tests.unit.client.test_uwsgi",),
+    ),
+    Mutant(
+        name="fixture-sends-to-real-cluster",
+        rule="A test with a fixture sends nothing to the environment's addresses.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/testing/pytest_requests.py",
+                "if not self._real.isdisjoint(",
+                "if False and not self._real.isdisjoint(",
+            ),
+        ),
+        hints=("tests.functional.test_pytest_fixtures.FixtureTests.test_real_requests",),
     ),
     Mutant(
         name="settings-split-transaction",

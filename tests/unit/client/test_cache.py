@@ -390,7 +390,7 @@ class EndTests(CacheTestCase):
         self.run_call(flags.close)
         self.nothing_left()
         self.run_call(flags.start)
-        flags.on_change(print)
+        flags.on_change(print)()
 
         def let_go() -> None:
             nonlocal flags

@@ -405,7 +405,7 @@ class SettingsTestCase(EveryTestCase):
         self.set_limit("_SETTINGS_SECONDS", DAY)
         self.store("settings/paused", "true")
         self.refuse(RANGE, errors.NoLeader())
-        self.settings = self.client.settings("settings/", Settings, start_within=0)
+        self.settings = self.client.settings("settings/", Settings, start_within=0, fallback=Settings())
         self.run_call(self.settings.start)
         self.seen: list[bool] = []
 

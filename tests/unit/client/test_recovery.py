@@ -280,7 +280,7 @@ class CacheStartTests(RefusalTestCase):
         self.refuse(errors.Unauthenticated("no token"))
         self.fails(errors.Unauthenticated, self.client.cache("flags/").start)
         flags = self.start(start_within=90)
-        self.assertEqual(dict(flags), {})
+        self.assertRaises(StaleCache, dict, flags)
         self.cluster.wait_for(lambda: self.refused >= 12)
         self.repair()
         self.cluster.wait_for(lambda: flags.is_current)

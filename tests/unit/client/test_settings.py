@@ -23,7 +23,7 @@ from pydantic_settings import BaseSettings
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client import Delete, Event, Put, Record
+from raftkv.client import Delete, Event, Put, Record, StaleCache
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.reporting import Reporter
@@ -127,7 +127,7 @@ class LifeTests(SettingsTestCase):
         running = self.start()
         self.store("s/size", "5O")
         self.cluster.wait_for(lambda: bool(self.warnings))
-        self.assertEqual((running.current.size, self.start().current.size), (50, 20))
+        self.assertEqual((running.current.size, self.start().current.size), (50, 50))
         self.assertEqual(self.warnings, [f"the setting 's/size' is ignored: its value {SEE_IGNORED}"] * 2)
         self.assertEqual(json.dumps(running.ignored), """{"size": "size: found '5O', expected int"}""")
 
@@ -143,25 +143,27 @@ class LifeTests(SettingsTestCase):
             self.assertFalse(settings.is_current)
 
     def test_outage_at_the_start(self) -> None:
-        """The defaults apply until the cluster responds. Its first copy then counts as that of a new worker."""
+        """The fallback applies until the cluster responds. Its first copy then counts as that of a new worker."""
         self.run_call(lambda: self.client.transaction(success=[Put("s/size", "5O"), Put("s/dark", "on")]))
         self.refuse("GET /v1/kv", errors.NoLeader())
-        settings = self.start(start_within=0.05)
+        settings = self.start(start_within=0.05, fallback=Plain())
         self.assertEqual((settings.current, settings.is_current), (Plain(), False))
-        self.assertIn("the settings cache of 's/' starts with no keys", self.warnings[0])
+        self.assertIn("the settings cache of 's/' starts with its fallback", self.warnings[0])
         self.cluster.before.clear()
         self.run_call(lambda: settings.wait_for(1))
         self.assertEqual(settings.current, Plain(dark=True))
 
     def test_read_during_the_start(self) -> None:
-        """A read during the start has the defaults, unless the start requires the cluster."""
+        """A read during the start has the fallback, and fails without one."""
         self.refuse("GET /v1/kv", errors.NoLeader())
-        patient, strict = both = [self.client.settings("s/", Plain, start_within=each) for each in (60, None)]
+        options = {"start_within": 60, "fallback": Plain(size=1)}, {"start_within": 60}, {"start_within": None}
+        lenient, patient, strict = all_three = [self.client.settings("s/", Plain, **each) for each in options]
         starts = []
-        for settings in both:
+        for settings in all_three:
             starts.append(self.driver.start(settings.start))
             self.cluster.wait_for(lambda settings=settings: not settings._program._stop.is_set)
-        self.assertEqual(patient.current, Plain())
+        self.assertEqual(lenient.current, Plain(size=1))
+        self.assertRaises(StaleCache, getattr, patient, "current")
         self.assertRaises(errors.Conflict, getattr, strict, "current")
         self.cluster.before.clear()
         for start in starts:
@@ -541,7 +543,7 @@ class Worker:
         self.lines: list[str] = []
         reporter = Reporter(lambda message, is_warning, **fields: self.lines.append(message.format(**fields)))
         self.program = SettingsProgram(SimpleNamespace(reporter=reporter), "s/", model, start_within=None)
-        self.program._before_copy(records)
+        self.program._before_copy(records, {})
 
     @property
     def changed(self) -> dict[str, Any]:
@@ -586,13 +588,14 @@ class WriteTests(SynchronousTestCase):
         self.running.program._before_events(self.events(**values))
 
     def test_invalid_value(self) -> None:
-        """A running worker keeps the field's last value, a new one has its default, and other writes apply."""
+        """A running worker keeps the field's last value, a new one lacks it, and other writes apply."""
         for invalid in ("5O", "13", b"\xff"):
             self.write(size="50")
             self.write(size=invalid)
             self.write(dark="on")
             self.assertEqual(self.running.changed, {"size": 50, "dark": True})
             self.assertEqual(self.new().changed, {"dark": True})
+            self.assertEqual(self.new().program._state.lacking, {"size"})
             self.assertEqual([list(each.ignored) for each in (self.running, self.new())], [["size"]] * 2)
 
     def test_events_that_arrive_together(self) -> None:
@@ -605,7 +608,7 @@ class WriteTests(SynchronousTestCase):
         for value in ("secret", "secret", "other"):
             self.write(password=value)
             self.write(size=str(len(value)))
-        self.running.program._before_copy(self.records)
+        self.running.program._before_copy(self.records, {})
         self.assertEqual(self.running.lines, [f"the setting 's/password' is ignored: its value {SEE_IGNORED}"] * 2)
         self.assertEqual(self.running.ignored, {"password": "KeyError: 'only one of  and other'"})
 
@@ -613,7 +616,7 @@ class WriteTests(SynchronousTestCase):
         """A running worker takes all values of a transaction or none, and a new one each valid one."""
         self.write(size="5O", dark="on")
         self.write(high="20")
-        self.running.program._before_copy(self.records)
+        self.running.program._before_copy(self.records, {})
         self.assertEqual(self.running.changed, {"high": 20})
         self.assertIn("size: ", self.running.ignored["dark"])
         self.assertIn(f"the setting 's/dark' is ignored: its transaction {SEE_IGNORED}", self.running.lines)
@@ -683,7 +686,7 @@ class WriteTests(SynchronousTestCase):
             for values, is_reloaded in steps:
                 events = self.events(**values)
                 if is_reloaded:
-                    self.running.program._before_copy(self.records)
+                    self.running.program._before_copy(self.records, {})
                 else:
                     self.running.program._before_events(events)
                 stored = {key[2:]: record.value for key, record in self.records.items() if key != "s/unknown"}

@@ -1,0 +1,274 @@
+"""Without ``fallback``, a program never gets a default in the place of a stored value."""
+
+from __future__ import annotations
+
+import gc
+import pickle
+from typing import Any
+from unittest import mock
+
+import pydantic
+
+from raftkv import errors
+from raftkv.client import StaleCache
+from raftkv.client.programs import cache_program
+from raftkv.client.runtime import ExchangeFailed
+from tests.unit.client.fakes import FakeResponse
+from tests.unit.client.flavour_drivers import BlockingDriver, in_all_flavours
+from tests.unit.client.forking import Child
+from tests.unit.client.http_case import ClientTestCase
+from tests.unit.client.test_settings import Model, Plain, SettingsTestCase
+
+RANGE, WATCH = "GET /v1/kv", "GET /v1/watch"
+
+
+class StoredTestCase(SettingsTestCase):
+    def start_of(self, view: Any) -> Any:
+        self.addCleanup(self.run_call, view.close)
+        return self.run_call(view.start)
+
+    def problem(self, settings: Any) -> str:
+        """Return why the settings cannot be read; an empty text if they can."""
+        try:
+            settings.current  # noqa: B018
+        except StaleCache as error:
+            return str(error)
+        return ""
+
+    def compact(self) -> None:
+        self.run_call(lambda: self.client.compact(self.cluster.store.revision))
+
+    def refuse_for_a_minute(self) -> None:
+        self.enterContext(mock.patch.object(cache_program, "_REFUSED_SECONDS", 0.05, create=True))
+        for line in (RANGE, WATCH):
+            self.refuse(line, errors.Forbidden("no role"))
+        self.cluster.break_streams()
+
+
+class StartTests(StoredTestCase):
+    """A start without a copy."""
+
+    def test_outage_and_refusal(self) -> None:
+        """The start succeeds, reads raise with the cause, and then get the stored value."""
+        self.store("s/size", "50")
+        for error, cause in (errors.NoLeader(), "leader"), (errors.Unauthenticated("expired"), "expired"):
+            self.refuse(RANGE, error)
+            settings, cache = self.start(start_within=0.05), self.start_of(self.client.cache("s/", start_within=0.05))
+            self.assertRaises(StaleCache, getattr, settings, "current")
+            self.assertRaises(StaleCache, cache.get, "size", "20")
+            self.cluster.wait_for(lambda settings=settings, cause=cause: cause in self.problem(settings))
+            self.assertEqual(settings.ignored, {})
+            self.assertFalse(settings.is_current)
+            self.fails(errors.RequestTimeout, lambda cache=cache: cache.wait_for(0, timeout=0.01))
+            self.cluster.before.clear()
+            for view in (settings, cache):
+                self.run_call(lambda view=view: view.wait_for(0))
+            self.assertEqual(settings.current.size, 50)
+            self.assertEqual(cache["size"], "50")
+
+    def test_fallback(self) -> None:
+        """The fallback applies until there is a copy. Then a field without a key has its default."""
+        self.store("s/size", "50")
+        self.refuse(RANGE, errors.Forbidden("no role"))
+        settings = self.start(fallback=(fallback := Plain(size=1, dark=True)))
+        self.assertIs(settings.current, fallback)
+        self.cluster.before.clear()
+        self.run_call(lambda: settings.wait_for(1))
+        self.assertEqual(settings.current, Plain(size=50))
+
+    def test_stale_copy(self) -> None:
+        """Settings take a node's stale copy only with a fallback, and then also its history."""
+
+        def refuse_unless_stale(request: Any) -> None:
+            if request.query.get("consistency") != "stale":
+                raise errors.Forbidden("no leader would serve this")
+
+        self.store("s/size", "50")
+        self.store("s/size", "5O")
+        self.cluster.before[RANGE] = refuse_unless_stale
+        self.assertIn("no copy", self.problem(self.start()))
+        self.assertEqual(self.start(fallback=Plain(size=1)).current.size, 50)
+
+    def test_mistakes(self) -> None:
+        """A prefix needs a separator, and a fallback its class."""
+        self.assertIn("write 'shop/'", str(self.assertRaises(errors.BadRequest, self.client.settings, "shop", Plain)))
+        for prefix in ("shop:", "SHOP_", ""):
+            self.start_of(self.client.settings(prefix, Plain))
+        for fallback in ({"size": 1}, Plain, Model()):
+            self.assertRaises(TypeError, self.client.settings, "s/", Plain, fallback=fallback)
+
+    def test_only_a_callback(self) -> None:
+        """A cache that only its callback needs keeps running, until that is removed."""
+        seen: list[Any] = []
+        caches = [self.client.cache("s/")]
+        remove = caches[0].on_change(seen.extend)
+        self.run_call(lambda: caches[0].start())
+        self.driver.start(lambda: (caches.clear(), gc.collect())).result()
+        self.store("s/size", "50")
+        self.cluster.wait_for(lambda: bool(seen))
+        self.run_call(remove)
+        self.cluster.wait_for(lambda: not self.cluster._streaming)
+
+    def test_refusals(self) -> None:
+        """After a minute of refusals, reads raise unless there is a fallback. They recover by themselves."""
+        self.store("s/size", "50")
+        lenient, settings = self.start(fallback=Plain(size=1)), self.start()
+        self.refuse_for_a_minute()
+        self.cluster.wait_for(lambda: "no role" in self.problem(settings))
+        self.assertEqual(lenient.current.size, 50)
+        self.cluster.before.clear()
+        self.write(settings, size="60")
+        self.assertEqual(settings.current.size, 60)
+
+
+class TypoTests(StoredTestCase):
+    """A new worker after an invalid value."""
+
+    def test_history(self) -> None:
+        """It takes the last valid value of each field, and the present values of the others."""
+        for key, value in ("size", "40"), ("size", "50"), ("size", "5O"), ("dark", "on"), ("size", "x"), ("dark", "of"):
+            self.store(f"s/{key}", value)
+        self.store("s/low", "1")
+        settings = self.start()
+        self.assertEqual(settings.current, Plain(size=50, dark=True, low=1))
+        self.assertEqual(set(settings.ignored), {"size", "dark"})
+        self.assertTrue(settings.is_current)
+
+    def test_compacted(self) -> None:
+        """Without the history it starts, and reads name the key until it is corrected."""
+        self.store("s/size", "50")
+        self.store("s/size", "secret")
+        self.compact()
+        settings = self.start()
+        self.write(settings, dark="on", size="other secret")
+        self.assertIn("'s/size'", self.problem(settings))
+        self.assertNotIn("secret", self.problem(settings))
+        self.assertIn("size", settings.ignored)
+        self.assertFalse(settings.is_current)
+        self.write(settings, size="60")
+        self.assertEqual(settings.current, Plain(size=60, dark=True))
+
+
+class BlockingRuleTests(StoredTestCase):
+    """The rules that do not depend on the flavour."""
+
+    driver_class = BlockingDriver
+
+    def test_first_value(self) -> None:
+        """A key that never had a valid value makes reads fail, also without ``start_within``, until it is deleted."""
+        self.store("s/low", "1")
+        self.store("s/dark", "of")
+        settings = self.start(start_within=None)
+        error = self.assertRaises(StaleCache, getattr, settings, "current")
+        self.assertIn("'s/dark'", str(pickle.loads(pickle.dumps(error))))
+        self.write(settings, dark=None)
+        self.assertEqual(settings.current, Plain(low=1))
+
+    def test_dependent_value(self) -> None:
+        """A value that needs the mistyped key's last one stays."""
+        for key, value in ("low", "3"), ("high", "20"), ("low", "15"), ("high", "2O"):
+            self.store(f"s/{key}", value)
+        self.assertEqual(self.start().current, Plain(low=15, high=20))
+
+    def test_long_history(self) -> None:
+        """The search in the history has a limit."""
+        for value in ("50", *["5O"] * 101):
+            self.store("s/size", value)
+        self.assertIn("'s/size'", self.problem(self.start()))
+
+    def test_fallback_of_a_field(self) -> None:
+        """Only the field without a valid value has the fallback's, unless that breaks a rule of the class."""
+        self.store("s/low", "5")
+        self.store("s/high", "2O")
+        for model in (Plain, Model):
+            settings = self.start_of(self.client.settings("s/", model, fallback=model(high=7, size=1)))
+            self.assertEqual(settings.current, model(low=5, high=7))
+            invalid = self.start_of(self.client.settings("s/", model, fallback=model(high=4)))
+            self.assertIn("the fallback's value is invalid", self.problem(invalid))
+
+    def test_fallback_with_a_secret(self) -> None:
+        """The fallback's field is taken as it is, also under an alias."""
+        model = pydantic.create_model("S", key=(pydantic.SecretBytes, pydantic.Field(b"", alias="K", max_length=3)))
+        self.store("s/K", "too long")
+        settings = self.start_of(self.client.settings("s/", model, fallback=model(K=b"abc")))
+        self.assertEqual(settings.current.key.get_secret_value(), b"abc")
+
+    def test_missed_value(self) -> None:
+        """A worker that loads again takes the valid value that it has missed before a typo."""
+        settings = self.start()
+        settings.close()
+        self.store("s/size", "50")
+        self.store("s/size", "5O")
+        self.assertEqual(settings.start().current.size, 50)
+
+    def test_child_of_a_refused_parent(self) -> None:
+        """A child does not serve the copy that its parent may not."""
+        self.store("s/size", "50")
+        settings = self.start()
+        self.refuse_for_a_minute()
+        self.cluster.wait_for(lambda: bool(self.problem(settings)))
+        self.patch(cache_program, "_REFUSED_SECONDS", 600)
+        self.assertIn("no role", Child(lambda: self.problem(settings)).result())
+
+    def test_child_without_a_copy(self) -> None:
+        """A child does not take its parent's lack of a copy for an empty one."""
+        self.refuse(RANGE, errors.Forbidden("no role"))
+        settings = self.start()
+        self.assertIn("no copy", Child(lambda: self.problem(settings)).result())
+
+
+class MinuteTests(ClientTestCase):
+    """A cache on a virtual clock."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        starting = self.client.cache("a/").start()
+        self.treq.last.answer(200, {"kvs": [], "count": 0, "continue": None, "revision": 3})
+        self.answer_for(1, self.serve)
+        self.cache = self.successResultOf(starting)
+
+    def answer_for(self, seconds: int, answer: Any) -> None:
+        for _ in range(seconds * 4):
+            while pending := [sent for sent in self.treq.sent if not sent.responding.called]:
+                answer(pending[0])
+            self.clock.advance(0.25)
+
+    def serve(self, sent: Any) -> None:
+        """Give a watch two messages, and then silence."""
+        if "/status" in sent.url:
+            self.refuse(sent)
+            return
+        response = FakeResponse(200, {"Content-Type": "text/event-stream"}, None)
+        sent.responding.callback(response)
+        response.protocol.dataReceived(b'event: progress\ndata: {"revision": 3}\n\n' * 2)
+
+    def refuse(self, sent: Any) -> None:
+        sent.refuse(403, "forbidden")
+
+    def test_refusals(self) -> None:
+        """Reads fail after a minute of refusals, and not earlier. A success begins another minute."""
+        for _ in range(2):
+            self.answer_for(60, self.refuse)
+            self.assertEqual(len(self.cache), 0)
+            self.answer_for(15, self.refuse)
+            self.assertIn("refused", str(self.assertRaises(StaleCache, len, self.cache)))
+            self.answer_for(10, self.serve)
+
+    def test_outage(self) -> None:
+        """It serves through a long outage, also after a short refusal."""
+        self.answer_for(10, self.refuse)
+        self.answer_for(120, lambda sent: sent.refuse(503, "no_leader"))
+        self.assertEqual(len(self.cache), 0)
+
+    def test_certificate(self) -> None:
+        """A refused certificate counts as a refusal, although a watch that had a stream would retry for ever."""
+
+        async def refuse(*_: object) -> None:
+            raise ExchangeFailed("certificate expired", maybe_received=False, is_refusal=True)
+
+        self.patch(self.client._engine.runtime, "open", refuse)
+        self.clock.pump([0.25] * 400)
+        self.assertIn("certificate expired", str(self.assertRaises(StaleCache, len, self.cache)))
+
+
+in_all_flavours(globals(), StartTests, TypoTests)
