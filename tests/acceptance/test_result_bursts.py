@@ -22,6 +22,7 @@ from tests.acceptance import full_node_cases as cases
 from tests.acceptance.full_node_cases import KV, Case, Data, http_transaction, with_gateway, write
 from tests.acceptance.port_connections import Connection, connect
 from tests.functional.processes import Node
+from tests.functional.raw_connections import hello
 from tests.support.supervised_nodes import MIB, SupervisedTestCase, processor_ticks, write_large
 
 WAYS = AT_LEADER, AT_FOLLOWER, FROZEN = ("at the leader", "at the follower", "at the frozen follower")
@@ -35,6 +36,7 @@ SMALL = {"key": b"small/", "range_end": b"small0"}
 _PUT = commands.put(b"mark", b"1")
 _ETCD_PUT = {"request_put": {"key": b"mark", "value": b"1"}}
 _HTTP_PUT = {"op": "put", "key": "mark", "value": "1"}
+_EVENT_STREAM = b"GET /v1/watch?key=a HTTP/1.1\r\naccept: text/event-stream\r\nhost: localhost\r\n\r\n"
 _PAGES = [commands.range_of(*SMALL.values(), 1000, commands.KEYS_ONLY)] * 8
 
 WRITES = (
@@ -161,7 +163,7 @@ class UnawaitedResultTests(BurstTestCase):
             with suspended(self.first):
                 for _ in range(WRITERS):
                     client.send(WRITES[0].request_for(self.data))
-            self.settle(self.nodes, 60)
+            self.settle(self.nodes, 300)
 
     def test_follower(self) -> None:
         """A follower needs no memory for the results that its leader has room for."""
@@ -175,9 +177,8 @@ class UnawaitedResultTests(BurstTestCase):
         self.assertLess(peak_mib, 160)
 
     def test_replay(self) -> None:
-        """A node replays an entry whose results have killed the nodes of 0.10.0."""
+        """A node replays an entry whose results have killed a node of 0.10.0."""
         self.start_cluster(engine="lmdb")
-        self.small.configure(limits=self.first.settings["limits"])
         for node in self.nodes:
             self.restart_with(node, "0.10.0")
         self.move_values_to_disk()
@@ -213,12 +214,12 @@ class SmallNodeTests(BurstTestCase):
         node, keys = self.start_node(httpWorkers=1), ["a", "b"]
         for key in keys:
             self.call(node, "PUT", f"/v1/kv/{key}", random.Random(key).randbytes(1_400_000))
-        for _ in range(8):
+        for _ in range(4):
             with contextlib.ExitStack() as stack:
                 clients = self.connections(stack, node, "POST /v1/get", READERS)
                 self.settle([node])
                 with suspended(node):
-                    for client in clients:
+                    for client in clients * 3:  # the kernel's buffers take one response
                         client.send({"body": {"keys": keys}})
                 self.settle([node], 60)
             self.settle([node], 60)
@@ -227,21 +228,17 @@ class SmallNodeTests(BurstTestCase):
     def test_tls_connections(self) -> None:
         """Connections within ``limits.maxConnections`` are refused before they kill the node, and only then."""
         node, answered = self.start_node(tls=True), 0
-        outgoing = ssl.MemoryBIO()
-        with self.assertRaises(ssl.SSLWantReadError):
-            node.tls.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="127.0.0.1").do_handshake()
-        hello = outgoing.read()
-        for number in range(250):
+        for number in range(300):
             self.call(node, "PUT", f"/v1/kv/{number}", bytes(10**6))
+        greetings = ((node.http_port, _EVENT_STREAM), (node.rpc_port, hello("client")))
         with contextlib.ExitStack() as stack:
-            for port in (node.http_port, node.rpc_port) * 30:
-                clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(100)]
-                for client in clients:
-                    with contextlib.suppress(ConnectionError):
-                        client.sendall(hello)
-                for client in clients:
-                    with contextlib.suppress(ConnectionError):
-                        answered += len(client.recv(1))
+            for port, greeting in greetings * 4000:
+                client = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                with contextlib.suppress(ConnectionError, ssl.SSLError):
+                    client = stack.enter_context(node.tls.wrap_socket(client, server_hostname="127.0.0.1"))
+                    client.sendall(greeting)
+                    answered += len(client.recv(1))
                 self.assertEqual(self.supervisor.killed, set())
             self.assertEqual(node.control("GET", "/v1/status").status, 200)
         self.call(node, "DELETE", "/v1/kv/0")

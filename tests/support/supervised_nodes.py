@@ -52,8 +52,12 @@ def overwrite(node: Node, number: int, lease: int = 0) -> Response:
     return node.request("POST", "/v1/txn", {"success": puts}, limit=60)
 
 
+def _process_fields(node: Node) -> list[str]:
+    return Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
+
+
 def processor_ticks(node: Node) -> int:
-    return sum(map(int, Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
+    return sum(map(int, _process_fields(node)[11:13]))
 
 
 class Supervisor(threading.Thread):
@@ -148,7 +152,8 @@ class SupervisedTestCase(MixedClusterTestCase):
         """Wait until the nodes have done what they can."""
         give_up, before = time.monotonic() + most_seconds, -100
         while time.monotonic() < give_up and not self.supervisor.killed:
-            if (ticks := sum(map(processor_ticks, nodes))) - before <= 2 * len(nodes):
+            is_starved = any(_process_fields(node)[0] in "RD" for node in nodes)  # on a busy machine
+            if (ticks := sum(map(processor_ticks, nodes))) - before <= 2 * len(nodes) and not is_starved:
                 return
             before = ticks
             time.sleep(0.3)
