@@ -400,9 +400,7 @@ def cluster_command(function: Callable[Concatenate[ClusterCalls, P], None]) -> C
 
 def _parse_lock(context: click.Context, parameter: click.Parameter, given: str | None) -> Fence | None:
     if given == "" and not context.resilient_parsing:  # click takes an empty variable for None
-        from raftkv.cli.client_warnings import warn_of_argument
-
-        warn_of_argument("--lock is empty, so no lock protects this write; omit the option if that is intended")
+        raise click.BadParameter("it is empty; to write without a lock, omit the option", context, parameter)
     if not given:
         return None
     from raftkv.client.environment import parse_fence

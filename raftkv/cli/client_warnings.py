@@ -7,7 +7,6 @@ from contextlib import suppress
 
 import click
 
-from raftkv.cli.failures import AS_JSON
 from raftkv.cli.printing import json_line, one_line
 
 
@@ -25,12 +24,6 @@ def print_warning(text: str, *, as_json: bool) -> None:
     line = json_line({"warning": text}) if as_json else f"warning: {one_line(text)}\n"
     with suppress(OSError):  # the terminal is gone, and the keepalives have to continue
         click.echo(line, nl=False, err=True)
-
-
-def warn_of_argument(text: str) -> None:
-    """Print a warning while the arguments of a command are parsed."""
-    context = click.get_current_context(silent=True)
-    print_warning(text, as_json=context is not None and context.meta.get(AS_JSON, False))
 
 
 def print_client_warnings(*, as_json: bool) -> None:

@@ -164,16 +164,14 @@ def set_(
     document = {**fields_of_key(key), "revision": written.revision}
     if written.lease is not None:
         document["lease"] = written.lease
-    if not data and value is None and file in (None, "-"):  # as with an unset variable in a job of cron
-        warning = "standard input was empty, so the value is empty; if that is intended, give '' as VALUE"
-        calls.note(f"Warning: {warning}.")
-        document["warnings"] = [warning]
     calls.show(document, f"revision {written.revision}")
 
 
 def _value(value: str | None, file: str | None) -> bytes:
     if value is not None and file is not None:
         raise click.UsageError("Give either VALUE or --file, not both.")
+    if value == "-":
+        raise click.UsageError("VALUE is a dash. To read standard input, omit VALUE; that can also store a dash.")
     if value is not None:
         return os.fsencode(value)  # the bytes that the shell passed
     if file is not None and file != "-":
@@ -185,7 +183,9 @@ def _value(value: str | None, file: str | None) -> bytes:
             raise click.ClickException(f"cannot read {file}: {error.strerror}") from None
     if sys.stdin.isatty():
         click.echo("Type the value, and end it with Ctrl-D at the beginning of a line.", err=True)
-    return read_standard_input()
+    if not (data := read_standard_input()):  # as with an unset variable in a job of cron
+        raise click.UsageError("There is no VALUE, and standard input is empty. For an empty value, give '' as VALUE.")
+    return data
 
 
 @click.command(cls=DashedArguments)
@@ -237,7 +237,12 @@ def _delete_prefix(calls: ClusterCalls, prefix: str, lock: Fence | None, *, yes:
             if not sys.stdin.isatty():
                 raise Failure(f"add --yes to delete all {keys}", "not_confirmed")
             click.confirm(f"Delete all {keys}?", abort=True, err=True)
-        result = _delete_in_parts(client, prefix, lock) if in_parts else client.delete_prefix(prefix, lock=lock)
+        if in_parts:
+            result = _delete_in_parts(client, prefix, lock)
+        else:
+            result = (
+                client.delete_prefix(prefix, lock=lock) if prefix else client.delete_range(all_keys=True, lock=lock)
+            )
     calls.show(
         {"deleted": result.deleted, "revision": result.revision},
         f"{counted(result.deleted, 'key')} deleted, revision {result.revision}",

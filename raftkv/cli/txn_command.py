@@ -12,7 +12,6 @@ import click
 
 from raftkv.cli.argument_parsing import OpenedFile, check_text, read_standard_input
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
-from raftkv.cli.client_warnings import warn_of_argument
 from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import one_line, value_of
 from raftkv.client import Fence
@@ -25,6 +24,7 @@ from raftkv.file_kinds import NotUtf8, decode_text, read_input
 _QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
 _WORD = rf"""(?:{_QUOTED}|[^\s"']\S*)"""
 _CONDITION = re.compile(rf"""(\w+)\(\s*({_QUOTED}|[^\s"')]+)\s*\)(?:\s*(==?|!=|<|>)(?![=<>])\s*({_WORD}))?""")
+_NUMBER = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)")
 _TARGETS = {
     **dict.fromkeys(("value", "val"), "value"),
     **dict.fromkeys(("version", "ver"), "version"),
@@ -68,7 +68,7 @@ def txn(
     OPERATION  set KEY VALUE [--lease ID], incr KEY [BY],
                get KEY [--prefix], delete KEY [--prefix]
 
-    Quote words with spaces. Double quotes have the escapes of JSON.
+    Values are ordered by their bytes. Quote words with spaces. Double quotes have the escapes of JSON.
 
     Without these options, FILE or standard input has the JSON of POST /v1/txn, or the input of etcdctl txn: conditions,
     operations, and operations for the other case, one in each line, with an empty line after each part.
@@ -155,6 +155,11 @@ def _condition(text: str) -> dict[str, Any]:
         if name in ("exists", "missing") and operator is None:
             return {"key": _text(key), "target": "version", "op": ">" if name == "exists" else "=", "value": 0}
         if name in _TARGETS and operator is not None:
+            if _TARGETS[name] == "value" and operator in "<>" and _NUMBER.fullmatch(operand):
+                raise ValueError(
+                    "compares values by their bytes, so 9 is more than 50. If that is intended, quote the text; "
+                    "otherwise read the number, and compare mod(KEY)"
+                )
             value = _text(operand) if _TARGETS[name] == "value" else _number(operand)
             return {"key": _text(key), "target": _TARGETS[name], "op": operator.replace("==", "="), "value": value}
     raise ValueError("is not a condition, such as exists(KEY), value(KEY) = TEXT or mod(KEY) < 7")
@@ -183,7 +188,7 @@ def _operation(text: str) -> dict[str, Any]:
             return {"op": "range", "prefix": key} if options else {"op": "get", "key": key}
         case ["delete" | "del", key], [] | ["--prefix"]:
             if options and not key:  # such as an unset variable of a script
-                warn_of_argument("the prefix of a delete is empty, so that operation deletes all keys")
+                raise ValueError("has an empty prefix; to delete all keys, run: raftkv delete '' --prefix --yes")
             return {"op": "delete", "prefix" if options else "key": key}
     raise ValueError("is not an operation, such as set KEY 'A VALUE', get KEY or delete KEY --prefix")
 

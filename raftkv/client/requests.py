@@ -19,7 +19,8 @@ class Compare:
     For a key that does not exist, the numbers are 0 and the value is ``None``, which equals only ``None``.
 
     :ivar key: ``None`` for a condition on each key of a range.
-    :ivar value: a number; for the target ``"value"``, a ``str``, ``bytes`` or ``None``.
+    :ivar value: a number; for the target ``"value"``, a ``str``, ``bytes`` or ``None``. Values are ordered by their
+        bytes, so ``"9"`` is more than ``"50"``.
     :ivar prefix: instead of ``key``: all keys with this prefix; likewise ``start`` and ``end``.
     """
 
@@ -86,11 +87,15 @@ class Increment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteRange:
-    """Delete a range. Its result is a :class:`~raftkv.client.DeletedRange`."""
+    """Delete a range. Its result is a :class:`~raftkv.client.DeletedRange`.
+
+    :ivar all_keys: in place of the other fields, which cannot be empty instead.
+    """
 
     prefix: str | bytes | None = None
     start: str | bytes | None = None
     end: str | bytes | None = None
+    all_keys: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -141,7 +141,10 @@ def _operand(compare: Compare) -> bytes | int | None:
             raise BadRequest(f"compare: found {value!r}, expected an integer of 64 bits for {compare.target}")
         return value
     if isinstance(value, int):
-        raise BadRequest(f"compare: found {value!r}, expected str, bytes or None")
+        raise BadRequest(
+            f"compare: found {value!r}, expected str, bytes or None. Values are ordered by their bytes, "
+            "so '9' is more than '50'; check a number in the function of update or update_many"
+        )
     return None if value is None else value_bytes(value)
 
 
@@ -156,7 +159,7 @@ def _operation(operation: TransactionOperation, encoder: TransactionEncoder[T]) 
     if isinstance(operation, Increment):
         return encoder.increment(key_bytes(operation.key), checked_addend(operation.by), checked_ttl(operation.ttl))
     if isinstance(operation, DeleteRange):
-        return encoder.delete_range(deleted_edges("delete", operation.prefix, operation.start, operation.end))
+        return encoder.delete_range(deleted_edges(operation.prefix, operation.start, operation.end, operation.all_keys))
     if isinstance(operation, Range):
         if operation.limit is not None:
             positive("limit", operation.limit)
@@ -187,10 +190,18 @@ def range_edges(prefix: str | bytes | None, start: str | bytes | None, end: str 
     return {name: edge_bytes(found, name) for name, found in given.items() if found is not None}
 
 
-def deleted_edges(label: str, prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None) -> Edges:
-    """Return the edges of a range to delete, which needs at least one."""
-    if not (edges := range_edges(prefix, start, end)):
-        raise BadRequest(f"{label}: give prefix, start or end; prefix='' is every key")
+def deleted_edges(
+    prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None, all_keys: bool
+) -> Edges:
+    """Return the edges of a range to delete. An empty text, as from an unset variable, never means all keys."""
+    edges = range_edges(prefix, start, end)
+    if all_keys:
+        if edges:
+            raise BadRequest("all_keys: cannot be combined with prefix, start or end")
+        return {"start": b"\0"}  # the first possible key
+    if not any(edges.values()):
+        found = f"{next(iter(edges))}: is empty" if edges else "prefix, start or end: missing"
+        raise BadRequest(f"{found}; to delete all keys, use all_keys=True in delete_range or DeleteRange")
     return edges
 
 
@@ -275,7 +286,10 @@ def seconds_number(name: str, seconds: float, *, at_least: float = 0.001) -> flo
     """
     is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
     if not is_number or not at_least <= seconds < math.inf:
-        raise BadRequest(f"{name}: found {seconds!r}, expected a number of seconds from {at_least:g}")
+        remedy = "; pass its total_seconds()" if hasattr(seconds, "total_seconds") else ""
+        # The nodes' minimum of a ttl is higher, and their error names it.
+        bound = f" from {at_least:g}" if is_number and name != "ttl" else " above 0" * is_number
+        raise BadRequest(f"{name}: found {seconds!r}, expected a number of seconds{bound}{remedy}")
     return seconds
 
 

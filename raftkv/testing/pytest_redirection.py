@@ -93,7 +93,7 @@ class RunRedirection(Redirection):
         # By name, since a candidate may win later, and each term has another token.
         elections = {lock[0] for lock, thread in _campaigns().items() if lock in lasting or thread in threads}
         with self._cluster.client() as client:
-            client.delete_prefix("")
+            client.delete_range(all_keys=True)
             held = [each for each in client.locks() if each.name not in elections]
             for lock in [each for each in held if (each.name, each.token) not in lasting]:
                 with suppress(LockNotHeld):  # its holder was faster

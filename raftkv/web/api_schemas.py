@@ -101,6 +101,7 @@ def parameter_schemas(limits: Limits) -> dict[str, tuple[str, Schema]]:
         "continue": ("the value of `continue` in the previous page", _TEXT),
         "reverse": ("from the last key to the first", _FLAG),
         "keys_only": ("omit the values", _FLAG),
+        "all_keys": ("delete all keys, in place of a range", _FLAG),
         "count_only": ("return only the number of keys", _FLAG),
         "delimiter": ("combine keys with this text after the prefix into folders", {**text, "minLength": 1}),
         "revision": ("read the state at this revision", _integer(1)),
@@ -192,6 +193,7 @@ def _transaction_requests(limits: Limits) -> dict[str, Schema]:
         "oneOf": [one_key, {"anyOf": [{"required": [edge]} for edge in span]}],
         **no_prefix,
     }
+    key_range_or_all: Schema = {**key_or_range, "oneOf": [*key_or_range["oneOf"], {"required": ["all_keys"]}]}
     revision = {"revision": _integer(1)}
     flags = dict.fromkeys(("reverse", "keys_only", "count_only"), _FLAG)
     steps = {
@@ -202,7 +204,7 @@ def _transaction_requests(limits: Limits) -> dict[str, Schema]:
     operations = {
         "put": _request({**key, **value, "lease": _integer()}, {"op": {"const": "put"}}, one_key, one_value),
         "get": _request({**key, **revision}, {"op": {"const": "get"}}, one_key),
-        "delete": _request({**key, **span}, {"op": {"const": "delete"}}, key_or_range),
+        "delete": _request({**key, **span, "all_keys": _FLAG}, {"op": {"const": "delete"}}, key_range_or_all),
         "increment": _request(
             {**key, "by": _integer(-LARGEST_INTEGER - 1, default=1), "ttl": _ttl(limits)},
             {"op": {"const": "increment"}},

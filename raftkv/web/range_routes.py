@@ -31,6 +31,7 @@ from raftkv.web.klein_app import app
 from raftkv.web.request_parameters import (
     Parameters,
     consistency_of,
+    deleted_range,
     flag_of,
     max_stale_of,
     number,
@@ -86,15 +87,13 @@ class RangeRoutes:
     @Operation(
         "Delete a range of keys",
         right="keys",
-        query=RANGE,
+        query=RANGE | {"all_keys"},
         response="DeletedRange",
         is_store_write=True,
         is_direct=True,
     )
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:
-        found = range_of(parameters, self._store.limits)
-        if found is None:
-            raise BadRequest("prefix: missing; expected prefix, or start and end (prefix= means every key)")
+        found = deleted_range(range_of(parameters, self._store.limits), flag_of(parameters, "all_keys"))
         self._store.write(exchange, commands.delete_range(*found), _deleted)
 
     def _request(self, parameters: Parameters) -> RangeRequest:

@@ -44,7 +44,7 @@ from raftkv.web.json_documents import (
     value_field,
 )
 from raftkv.web.klein_app import app
-from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge
+from raftkv.web.request_parameters import Parameters, check_json_type, checked_edge, deleted_range
 from raftkv.web.routes import CONSISTENCY, RANGE, Operation
 from raftkv.web.store_access import StoreAccess
 
@@ -62,7 +62,7 @@ _COMPARE_FIELDS: Final = frozenset({"target", "op"}) | _KEY | _RANGE | _VALUE
 _OPERATION_FIELDS: Final = {
     "put": frozenset({"op", "lease"}) | _KEY | _VALUE,
     "get": frozenset({"op", "revision"}) | _KEY,
-    "delete": frozenset({"op"}) | _KEY | _RANGE,
+    "delete": frozenset({"op", "all_keys"}) | _KEY | _RANGE,
     "increment": frozenset({"op", "by", "ttl"}) | _KEY,
     "range": frozenset({"op", "limit", "reverse", "keys_only", "count_only", "revision"}) | _RANGE,
     "txn": frozenset({"op"}) | _BRANCHES,
@@ -196,6 +196,11 @@ class TransactionRoutes:
             operand = number_field(fields, "value", where, lowest=0)
         elif fields.get("value", "") is None and "value_base64" not in fields:
             operand = None
+        elif type(fields.get("value")) in (int, float):
+            raise BadRequest(
+                f'{where}value: expected a string. Values are ordered by their bytes, so "9" is more than "50"; '
+                "to check a number, read it, and compare its mod_revision"
+            )
         else:
             operand = value_field(fields, self._limits, where)
         return commands.compare(target, operator, start, operand, end=end)
@@ -224,8 +229,7 @@ class TransactionRoutes:
             revision = number_field(fields, "revision", where, lowest=1, default=0)
             return commands.get(self._key(fields, where), revision)
         if name == "delete":
-            start, end = self._key_or_range(fields, where)
-            return commands.delete(start) if end is None else commands.delete_range(start, end)
+            return self._delete(fields, where)
         if name == "increment":
             return self._increment(fields, where)
         if name == "range":
@@ -239,6 +243,16 @@ class TransactionRoutes:
         except BadRequest as error:
             raise BadRequest(f"{where}{error}") from None
         return commands.increment(self._key(fields, where), by, ttl_ms)
+
+    def _delete(self, fields: _Fields, where: str) -> commands.Operation:
+        if flag_field(fields, "all_keys", where):
+            if not _KEY.isdisjoint(fields):
+                raise BadRequest(f"{where}key: cannot be combined with all_keys")
+            return commands.delete_range(*deleted_range(self._edges(fields, where), True, where))
+        start, end = self._key_or_range(fields, where)
+        if end is None:
+            return commands.delete(start)
+        return commands.delete_range(*deleted_range((start, end), False, where))
 
     def _range(self, fields: _Fields, where: str) -> commands.Operation:
         start, end = self._edges(fields, where) or (b"", b"")

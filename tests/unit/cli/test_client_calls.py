@@ -34,17 +34,15 @@ class AddressTests(SynchronousTestCase):
 
 
 class EmptyValueTests(SynchronousTestCase):
-    def test_warning(self) -> None:
-        """Empty standard input is stored as a value, with a warning; an empty VALUE needs none."""
+    def test_unclear_value(self) -> None:
+        """Empty standard input and a dash as VALUE are refused; an empty VALUE and a dash as input are stored."""
         client = self.enterContext(MemoryStore().client())
         self.patch(ClusterCalls, "client", lambda calls: nullcontext(client))
-        for arguments, is_warned in (([], True), ([""], False)):
+        for arguments, text, value in (([], "", "old"), (["-"], "new", "old"), ([""], "", ""), ([], "-", "-")):
             client.set("a", "old")
-            done = CliRunner().invoke(main, ["set", "a", *arguments], input="")
-            self.assertEqual((done.exit_code, client.get("a"), "Warning" in done.stderr), (0, "", is_warned))
-            self.assertEqual(
-                "warnings" in CliRunner().invoke(main, ["set", "a", "--json", *arguments]).stdout, is_warned
-            )
+            done = CliRunner().invoke(main, ["set", "a", *arguments], input=text)
+            self.assertEqual(client.get("a"), value)
+            self.assertEqual(done.exit_code, 2 if value == "old" else 0)
 
 
 class NameTests(SynchronousTestCase):

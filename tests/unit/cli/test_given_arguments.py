@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
 import os
 import sys
 import threading
@@ -16,6 +15,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.cli.import_dumps import opened_dump
+from raftkv.client import DeleteRange
+from raftkv.errors import BadRequest
 from raftkv.file_kinds import read_input
 from raftkv.offline.backup_stream import spooled
 from raftkv.testing import MemoryStore
@@ -28,9 +29,9 @@ class StoreTestCase(SynchronousTestCase):
         self.client = store.client()
         self.addCleanup(self.client.close)
 
-    def raftkv(self, *arguments, **variables):
+    def raftkv(self, *arguments, status=0, **variables):
         done = CliRunner().invoke(main, arguments, env=variables, catch_exceptions=False)
-        self.assertEqual(done.exit_code, 0, done.output)
+        self.assertEqual(done.exit_code, status, done.output)
         return done
 
 
@@ -58,24 +59,64 @@ class FolderTests(StoreTestCase):
 
 class EmptyVariableTests(StoreTestCase):
     def test_empty_prefix(self):
-        """A transaction that deletes the empty prefix warns, and deletes all keys."""
+        """A transaction that deletes the empty prefix is refused, and names the command that deletes all keys."""
         self.client.set("k", "v")
-        self.assertIn("deletes all keys", self.raftkv("txn", "--then", "delete '' --prefix").stderr)
+        self.assertIn("--prefix --yes", self.raftkv("txn", "--then", "delete '' --prefix", status=2).stderr)
+        self.assertEqual(self.client.count(), 1)
+        self.raftkv("delete", "", "--prefix", "--yes")
         self.assertEqual(self.client.count(), 0)
+
+    def test_empty_prefix_in_python(self):
+        """So are an empty prefix and a lone empty start in the client; an empty start with an end is a range."""
+        self.client.put_many({"\0": "v", "a": "v", "k": "v"})
+        for call in (
+            lambda: self.client.delete_prefix(""),
+            lambda: self.client.delete_range(start=b""),
+            lambda: self.client.delete_range(start="a", all_keys=True),
+            lambda: self.client.transaction(success=[DeleteRange(prefix="")]),
+            lambda: self.client.transaction(failure=[DeleteRange(start="")]),
+        ):
+            self.assertIn("all_keys", str(self.assertRaises(BadRequest, call)))
+        self.assertEqual(self.client.transaction(success=[DeleteRange(all_keys=True)]).results[0].deleted, 3)
+        self.client.put_many({"a": "v", "k": "v"})
+        self.assertEqual(self.client.delete_range(start="", end="b").deleted, 1)
+
+    def test_empty_prefix_over_http(self):
+        """The node refuses them too."""
+        self.client.set("k", "v")
+        for name in ("prefix", "start"):
+            self.assertRaises(BadRequest, self.client.request, "DELETE", "/v1/kv", query={name: ""})
+            error = self.assertRaises(
+                BadRequest, self.client.request, "POST", "/v1/txn", {"success": [{"op": "delete", name: ""}]}
+            )
+            self.assertIn("all_keys", str(error))
+        for other in ("key", "prefix"):
+            both = {"op": "delete", "all_keys": True, other: "k"}
+            self.assertRaises(BadRequest, self.client.request, "POST", "/v1/txn", {"success": [both]})
+        self.assertEqual(self.client.count(), 1)
 
     def test_other_prefixes(self):
         """Reading the empty prefix, and deleting another one, print no warning."""
         self.assertEqual(self.raftkv("txn", "--then", "get '' --prefix", "--then", "delete a --prefix").stderr, "")
 
     def test_empty_lock(self):
-        """An empty ``--lock`` warns, with ``--json`` in JSON, and the write has no lock."""
-        self.assertIn("warning: --lock is empty", self.raftkv("set", "k", "1", "--lock", "").stderr)
-        self.assertIn("--lock", json.loads(self.raftkv("set", "k", "2", "--lock", "", "--json").stderr)["warning"])
-        self.assertEqual(self.client.get("k"), "2")
+        """An empty ``--lock`` is refused."""
+        self.assertIn("omit the option", self.raftkv("set", "k", "1", "--lock", "", status=2).stderr)
+        self.assertIsNone(self.client.get("k"))
 
     def test_empty_variable(self):
         """An empty ``RAFTKV_LOCK`` means no lock, without a warning."""
         self.assertEqual(self.raftkv("set", "k", "v", RAFTKV_LOCK="").stderr, "")
+
+
+class NumberTests(StoreTestCase):
+    def test_order_of_numbers(self):
+        """A bare number is not ordered as text; a quoted one is, and equality takes both."""
+        self.client.set("balance", "9")
+        refusal = self.raftkv("txn", "--if", "value(balance) > 50", "--then", "incr balance -50", status=2)
+        self.assertIn("by their bytes", refusal.stderr)
+        self.assertEqual(self.client.get("balance"), "9")
+        self.raftkv("txn", "--if", "value(balance) > '50'", "--if", "value(balance) = 9", "--if", "value(balance) < a")
 
 
 class InputTests(SynchronousTestCase):

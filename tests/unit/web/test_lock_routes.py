@@ -348,7 +348,7 @@ class FenceTests(LockTestCase):
             self.ask("DELETE", "/v1/locks/other?force=true", header),
             self.ask("DELETE", "/v1/kv/k", header),
             self.ask("DELETE", "/delete?key=k", header),
-            self.ask("DELETE", "/v1/kv?prefix=", header),
+            self.ask("DELETE", "/v1/kv?all_keys=true", header),
             self.post("/v1/compact", '{"revision":1}', header),
         ]
 

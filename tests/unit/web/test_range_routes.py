@@ -515,9 +515,9 @@ class DeleteTests(RangeTestCase):
         self.assertEqual(self.ask_json("DELETE", "/v1/kv?prefix=p/"), {"deleted": 0, "revision": 9})
 
     def test_edges(self) -> None:
-        """So does a range, and the empty prefix, which covers all keys."""
+        """So does a range, and ``all_keys``."""
         self.assertEqual(self.ask_json("DELETE", "/v1/kv?start=p/2&end=p/y"), {"deleted": 3, "revision": 9})
-        self.assertEqual(self.ask_json("DELETE", "/v1/kv?prefix="), {"deleted": 5, "revision": 10})
+        self.assertEqual(self.ask_json("DELETE", "/v1/kv?all_keys=true"), {"deleted": 5, "revision": 10})
 
     def test_once(self) -> None:
         """A retry deletes nothing and gets the first response (B63)."""

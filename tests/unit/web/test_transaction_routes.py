@@ -287,7 +287,7 @@ class BadTransactionTests(TransactionTestCase):
         for other in (
             put,
             {"op": "delete", "key": "a"},
-            {"op": "delete", "prefix": ""},
+            {"op": "delete", "all_keys": True},
             {"op": "txn", "success": [put]},
             {"op": "txn", "failure": [put]},
         ):
