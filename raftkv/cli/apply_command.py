@@ -14,6 +14,7 @@ import hashlib
 import operator
 import re
 import shlex
+import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import pairwise, takewhile
@@ -36,6 +37,7 @@ from raftkv.file_kinds import read_input
 
 _ATTEMPTS: Final = 10
 _LISTED_KEYS: Final = 100  # of those that are not from the file
+_SIGNS: Final = {"add": "+", "replace": "~", "delete": "-"}
 _SHORT_BYTES: Final = 60  # of a value that is always shown whole
 _CONTEXT_PARTS: Final = 2  # lines or items that are shown around a difference
 # The time of difflib grows with the number of parts times that of edits. Beyond these limits, values are shown whole.
@@ -58,18 +60,25 @@ class _Change(NamedTuple):
     is_conflict: bool
     can_be_kept: bool
 
-    def fields(self) -> dict[str, Any]:
-        """Return it for ``--json``."""
-        old = {} if self.old is None else value_fields(self.old.value, "old")
-        new = {} if self.new is None else value_fields(self.new, "new")
-        return {"key": self.key, **old, **new, "conflict": self.is_conflict}
+    @property
+    def action(self) -> str:
+        """What an apply does with the key."""
+        return "delete" if self.new is None else "add" if self.old is None else "replace"
 
-    def lines(self) -> Iterator[str]:
+    def fields(self, shows_values: bool) -> dict[str, Any]:
+        """Return it for ``--json``."""
+        old = value_fields(self.old.value, "old") if shows_values and self.old is not None else {}
+        new = value_fields(self.new, "new") if shows_values and self.new is not None else {}
+        return {"key": self.key, "action": self.action, **old, **new, "conflict": self.is_conflict}
+
+    def lines(self, shows_values: bool) -> Iterator[str]:
         """Yield it as a diff. Of a long value, that has only the lines or items around each difference."""
-        sign = "!" if self.is_conflict else "+" if self.old is None else "-" if self.new is None else "~"
+        sign = "!" if self.is_conflict else _SIGNS[self.action]
         head = f"{sign} {one_line(self.key)}{' (has a lease)' if self.old and self.old.lease else ''}:"
         old = None if self.old is None else self.old.value
-        if old and self.new and (diff := _diff(_parts(old), _parts(self.new))):
+        if not shows_values:
+            yield head.removesuffix(":")
+        elif old and self.new and (diff := _diff(_parts(old), _parts(self.new))):
             yield head
             yield from ("      ..." if line.startswith("@") else f"    {line[0]} {line[1:]}" for line in diff)
         else:
@@ -184,19 +193,19 @@ class _Plan:
         self.revision = result.revision
         return result.succeeded
 
-    def fields(self) -> dict[str, Any]:
+    def fields(self, shows_values: bool) -> dict[str, Any]:
         """Return it for ``--json``."""
         return {
-            "changes": [each.fields() for each in self.changes],
-            "kept": [each.fields() for each in self.kept],
+            "changes": [each.fields(shows_values) for each in self.changes],
+            "kept": [each.fields(shows_values) for each in self.kept],
             "adopted": self.adopted,
             "others": [fields_of_key(key) for key in self.others],
             "other_count": self.other_count,
         }
 
-    def diff(self) -> str:
+    def diff(self, shows_values: bool) -> str:
         """Return it for people."""
-        lines = [line for change in self.changes for line in change.lines()]
+        lines = [line for change in self.changes for line in change.lines(shows_values)]
         for each in self.kept:
             reason = "has a lease" if each.old and each.old.lease else "changed in another way"
             lines.append(f"= {one_line(each.key)}: {reason}, kept")
@@ -212,15 +221,25 @@ class _Plan:
 @click.option("--dry-run", is_flag=True, help="Only print the changes. It checks no limit, quota or right to write.")
 @click.option("--keep", is_flag=True, help="Leave each key with a ! as it is, unless the file has a new value for it.")
 @click.option("--force", is_flag=True, help="Also reset all keys that were changed in another way (!).")
+@click.option("--prune", is_flag=True, help="Delete the keys that have left the file (-).")
+@click.option("--show-values", is_flag=True, help="Print the values also if the output is not a terminal.")
 @lock_option
 @cluster_command
 def apply(
-    calls: ClusterCalls, file: IO[bytes], prefix: str, dry_run: bool, keep: bool, force: bool, lock: Fence | None
+    calls: ClusterCalls,
+    file: IO[bytes],
+    prefix: str,
+    dry_run: bool,
+    keep: bool,
+    force: bool,
+    prune: bool,
+    show_values: bool,
+    lock: Fence | None,
 ) -> None:
     """Make the keys below PREFIX equal to FILE, in one revision. FILE is a map in YAML or JSON; - is standard input.
 
     \b
-    Each name becomes a key, and the changes are printed with their values:
+    Each name becomes a key, and the changes are printed:
       +  added
       ~  replaced
       -  deleted, since it has left the file
@@ -228,11 +247,11 @@ def apply(
       =  likewise, and left as it is by --keep
       ?  never applied, and so never deleted
 
-    If a key has a !, nothing is written, and the exit status is 3. After any error, the command can be repeated. The
-    nodes' default limits allow 1,023 changes.
+    If a key has a !, or a - without --prune, nothing is written, and the exit status is 3. After any error, the command
+    can be repeated. The nodes' default limits allow 1,023 changes.
 
     A scalar is stored as written, but ~, Null and NULL as null. A list or map becomes one JSON value. A PREFIX has one
-    file: a second file deletes the keys of the first.
+    file.
 
     The record of the applied keys is beside the prefix: for shop/settings/, in the key shop/settings.applied. So an
     export must include it, as that of shop/ does, and the user needs the rights to read and write it.
@@ -243,6 +262,7 @@ def apply(
         raise click.UsageError("Give either --keep or --force.")
     name = getattr(file, "name", "<stdin>")
     values = values_in(read_input(file, name, expected="map"), name)
+    show_values = show_values or sys.stdout.isatty()  # a deploy's log must not get secrets
     plan = None
     try:
         with calls.client() as client:
@@ -254,6 +274,10 @@ def apply(
                     continue
                 if not force and (conflicts := [each for each in plan.changes if each.is_conflict]):
                     raise _conflict_failure(conflicts, calls, is_first=not plan.record_revision, keep=keep)
+                if not (prune or dry_run) and (deletes := sum(each.new is None for each in plan.changes)):
+                    problem = f"the file lacks {counted(deletes, 'key')} of the last apply, so nothing was written"
+                    advice = "use --prune to delete such keys; a prefix has one file, so merge several files first"
+                    raise Failure(problem, "not_confirmed", exit_code=CONDITION_STATUS, advice=advice)
                 if dry_run or plan.write(client, lock):
                     break
             else:
@@ -262,14 +286,14 @@ def apply(
     except (Failure, RaftKVError) as error:
         failure = error if isinstance(error, Failure) else _client_failure(error, prefix, calls)
         if plan is not None:
-            failure.fields |= plan.fields()
-            click.echo("" if calls.as_json else plan.diff(), nl=False)
+            failure.fields |= plan.fields(show_values)
+            click.echo("" if calls.as_json else plan.diff(show_values), nl=False)
         raise failure from None
     adopted = f", {counted(plan.adopted, 'key')} adopted" if plan.adopted else ""
     kept = f", {counted(len(plan.kept), 'key')} kept" if plan.kept else ""
     outcome = "dry run" if dry_run else f"revision {plan.revision}"
-    document = {**plan.fields(), "revision": plan.revision, "dry_run": dry_run}
-    diff = "" if calls.as_json else plan.diff()
+    document = {**plan.fields(show_values), "revision": plan.revision, "dry_run": dry_run}
+    diff = "" if calls.as_json else plan.diff(show_values)
     calls.show(document, f"{diff}{counted(len(plan.changes), 'change')}{adopted}{kept}, {outcome}")
 
 
@@ -303,7 +327,7 @@ def _limit_failure(error: BadRequest | TooLarge, keys: list[str]) -> Failure:
         return failure_of(error)
     problem = f"{counted(len(keys) - 1, 'change')} and their record are too much for one transaction ({error})"
     setting = [*re.findall(r"limits\.\w+", str(error)), "limits.maxTransactionOperations"][0]
-    advice = f"raise {setting}, or grow the same file in steps; a second file would delete the keys of the first"
+    advice = f"raise {setting}, or grow the same file in steps, since a prefix has one file"
     return Failure(f"{problem}, so nothing was written", error.code, advice=advice)
 
 

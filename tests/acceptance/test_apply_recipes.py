@@ -47,7 +47,7 @@ class RecipeTests(CommandTestCase, programs.ProgramTestCase):
         self.assertEqual(self.run_recipe("Keys\n", "sed"), 0)
         self.assertEqual(self.content("test/"), expected)
         self.assertEqual(list(self.client.range(prefix="shop/")), source)
-        self.assertIn("\n3 changes", self.call("apply - test/settings/", data="{}"))
+        self.assertIn("\n3 changes", self.call("apply - test/settings/ --prune", data="{}"))
 
     def test_first_file(self) -> None:
         """An apply of the written file adopts each value."""

@@ -46,7 +46,9 @@ class RacingDeployTests(CommandTestCase):
         for number in count():
             run = f"{name}-{number}"
             file = {"run": run, "kept": "1", f"only/{run}": run, **dict.fromkeys(SWITCHES, run), **self.adopted}
-            done = self.raftkv("apply", "-", PREFIX, "--json", *options, data=json.dumps(file))
+            done = self.raftkv(
+                "apply", "-", PREFIX, "--json", "--prune", "--show-values", *options, data=json.dumps(file)
+            )
             self.runs[run] = (file, done.returncode, json.loads(done.stdout or done.stderr.splitlines()[-1]))
             if self.stop.is_set():
                 return

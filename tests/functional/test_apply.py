@@ -87,7 +87,7 @@ class LargeFileTests(CommandTestCase):
         for node in self.make_cluster():
             for file, count in ((flags("on"), 1000), (flags("off"), 1000), ("{}", 0)):
                 with chdir(node.data_dir):
-                    (done,) = self.documents("apply - p/", data=file)
+                    (done,) = self.documents("apply - p/ --prune", data=file)
                     record, *keys = self.documents("get p --prefix")
                 self.assertEqual(len(done["changes"]), 1000)
                 self.assertEqual(len(json.loads(record["value"])["sha256"]), count)
@@ -101,7 +101,7 @@ class RestoreTests(CommandTestCase):
         self.call("apply - p/", data="a: 1\nb: 1\nswitch: on")
         self.call("set p/switch off")
         self.call(f"snapshot save {self.folder}/backup")
-        self.call("apply - p/ --force", data="lost: 1")
+        self.call("apply - p/ --force --prune", data="lost: 1")
         self.nodes[0].kill()
         node = self.make_node("restored")
         self.assertEqual(
@@ -110,8 +110,8 @@ class RestoreTests(CommandTestCase):
         node.start()
         self.wait_ready(node)
         self.variables = {"RAFTKV_ADDRESSES": node.url}
-        self.assertIn("! p/switch: off -> on", self.call("apply - p/", data="a: 2\nswitch: on", status=3))
-        self.call("apply - p/", data="a: 2\nswitch: off")
+        self.assertIn("! p/switch: off -> on", self.call("apply - p/ --show-values", data="a: 2\nswitch: on", status=3))
+        self.call("apply - p/ --prune", data="a: 2\nswitch: off")
         self.assertEqual(self.call("get p/ --prefix"), "p/a\t2\np/switch\toff\n")
 
 

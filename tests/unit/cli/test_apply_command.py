@@ -36,10 +36,10 @@ class ApplyTestCase(SynchronousTestCase):
         self.assertEqual(done.exit_code, status, done.output[-2000:])
         return done.output
 
-    def apply(self, text, *options, prefix="p/", status=0):
+    def apply(self, text, *options, prefix="p/", status=0, usual=("--prune", "--show-values")):
         """Return the output. After an error, check that the command has written nothing."""
         before = self.revision()
-        output = self.run_command("apply", "-", prefix, *options, text=text, status=status)
+        output = self.run_command("apply", "-", prefix, *usual, *options, text=text, status=status)
         if status or "--dry-run" in options:
             self.assertEqual(self.revision(), before)
         return output
@@ -49,6 +49,31 @@ class ApplyTestCase(SynchronousTestCase):
 
     def content(self, prefix="p/"):
         return {record.key.removeprefix(prefix): record.text for record in self.client.range(prefix=prefix)}
+
+
+class DefaultTests(ApplyTestCase):
+    def test_second_file(self):
+        """Without --prune, a file that lacks applied keys writes nothing, also with --force; a dry run lists them."""
+        self.apply("size: 20\npayments: off", usual=())
+        for options in ((), ("--force",), ("--keep",)):
+            self.assertIn("--prune", self.apply("size: 50", *options, usual=(), status=3))
+        self.assertEqual(self.apply("size: 50", "--dry-run", usual=()), "- p/payments\n~ p/size\n2 changes, dry run\n")
+        self.apply("size: 50", usual=("--prune",))
+        self.assertEqual(self.content(), {"size": "50"})
+
+    def test_nothing_to_delete(self):
+        """A key that has left the file and is gone already needs no --prune."""
+        self.apply("a: 1\nb: 1", usual=())
+        self.client.delete("p/b")
+        self.apply("a: 2", usual=())
+
+    def test_values_in_a_pipe(self):
+        """Neither the stored value nor that of the file is printed, in a refusal or in JSON."""
+        self.client.set("p/password", "stored-secret")
+        for options, status in (((), 3), (("--json",), 3), (("--json", "--force", "--dry-run"), 0), (("--force",), 0)):
+            output = self.apply("password: new-secret", *options, usual=(), status=status)
+            self.assertIn("p/password", output)
+            self.assertNotIn("secret", output)
 
 
 class ChangeTests(ApplyTestCase):
@@ -260,8 +285,10 @@ class KeepTests(ApplyTestCase):
     def test_json(self):
         """The kept keys are listed apart from the changes."""
         document = json.loads(self.apply("payments: on\nsize: 50", "--keep", "--json"))
-        self.assertEqual(document["changes"], [{"key": "p/size", "old": "60", "new": "50", "conflict": False}])
-        self.assertEqual(document["kept"], [{"key": "p/payments", "old": "off", "new": "on", "conflict": True}])
+        changed = {"key": "p/size", "action": "replace", "old": "60", "new": "50", "conflict": False}
+        self.assertEqual(document["changes"], [changed])
+        kept = {"key": "p/payments", "action": "replace", "old": "off", "new": "on", "conflict": True}
+        self.assertEqual(document["kept"], [kept])
 
     def test_force(self):
         """The two options exclude each other."""
@@ -281,7 +308,7 @@ class RaceTests(ApplyTestCase):
         self.patch(self.client, method, call)
 
     def race(self, text, *options, status=0):
-        return self.run_command("apply", "-", "p/", *options, text=text, status=status)
+        return self.run_command("apply", "-", "p/", "--prune", "--show-values", *options, text=text, status=status)
 
     def test_racing_write(self):
         """A write between the read and the transaction survives a change, a delete or an addition of its key."""
@@ -375,12 +402,18 @@ class OutputTests(ApplyTestCase):
         """A result and a refusal have the changes."""
         self.apply("a: 1\nb: 1")
         self.client.set("p/other", "")
-        changes = [{"key": "p/a", "old": "1", "conflict": False}, {"key": "p/c", "new": "", "conflict": False}]
+        changes = [
+            {"key": "p/a", "action": "delete", "old": "1", "conflict": False},
+            {"key": "p/c", "action": "add", "new": "", "conflict": False},
+        ]
         rest = {"adopted": 0, "others": [{"key": "p/other"}], "other_count": 1, "revision": 3, "dry_run": False}
         self.assertEqual(json.loads(self.apply("b: 1\nc: ''", "--json")), {"changes": changes, "kept": [], **rest})
         self.client.set("p/b", b"\xff")
         refusal = json.loads(self.apply("b: 1\nc: ''", "--json", status=3))
-        self.assertEqual(refusal["changes"], [{"key": "p/b", "old_base64": "/w==", "new": "1", "conflict": True}])
+        self.assertEqual(
+            refusal["changes"],
+            [{"key": "p/b", "action": "replace", "old_base64": "/w==", "new": "1", "conflict": True}],
+        )
         self.assertEqual(refusal["error"]["code"], "conflict")
 
     def test_control_characters(self):
