@@ -27,7 +27,7 @@ _ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults
 _skip_leased = click.option(
     "--skip-leased",
     is_flag=True,
-    help="Leave out keys that have a lease or a time to live, such as registrations. An imported key never expires.",
+    help="Leave out keys that have a lease or a time to live, such as registrations.",
 )
 
 
@@ -82,30 +82,43 @@ def _renamed(line: bytes, prefix: str, dest_prefix: str) -> bytes:
 
 @click.command("import")
 @click.argument("file", type=OpenedFile("rb"), default="-")
-@click.option("--allow-empty", is_flag=True, help="Accept a dump of etcdctl in which all values are empty.")
+@click.option("--allow-empty", is_flag=True, help="Accept an empty input, or a dump of etcdctl with only empty values.")
+@click.option("--partial", is_flag=True, help="Accept a dump from which etcdctl's --limit has left keys out.")
 @_skip_leased
+@click.option("--without-expiry", is_flag=True, help="Import such keys as permanent ones.")
 @lock_option
 @cluster_command
-def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, skip_leased: bool, lock: Fence | None) -> None:
+def import_(
+    calls: ClusterCalls,
+    file: IO[bytes],
+    allow_empty: bool,
+    partial: bool,
+    skip_leased: bool,
+    without_expiry: bool,
+    lock: Fence | None,
+) -> None:
     """Set the keys in FILE or standard input: the output of export, etcdctl get -w json, or consul kv export.
 
-    The whole input is checked first. Existing keys are overwritten. The keys get new revisions and no leases. An import
-    is not atomic; after an error, it can be repeated.
+    The whole input is checked first. Existing keys are overwritten. The keys get new revisions. An import is not
+    atomic; after an error, it can be repeated.
 
-    An input that is cut off, comes from a failed export, or has no values is refused. There is a warning if etcdctl's
-    --limit has left keys out, or if all keys or values look like Base64. A pipe's input is kept in a temporary file.
+    An input that is cut off within a line, comes from a failed export, or has keys that would lose their expiry is
+    refused. There is a warning if all keys or values look like Base64. A pipe's input is kept in a temporary file.
     """
     if file.isatty():
         raise click.UsageError("Expected a FILE, or lines on standard input.")
+    if skip_leased and without_expiry:
+        raise click.UsageError("Give either --skip-leased or --without-expiry.")
     with opened_dump(file) as dump:
         try:
             with progress_bar("checking", in_bytes=True) as progress:
-                dump.check(progress, allow_empty=allow_empty)
+                dump.check(progress, allow_empty=allow_empty, allow_partial=partial)
         except BadRequest as error:
             raise Failure(f"{error}. No key was changed", error.code) from None
-        if dump.leased and not skip_leased:
-            problem = f"{counted(dump.leased, 'key')} had a lease, and will not expire after the import"
-            dump.warnings.append(f"{problem}; --skip-leased leaves such keys out")
+        if dump.leased and not (skip_leased or without_expiry):
+            problem = f"{counted(dump.leased, 'key')} had a lease, and would never expire. No key was changed"
+            advice = "leave such keys out with --skip-leased, or make them permanent with --without-expiry"
+            raise Failure(problem, "bad_request", advice=advice)
         for warning in dump.warnings:
             calls.note(f"Warning: {warning}.")
         # Each repeated part is another large log entry, which makes a slow cluster slower, until no part is in time.
@@ -114,9 +127,10 @@ def import_(calls: ClusterCalls, file: IO[bytes], allow_empty: bool, skip_leased
             calls.client(attempt_timeout=attempt_seconds) as client,
             progress_bar("importing", in_bytes=True) as progress,
         ):
-            lines = (line for line in dump.lines(progress) if not (skip_leased and has_lease(line)))
             try:
-                count = client.import_lines(lines, lock=lock)
+                count = client.import_lines(
+                    dump.lines(progress), skip_leased=skip_leased, without_expiry=not skip_leased, lock=lock
+                )
             except RaftKVError as error:
                 failure = failure_of(error)
                 message = f"{failure.message}. Some keys may have been imported"

@@ -65,10 +65,11 @@ class Dump:
         self.leased = 0
         self._is_document = self._is_indented = False
 
-    def check(self, progress: Progress, *, allow_empty: bool) -> None:
+    def check(self, progress: Progress, *, allow_empty: bool, allow_partial: bool) -> None:
         """Read the whole input, and translate a format of another program.
 
-        :param allow_empty: accept a dump of etcdctl in which no key has a value.
+        :param allow_empty: accept an empty input, and a dump of etcdctl in which no key has a value.
+        :param allow_partial: accept one page of etcdctl.
         :raises BadRequest: it is malformed or incomplete.
         """
         beginning = self._file.read(BEGINNING_BYTES)
@@ -77,8 +78,8 @@ class Dump:
         if 0 < beginning.count(0, 0, 4) < 4:  # as in UTF-16, whose lines would only be called malformed
             raise BadRequest(_NOT_UTF8)
         beginning = beginning.removeprefix(codecs.BOM_UTF8)
-        if not beginning.strip():
-            self.warnings.append("the input is empty; check whether the command that wrote it has failed")
+        if not (allow_empty or beginning.strip()):
+            raise BadRequest("the input is empty, as after a failed command; if that is expected, use --allow-empty")
         if _INDENTED_RECORD.match(beginning):
             self._is_document = self._is_indented = True
             self._check_lines(self.lines(progress), may_be_encoded=True, first_line=next(self.lines(progress)))
@@ -92,9 +93,9 @@ class Dump:
                 # An error of the whole document, such as another format, explains more than that of a record.
                 document = self._document(progress, may_have_kvs=may_have_kvs)
                 deque(document.records(), maxlen=0)
-                document.verify(allow_empty=allow_empty)
+                document.verify(allow_empty=allow_empty, allow_partial=allow_partial)
                 raise
-            self.warnings += document.verify(allow_empty=allow_empty)
+            self.warnings += document.verify(allow_empty=allow_empty, allow_partial=allow_partial)
         else:
             yaml_map = _YAML_MAP.match(beginning)
             first_line = yaml_map[0] if yaml_map else beginning.lstrip().partition(b"\n")[0]
@@ -132,7 +133,7 @@ class Dump:
         keys_are_encoded = values_are_encoded = may_be_encoded
         has_values = False
         try:
-            for part in parts_of_lines(self._observed(lines)):
+            for part in parts_of_lines(self._observed(lines), without_expiry=True):
                 has_values = has_values or any(value for _, value in part)
                 keys_are_encoded = keys_are_encoded and all(_is_base64_of_text(key) for key, _ in part)
                 values_are_encoded = values_are_encoded and all(_is_base64_of_text(value) for _, value in part)
@@ -187,7 +188,7 @@ class _Document:
         except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
             raise BadRequest(f"the input has JSON records of another format; {_EXPECTED}") from None
 
-    def verify(self, *, allow_empty: bool) -> list[str]:
+    def verify(self, *, allow_empty: bool, allow_partial: bool) -> list[str]:
         """Return the warnings, after all records were read.
 
         :raises BadRequest: an option of etcdctl has left out the keys or the values.
@@ -199,8 +200,11 @@ class _Document:
                 "no key in the input has a value, as from etcdctl get --keys-only; "
                 "if the values really are empty, use --allow-empty"
             )
-        if self._is_partial:
-            return [f"the input has only {self._records:,} of {self._stated_count:,} keys, as from etcdctl get --limit"]
+        if self._is_partial and not allow_partial:
+            raise BadRequest(
+                f"the input has only {self._records:,} of {self._stated_count:,} keys, as from etcdctl get --limit; "
+                "to import that part, use --partial"
+            )
         return [f"{counted(self._flagged, 'key')} had Consul's flags, which are not imported"] if self._flagged else []
 
     def _of_etcd(self) -> Iterator[dict[str, Any]]:

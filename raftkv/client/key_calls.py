@@ -577,23 +577,29 @@ class KeyCalls:
         self,
         lines: Iterable[str | bytes],
         *,
+        skip_leased: bool = False,
+        without_expiry: bool = False,
         lock: FenceLike | None = None,
         progress: OnProgress | None = None,
         timeout: float | None = None,
     ) -> Awaitable[int]:
-        """Set the keys in lines of :meth:`export_lines`, without their revisions and leases; return their number.
+        """Set the keys in lines of :meth:`export_lines`, without their revisions; return their number.
 
         :param lines: such as an open file, which is read as needed.
+        :param skip_leased: leave out the keys that had a lease or a ``ttl``, which an import cannot keep.
+        :param without_expiry: import such keys as permanent ones.
         :param lock: a lock that must still be held, for each request.
         :param progress: as for :meth:`put_many`, but the number of all keys is ``None``; likewise ``timeout``.
-        :raises raftkv.errors.BadRequest: a line is malformed. The lines before it were imported.
+        :raises raftkv.errors.BadRequest: a line is malformed, or has such a key without one of these options. The
+            lines before it were imported.
         """
         fence = self._fencing(lock)
 
         def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
             return self._put_part(pairs, fence(), timeout, stop)
 
-        return BulkProgram(self._runtime(), send, progress).stream(parts_of_lines(lines))
+        parts = parts_of_lines(lines, skip_leased=skip_leased, without_expiry=without_expiry)
+        return BulkProgram(self._runtime(), send, progress).stream(parts)
 
     # -- transactions and history --------------------------------------------------------------------------------------
 
@@ -803,11 +809,11 @@ class KeyCalls:
     def delete_prefix(
         self, prefix: str | bytes, *, lock: FenceLike | None = None, timeout: float | None = None
     ) -> Awaitable[DeletedRange]:
-        """Delete all keys with a prefix, in one revision; an empty prefix deletes all keys.
+        """Delete all keys with a prefix, in one revision. The prefix cannot be empty.
 
         :param lock: a lock that must still be held.
         """
-        edges = deleted_edges("prefix", prefix, None, None)
+        edges = deleted_edges(prefix, None, None, all_keys=False)
         return self._encoder.delete_range(edges, self._fence_for(lock)).send(self._sender, timeout)
 
     def delete_range(
@@ -815,14 +821,16 @@ class KeyCalls:
         *,
         start: str | bytes | None = None,
         end: str | bytes | None = None,
+        all_keys: bool = False,
         lock: FenceLike | None = None,
         timeout: float | None = None,
     ) -> Awaitable[DeletedRange]:
         """Delete the keys from ``start`` up to, but not including, ``end``, in one revision; either may be omitted.
 
+        :param all_keys: in place of both, to delete all keys of the namespace.
         :param lock: a lock that must still be held.
         """
-        edges = deleted_edges("prefix", None, start, end)
+        edges = deleted_edges(None, start, end, all_keys)
         return self._encoder.delete_range(edges, self._fence_for(lock)).send(self._sender, timeout)
 
     # -- leases --------------------------------------------------------------------------------------------------------

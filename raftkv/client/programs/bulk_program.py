@@ -156,14 +156,18 @@ def parts_of_keys(keys: Iterable[bytes]) -> Iterator[Sequence[Pair]]:
         yield pairs[start : start + _READS_PER_PART]
 
 
-def parts_of_lines(lines: Iterable[str | bytes]) -> Iterator[Sequence[Pair]]:
+def parts_of_lines(
+    lines: Iterable[str | bytes], *, skip_leased: bool = False, without_expiry: bool = False
+) -> Iterator[Sequence[Pair]]:
     """Split the records of an import.
 
-    :raises BadRequest: a line is malformed; after the parts with all lines before it.
+    :raises BadRequest: a line is malformed, or would lose its expiry; after the parts with all lines before it.
     """
+    if skip_leased and without_expiry:
+        raise BadRequest("skip_leased: cannot be combined with without_expiry")
     if isinstance(lines, str | bytes):
         raise TypeError("lines: expected an open file or a list of lines, got a string")
-    yield from parts_of_pairs(_parse_lines(lines))
+    yield from parts_of_pairs(_parse_lines(lines, skip_leased, without_expiry))
 
 
 def parts_of_pairs(pairs: Iterable[Pair]) -> Iterator[Sequence[Pair]]:
@@ -188,13 +192,17 @@ def parts_of_pairs(pairs: Iterable[Pair]) -> Iterator[Sequence[Pair]]:
 # -- JSON lines --------------------------------------------------------------------------------------------------------
 
 
-def _parse_lines(lines: Iterable[str | bytes]) -> Iterator[Pair]:
+def _parse_lines(lines: Iterable[str | bytes], skip_leased: bool, without_expiry: bool) -> Iterator[Pair]:
     for number, line in enumerate(lines, 1):
         # Not only in the first line: files may have been concatenated.
         text = line.removeprefix("\ufeff") if isinstance(line, str) else line.removeprefix(BOM_UTF8)
         if text and not text.isspace():
             try:
-                yield _parse_record(orjson.loads(text))
+                pair = _parse_record(record := orjson.loads(text))
+                if without_expiry or record.get("lease") in (None, 0, "0"):
+                    yield pair
+                elif not skip_leased:
+                    raise BadRequest("the key would lose its expiry; pass skip_leased=True or without_expiry=True")
             except orjson.JSONDecodeError as error:
                 expected = "expected one JSON object on each line, in UTF-8"
                 raise BadRequest(f"line {number}, column {error.pos + 1}: {error.msg}; {expected}") from None

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.cli.export_output import ExportOutput
-from raftkv.errors import NoLeader
+from raftkv.errors import BadRequest, NoLeader
 from raftkv.testing.memory_store import MemoryStore
 
 
@@ -104,9 +104,6 @@ class ImportTests(SynchronousTestCase):
     def test_warned(self):
         """A dump that may be meant as it is gets a warning, also in JSON."""
         for text, name in (
-            (of_etcd(OF_ETCD, count=7, more=True), "only 1 of 7 keys"),
-            (of_etcd({**OF_ETCD, "lease": 7587871}), "1 key had a lease"),
-            (lines({"key": "a", "value": "1", "lease": 5}), "1 key had a lease"),
             (lines(OF_ETCD), "etcdctl"),
             (indented(OF_ETCD), "etcdctl"),
             (lines({"key": "app/db", "value": encoded("two\nlines")}), "consul kv export"),
@@ -170,10 +167,32 @@ class ImportTests(SynchronousTestCase):
         for fields in permutations(json.loads(of_etcd(OF_ETCD, more=False)).items()):
             self.assertEqual(self.run_import(json.dumps(dict(fields))).output, "1 key imported\n")
 
-    def test_empty_input(self):
-        """No input at all, as from a failed command before a pipe, gets a warning."""
-        done = self.run_import("")
-        self.assertEqual((done.exit_code, "the input is empty" in done.stderr), (0, True))
+    def test_needs_option(self):
+        """No input at all, one page, and keys that would lose their expiry are refused, with the option for them."""
+        for text, option, value in (
+            ("", "--allow-empty", "old"),
+            (of_etcd(OF_ETCD, count=7, more=True), "--partial", "new"),
+            (of_etcd({**OF_ETCD, "lease": 7587871}), "--skip-leased", "old"),
+            (lines({"key": "app/db", "value": "new", "lease": 5}), "--without-expiry", "new"),
+        ):
+            self.client.set("app/db", "old")
+            done = self.run_import(text)
+            self.assertEqual(done.exit_code, 1)
+            self.assertIn(option, done.stderr)
+            self.assertEqual(self.content(), {"app/db": "old"})
+            self.assertEqual(self.run_import(text, option).exit_code, 0)
+            self.assertEqual(self.content(), {"app/db": value})
+
+    def test_expiry_in_python(self):
+        """``import_lines`` stops at a key that would lose its expiry, unless a keyword says what to do with it."""
+        self.client.set("session", "1", ttl=60)
+        exported = [*self.client.export_lines()]
+        self.client.delete("session")
+        error = self.assertRaises(BadRequest, self.client.import_lines, exported)
+        self.assertRegex(str(error), "^line 2: .*skip_leased")
+        self.assertEqual(self.client.import_lines(exported, skip_leased=True), 1)
+        self.assertIsNone(self.client.get("session"))
+        self.assertEqual(self.client.import_lines(exported, without_expiry=True), 2)
 
     def test_empty_values(self):
         """With a flag, keys of etcd that really have no values are imported."""

@@ -42,7 +42,7 @@ class BulkTests(FlavouredTestCase):
         reports: list[tuple[int, int]] = []
         export = self.client.export_lines(progress=lambda *both: reports.append(both))
         first = self.next_of(export)
-        self.run_call(lambda: self.client.delete_prefix(""))
+        self.run_call(lambda: self.client.delete_range(all_keys=True))
         file = io.StringIO("".join([first, *self.all_of(export)]))
         self.assertEqual(reports[-1], (602, 602))
         self.assertEqual(self.run_call(lambda: self.client.import_lines(file)), 602)

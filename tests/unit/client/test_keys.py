@@ -94,7 +94,7 @@ class KeyTests(FlavouredTestCase):
             lambda: client.set("k", "v", lock=wrong),
             lambda: client.delete("k", lock=wrong),
             lambda: client.increment("n", lock=wrong),
-            lambda: client.delete_prefix("", lock=wrong),
+            lambda: client.delete_range(all_keys=True, lock=wrong),
             lambda: client.delete_range(start="a", lock=wrong),
             lambda: client.transaction(success=[Put("k", "v")], lock=wrong),
         ):
@@ -215,7 +215,7 @@ class RangeTests(FlavouredTestCase):
         deleted = self.run_call(lambda: self.client.delete_prefix("p/d"))
         self.assertEqual(deleted, DeletedRange(deleted=2, revision=8))
         self.assertEqual(self.run_call(lambda: self.client.delete_range(start="p", end="q")).deleted, 3)
-        self.assertEqual(self.run_call(lambda: self.client.delete_prefix("")).deleted, 2)
+        self.assertEqual(self.run_call(lambda: self.client.delete_range(all_keys=True)).deleted, 2)
 
 
 class TransactionTests(FlavouredTestCase):
@@ -286,7 +286,7 @@ class TroubleTests(FlavouredTestCase):
         lambda client: client.set("k", "v", if_mod_revision=1),
         lambda client: client.delete("k", if_mod_revision=1),
         lambda client: client.increment("n", 5),
-        lambda client: client.delete_prefix(""),
+        lambda client: client.delete_range(all_keys=True),
         lambda client: client.transaction(compare=[Compare("k", "mod_revision", "=", 1)], success=[Put("k", "2")]),
         lambda client: client.compact(1),
         lambda client: client.grant_lease(5),

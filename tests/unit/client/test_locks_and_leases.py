@@ -478,7 +478,7 @@ class ElectionTests(FlavouredTestCase):
         leader = self.enter(election.campaign("a"))
         lines = self.all_of(self.client.export_lines())
         self.leave(leader)
-        self.run_call(lambda: self.client.import_lines(lines))
+        self.run_call(lambda: self.client.import_lines(lines, without_expiry=True))
         self.assertIsNone(self.next_of(election.observe()))
 
     def test_observe_import_over_leader(self) -> None:
@@ -486,7 +486,7 @@ class ElectionTests(FlavouredTestCase):
         election = self.client.election("e")
         leader = self.enter(election.campaign("a"))
         lines = self.all_of(self.client.export_lines())
-        self.run_call(lambda: self.client.import_lines(lines))
+        self.run_call(lambda: self.client.import_lines(lines, without_expiry=True))
         leaders = election.observe()
         self.assertEqual(self.next_of(leaders), Leader(value=b"a", token=leader.token, lease=0))
         self.leave(leader)

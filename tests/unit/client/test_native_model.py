@@ -192,9 +192,9 @@ class AgreementTests(AgreementTestCase):
             lambda client: client.delete_prefix("p/x/"),
             lambda client: client.delete_range(start="p/", end="p/2"),
             lambda client: client.delete_range(),
-            lambda client: client.delete_prefix("", lock=Fence(name="l", token=1)),
-            lambda client: client.delete_prefix(""),
-            lambda client: client.delete_prefix(""),
+            lambda client: client.delete_range(all_keys=True, lock=Fence(name="l", token=1)),
+            lambda client: client.delete_range(all_keys=True),
+            lambda client: client.delete_range(all_keys=True),
         ):
             self.both(call)
         self.assertEqual(self.node.store.key_count, 0)

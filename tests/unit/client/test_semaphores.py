@@ -127,7 +127,7 @@ class SemaphoreTests(FlavouredTestCase):
         for holder in holders:
             self.leave(holder)
         for limit in (2, 1):
-            self.run_call(lambda: self.client.import_lines(lines))
+            self.run_call(lambda: self.client.import_lines(lines, without_expiry=True))
             self.assertEqual(self.run_call(lambda: self.client.semaphore_info("s")).holders, ())
             slot = self.run_call(self.client.semaphore("s", limit, wait=0).acquire)
             self.assert_queue(slot)
@@ -137,7 +137,7 @@ class SemaphoreTests(FlavouredTestCase):
         """A holder whose key has lost its lease keeps its slot. The waiter gets it after the release."""
         holder, waiting = self.hold(), self.wait(ttl=1)
         lines = [line for line in self.export() if holder.fence.name in line]
-        self.run_call(lambda: self.client.import_lines(lines))
+        self.run_call(lambda: self.client.import_lines(lines, without_expiry=True))
         self.fails(errors.Conflict, self.client.semaphore("s", 2).acquire)
         self.fails(SemaphoreFull, self.client.semaphore("s", 1, wait=0).acquire)
         self.assertIn(holder.fence.name, self.all_of(self.client.keys()))
