@@ -9,6 +9,7 @@ from tests.tools.mutants import (
     authorized_writes,
     backups,
     certificates,
+    client_writes,
     clients,
     command_table,
     damaged_logs,
@@ -113,6 +114,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Forwarded writes": forwarded_writes.MUTANTS,
     "Services": services.MUTANTS,
     "The Python clients": clients.MUTANTS,
+    "Writes of the Python clients": client_writes.MUTANTS,
     "Keys from a file": applied_files.MUTANTS,
 }
 

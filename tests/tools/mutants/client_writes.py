@@ -1,0 +1,95 @@
+"""Violations of the rules for the writes of the Python clients: conditions, fences, updates and registered keys."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+FENCING = "raftkv/client/fencing.py"
+KEY_CALLS = "raftkv/client/key_calls.py"
+LEASE_PROGRAM = "raftkv/client/programs/lease_program.py"
+
+
+def _mutant(name: str, rule: str, edit: Edit, test: str) -> Mutant:
+    return Mutant(name=name, rule=rule, reference="our design", edits=(edit,), hints=(f"tests.unit.client.{test}",))
+
+
+MUTANTS = (
+    _mutant(
+        "failed-transaction-is-true",
+        "A result that says no is false.",
+        Edit("raftkv/client/model.py", "return self.succeeded", "return True"),
+        "test_truth",
+    ),
+    _mutant(
+        "block-without-fence",
+        "A write in a block sends its lock.",
+        Edit(FENCING, "own if sent is None else sent.fence", "own"),
+        "test_fencing",
+    ),
+    _mutant(
+        "outer-loss-ignored",
+        "A write fails if a lock around the innermost one is lost.",
+        Edit(FENCING, "is_sent=each is sent", "is_sent=True"),
+        "test_fencing",
+    ),
+    _mutant(
+        "semaphore-hides-lock",
+        "A semaphore is sent only if there is no lock.",
+        Edit(FENCING, " if not each.is_shared]", "]"),
+        "test_fencing",
+    ),
+    _mutant(
+        "job-tasks-unfenced",
+        "The tasks of a job cannot write after its end.",
+        Edit(FENCING, "was_held and not self._is_job", "was_held"),
+        "test_fencing",
+    ),
+    _mutant(
+        "overdue-release-unfences",
+        "A task stays fenced during the release of an overdue lock.",
+        Edit(FENCING, "was_held=not is_in_doubt", "was_held=True"),
+        "test_fencing",
+    ),
+    _mutant(
+        "timers-inherit-fence",
+        "The reactor for asyncio gives a job's fence to no other timer.",
+        Edit("raftkv/client/deferred/runtime.py", "keep_scopes_from(reactor)", "pass"),
+        "test_fencing",
+    ),
+    _mutant(
+        "foreign-lock-from-environment",
+        "RAFTKV_LOCK counts only for its own cluster and namespace.",
+        Edit("raftkv/client/environment.py", "not _places(keywords).isdisjoint(places)", "True"),
+        "test_environment",
+    ),
+    _mutant(
+        "update-many-ignores-read-keys",
+        "An update compares each key that it has read.",
+        Edit(KEY_CALLS, "for key, old in read.items()]", "for key, old in read.items() if key in values]"),
+        "test_update",
+    ),
+    _mutant(
+        "update-many-drops-leases",
+        "An update of several keys keeps their leases.",
+        Edit(KEY_CALLS, "read[key].lease or None", "None"),
+        "test_update",
+    ),
+    _mutant(
+        "set-detaches-registration",
+        "A client's write of its registered key keeps the lease.",
+        Edit(KEY_CALLS, "key in self._registered and lease is None", "False and lease is None"),
+        "test_registered_keys",
+    ),
+    _mutant(
+        "old-registration-overwrites",
+        "A registration does not replace the value of a newer one.",
+        Edit(LEASE_PROGRAM, "failure=[if_missing]", "failure=put"),
+        "test_registered_keys",
+    ),
+    _mutant(
+        "signal-exit-finishes-job",
+        "A job that a signal handler has ended is repeated.",
+        Edit("raftkv/client/programs/periodic_program.py", " and not _is_exit_of_job(ending)", " and False"),
+        "test_every",
+    ),
+)
