@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 import signal
+import sys
 
 from raftkv.client.sync import KVClient
 from tests.functional.commands import CommandTestCase
@@ -45,6 +46,22 @@ class LockCommandTests(CommandTestCase):
         self.call(f"import {self.folder / 'late'}", RAFTKV_LOCK="elections/e=1", status=3)
         self.call("elect e --leader", status=1)
         self.assertIn("command not found", self.call("lock l -- no-such-program", status=127))
+
+    def test_python_program(self) -> None:
+        """Its client from ``from_env()`` cannot write after the loss of the lock, unless it opts out."""
+        script = """
+import signal
+from raftkv.client.sync import KVClient
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+client = KVClient.from_env()
+client.set("k", "held")
+client.unlock("job")
+KVClient.from_env(lock=False).set("other", "free")
+client.set("k", "late")
+"""
+        self.spawn("lock", "job", "--ttl", "120", "--", sys.executable, "-c", script).wait(60)
+        self.assertEqual(self.call("get other"), "free")
+        self.assertEqual(self.call("get k"), "held")
 
     def test_semaphore(self) -> None:
         """A semaphore is one row, and in JSON its locks name it. An export can leave its queue out."""
