@@ -30,9 +30,10 @@ resigning and closing the client can each take up to two more seconds.
 """
 
 EVERY: Final = """
-In a failure, it behaves like :meth:`run`, and ``sys.exit()`` in a job ends it. A job that kills its process is
-repeated, and so kills each worker in turn. A run is never cancelled for taking too long. If it lasts longer than its
-period, the logger ``raftkv.client`` warns, and repeats that after each further period, at most once a minute.
+In a failure, it behaves like :meth:`run`. But ``sys.exit()`` in a job only ends that run, as a success with status 0.
+A job that kills its process is repeated, and so kills each worker in turn. A run is never cancelled for taking too
+long. If it lasts longer than its period, the logger ``raftkv.client`` warns, and repeats that after each further
+period, at most once a minute.
 
 With a zone of ``zoneinfo`` or pytz, ``at`` follows summer time. If you change ``at`` after the day's run, the job does
 not run again that day. But if you move a job from 23:00 to 02:00 and deploy at noon, it runs at once, since that day's

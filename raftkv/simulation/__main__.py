@@ -22,6 +22,7 @@ from raftkv.simulation.settings_simulation import run_settings_seed
 from raftkv.simulation.shrinking import COMPLETE, Reduction, Shrunk, shrink
 from raftkv.simulation.simulation import run_seed
 from raftkv.simulation.tally import Tally, describe
+from raftkv.simulation.transfer_simulation import run_transfer_seed
 
 Run = Callable[..., Outcome]  #: runs a seed, see :func:`run_seed`
 
@@ -33,6 +34,7 @@ _SCENARIOS: dict[str, tuple[Run, str]] = {
     "rollouts": (run_rollout_seed, "only let a tool replace machines by their readiness"),
     "semaphores": (run_semaphore_seed, "only let Python clients compete for a semaphore"),
     "settings": (run_settings_seed, "only let Python clients follow settings through typos and refusals"),
+    "transfers": (run_transfer_seed, "only let Python clients update several keys, and write under locks"),
 }
 
 

@@ -428,6 +428,7 @@ class MemoryTests(SynchronousTestCase):
 
         async def job(leadership: Any) -> None:
             await leadership.resign()
+            await Deferred.fromFuture(loop.create_task(asyncio.sleep(0)))  # continues outside a timer, as after a read
             unrelated.run(reactor.callLater, 0.01, written.callback, None)
             await deferLater(reactor, 0.001)
             await deferLater(reactor, 0.05)
