@@ -6,6 +6,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+from raftkv.client.sync import Candidate
+
 
 def owner(workers, partition):
     return max(workers, key=lambda worker: hashlib.sha256(f"{worker}/{partition}".encode()).digest(), default=None)
@@ -17,7 +19,8 @@ def stop_together(candidates):
 
 
 def share(client, prefix, work, partitions=64, ttl=10):
-    me, running, changed = uuid.uuid4().hex, {}, threading.Event()
+    me, changed = uuid.uuid4().hex, threading.Event()
+    running: dict[int, Candidate] = {}
     try:
         with client.register(f"{prefix}workers/{me}", "", ttl=ttl), client.cache(f"{prefix}workers/") as workers:
             workers.on_change(lambda events: changed.set())

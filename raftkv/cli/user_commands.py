@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 from urllib.parse import quote
@@ -15,7 +16,7 @@ from raftkv.cli.argument_parsing import Duration, check_text, read_password
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.errors import Conflict
+from raftkv.errors import Conflict, NotFound
 
 Document = dict[str, Any]
 
@@ -190,6 +191,9 @@ _etcd_namespace = click.option(
 def add_user(calls: ClusterCalls, /, name: str, no_password: bool, **fields: Any) -> None:
     """Add a user. The password is asked for, or read from standard input."""
     if not no_password:
+        with suppress(NotFound):  # this only spares the prompt; the cluster decides
+            calls.request("GET", account_path("user", name))
+            raise Failure(f"the user {name!r} exists; change it with 'raftkv user set'", "conflict")
         fields["password"] = read_password(is_new=True)
     _put(calls, "user", name, fields, replaces=None)
 

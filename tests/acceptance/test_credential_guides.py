@@ -101,8 +101,10 @@ class GuideTestCase(LoadTestCase):
         self.wait_ready(*self.nodes)
         self.urls = [node.url for node in self.nodes]
         self.variables = {"RAFTKV_ADDRESSES": "unix:data/node1/control.sock"}
-        self.type("raftkv user add alice --role admin --no-password", "raftkv role add app --grant read,write,lock:")
-        token = self.type("raftkv token add alice").strip()
+        self.nodes[0].control("PUT", "/v1/auth/users/alice", {"roles": ["admin"], "password": PASSWORD})
+        self.type("raftkv role add app --grant read,write,lock:")
+        login = {"user": "alice", "password": PASSWORD}
+        token = self.nodes[0].control("POST", "/v1/auth/login", login).json["token"]
         self.type("raftkv auth close")
         for node in self.nodes:
             node.headers["Authorization"] = f"Bearer {token}"

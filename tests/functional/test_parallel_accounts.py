@@ -90,10 +90,10 @@ class InterruptedTests(CommandTestCase):
         self.call("role set app --cluster admin")
         put, removals = user_commands._put, [{"cluster": []}]
 
-        def put_after_removal(calls, kind, name, fields):
+        def put_after_removal(calls, kind, name, fields, replaces):
             if removals:
                 self.nodes[0].control("PUT", "/v1/auth/roles/app", removals.pop())
-            put(calls, kind, name, fields)
+            put(calls, kind, name, fields, replaces=replaces)
 
         self.patch(user_commands, "_put", put_after_removal)
         (role,) = self.documents("role set app --grant read:a/")
@@ -104,10 +104,10 @@ class InterruptedTests(CommandTestCase):
         """The command fails after its time limit if each attempt meets another change."""
         put, (node,) = user_commands._put, self.nodes
 
-        def put_after_other_change(calls, kind, name, fields):
+        def put_after_other_change(calls, kind, name, fields, replaces):
             roles = node.control("GET", "/v1/auth/users/bob").json["roles"]
             node.control("PUT", "/v1/auth/users/bob", {"roles": [] if roles else ["admin"]})
-            put(calls, kind, name, fields)
+            put(calls, kind, name, fields, replaces=replaces)
 
         self.patch(user_commands, "_put", put_after_other_change)
         self.assertIn("kept changing the user 'bob'", self.call("user set bob --add-role app --timeout 3", status=1))
@@ -124,7 +124,7 @@ class ReleaseTests(MixedClusterTestCase, CommandTestCase):
     def grant_through_each(self, nodes):
         """With each leader, add a grant through each node."""
         self.variables = as_administrator(nodes[0])
-        self.call("role add app")
+        self.call(f"role add app -a {nodes[-1].url}")
         for leader in nodes:
             self.make_leader(leader)
             for node in nodes:
@@ -133,7 +133,7 @@ class ReleaseTests(MixedClusterTestCase, CommandTestCase):
         self.assert_same_state(nodes)
 
     def test_beside_release(self):
-        """The commands work through a node of the release, and through this one whichever leads."""
+        """A change works through a node of the release, and through this one whichever leads."""
         _, new = nodes = self.make_mixed_cluster(size=2, **STEADY)
         self.grant_through_each(nodes)
         self.restart_with(new, self.release)
