@@ -521,7 +521,7 @@ def test_left_by_a_test(raftkv_env):
     assert terms["test"].token not in [lock.token for lock in client.locks()]
 """
 _FROZEN = """
-import asyncio, faulthandler, time
+import asyncio, faulthandler, http.client, time
 import freezegun, pytest, time_machine
 from raftkv.client import aio
 from raftkv.errors import LockHeld, RequestTimeout
@@ -539,8 +539,11 @@ def test_started_frozen(frozen, request):
     with frozen():
         cluster = request.getfixturevalue("raftkv_cluster")
         client = cluster.client()
-        token = client.request("POST", "/v1/auth/login", {"user": "ann", "password": "ignored"})
-    assert token["expires"] > "2025"
+        connection = http.client.HTTPConnection(cluster.nodes[0].address.removeprefix("http://"))
+        connection.request("GET", "/health/live")
+        date = connection.getresponse().headers["Date"]
+        connection.close()
+    assert int(date.split()[3]) >= 2025
     expire_key(client)
 
 def test_running(frozen, raftkv_cluster, raftkv_store):
