@@ -540,11 +540,13 @@ def make_engine(
     on_call: OnCall | None = None,
     source: ClientSource | None = None,
     transport: tuple[object, ClientTls] | None = None,
+    clock: Callable[[], float] | None = None,
 ) -> Engine:
     """Make the engine of a client; the parameters are those of :class:`raftkv.client.KVClient`.
 
     :param make_runtime: makes the runtime, given ``max_connections`` and ``connect_timeout_seconds``. Can be pickled.
     :param transport: as for :class:`Core`.
+    :param clock: likewise.
     :param write: as for :class:`Engine`.
     """
     first = [addresses] if isinstance(addresses, str) else addresses
@@ -561,6 +563,7 @@ def make_engine(
         credentials=credentials,
         source=source,
         transport=transport,
+        clock=clock,
         random=random,
     )
     engine = Engine(

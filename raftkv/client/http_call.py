@@ -21,7 +21,15 @@ from raftkv.client.operations import Operation
 from raftkv.client.results import CertificateRefused, ClientClosed, NotReached, UnexpectedAnswer
 from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route, worth_retrying
 from raftkv.client.session import ClientSession, session_owner
-from raftkv.errors import KeyNotFound, Outcome, OutcomeUnknown, RaftKVError, RequestTimeout, Unauthenticated
+from raftkv.errors import (
+    KeyNotFound,
+    Outcome,
+    OutcomeUnknown,
+    RaftKVError,
+    RequestTimeout,
+    SequenceTooOld,
+    Unauthenticated,
+)
 from raftkv.tls import ClientTls
 
 T = TypeVar("T")
@@ -80,6 +88,7 @@ class Core:
     :param entropy: returns random bytes for the client ID.
     :param source: of further addresses.
     :param transport: the class of the runtime, and its TLS; ``None``: unknown, so that no session is continued.
+    :param clock: returns Unix time; ``None``: the system's.
     :ivar token: for the next requests; empty without credentials, and ``None`` if the engine has to get one first.
     """
 
@@ -94,6 +103,7 @@ class Core:
         credentials: ClientCredentials = NO_CREDENTIALS,
         source: ClientSource | None = None,
         transport: tuple[object, ClientTls] | None = None,
+        clock: Callable[[], float] | None = None,
     ) -> None:
         given = parse_addresses(addresses) if addresses or source is None else ()
         nodes, namespace = split_namespace(given, credentials.namespace)
@@ -111,6 +121,8 @@ class Core:
         self.session = ClientSession(entropy=entropy, owner=owner)
         # A request that waits for a lock would block the window of sequence numbers for all other writes.
         self.waiting_session = ClientSession(entropy=entropy, owner=owner and (owner, "waiting"))
+        if clock is not None:
+            self.session.clock = self.waiting_session.clock = clock
         self.policy = policy
         self.random = SystemRandom() if random is None else random
         self.answer_seconds: float | None = None  #: moving average of writes
@@ -186,6 +198,8 @@ class HTTPCall(Generic[T]):
     :ivar waits_long: whether an attempt may wait for a lock for longer than a node needs to respond.
     """
 
+    _client_id = ""  # stays when another call replaces that of the session, since this one may have been applied
+
     def __init__(
         self, core: Core, operation: Operation[T], timeout_seconds: float, attempt_timeout_seconds: float, now: float
     ) -> None:
@@ -234,6 +248,7 @@ class HTTPCall(Generic[T]):
         """Take a sequence number, if the call needs one; ``False`` while the window is full."""
         if self._operation.sessioned and self._sequence is None:
             self._sequence = self._session.take()
+            self._client_id = self._session.client_id
             return self._sequence is not None
         return True
 
@@ -252,7 +267,7 @@ class HTTPCall(Generic[T]):
         if attempt.handshake_factor != 1:
             headers[HANDSHAKE_HEADER] = str(attempt.handshake_factor)
         if self._sequence is not None:
-            headers["X-Client-Id"] = self._session.client_id
+            headers["X-Client-Id"] = self._client_id
             headers["X-Request-Seq"] = str(self._sequence)
         if self._core.token != self._token and not self._keeps_token and not operation.is_login:
             self._token = self._core.token or ""
@@ -283,6 +298,9 @@ class HTTPCall(Generic[T]):
                     self._core.token = None
                 has_waited = bool(self._operation.wait_seconds) and now - self._sent > _ACCEPTED_SECONDS
                 return self._retries.unauthenticated(error, was_accepted=has_waited)
+            if isinstance(error, SequenceTooOld) and not self._is_repeat and self._retries.may_change_id():
+                self._client_id = self._session.leave(self._client_id)
+                return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
             # A proxy can replace a large response by an error of any status.
             if isinstance(error, UnexpectedAnswer) and self._shorten_for_proxy(error) and not worth_retrying(error):
                 return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
@@ -372,6 +390,7 @@ class HTTPCall(Generic[T]):
             now=now,
         )
         repeat._sequence, self._sequence = self._sequence, None
+        repeat._client_id = self._client_id
         repeat._token, repeat._is_repeat = self._token, True
         return repeat
 

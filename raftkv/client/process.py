@@ -28,13 +28,13 @@ class Process:
     """Stands for one process. After a fork, :func:`this_process` returns another object.
 
     :ivar lock: for steps that only one thread of the process may do.
-    :ivar closed_sessions: the owner, the next sequence number and the Unix time of the close, by client ID.
+    :ivar closed_sessions: the owner, the next sequence number, and the Unix times of the last use and the close, by ID.
     """
 
     def __init__(self) -> None:
         self.pid = os.getpid()
         self.lock = threading.Lock()
-        self.closed_sessions: dict[str, tuple[object, int, float]] = {}
+        self.closed_sessions: dict[str, tuple[object, int, float, float]] = {}
         # By descriptor, so that it stays small. A WeakSet would run Python code whenever a connection is collected.
         self._connections: dict[int, ref[HasFile]] = {}
 

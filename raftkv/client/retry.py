@@ -432,6 +432,7 @@ class RetryState:
 
     # A copy of the route's: responses on older connections must not shorten the limits of a watch that needs a new one.
     _late: LateHandshakes | None = None
+    _has_changed_id = False
 
     def __init__(
         self,
@@ -550,6 +551,14 @@ class RetryState:
     def is_doubtful(self) -> bool:
         """Whether it is a write that an earlier attempt may have applied."""
         return self._maybe_received
+
+    def may_change_id(self) -> bool:
+        """Decide whether to repeat a write whose number is too old with a new client ID: once, and not if in doubt.
+
+        A client keeps its own numbers within the window, so a copy of its process has moved that.
+        """
+        has_changed, self._has_changed_id = self._has_changed_id, True
+        return not has_changed and not self._maybe_received
 
     def unauthenticated(self, error: RaftKVError, *, was_accepted: bool = False) -> RetryAfter | GiveUp:
         """Decide whether to repeat the call with a new token: once in a row, and not if it may have been applied.

@@ -6,6 +6,9 @@ while a thousand later writes complete.
 
 A cluster keeps a limited number of sessions, each for an hour. So a new client continues the session of a closed one.
 Otherwise it draws its ID at its first write, since the process may be copied before that, from an image of its memory.
+
+Later copies share the ID. So a session that was idle skips a random distance, and the copies use different numbers. A
+copy whose numbers have fallen below the window of another one draws a new ID.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ _ID_BYTES: Final = 16
 _MAX_CLOSED: Final = 256
 # Copies of a process from one memory image have its pid and its closed sessions. Only the wall clock shows the pause.
 _MAX_CLOSED_SECONDS: Final = 30.0
+_IDLE_SECONDS: Final = 1.0
+_SKIP_BYTES: Final = 4  # two copies meet in one window once in two million times; 63 bits last for 68 years of skips
 
 
 def session_owner(cluster: tuple[object, ...], credentials: ClientCredentials, tls: ClientTls | None) -> object:
@@ -59,6 +64,7 @@ class ClientSession:
     :param entropy: returns a number of random bytes. Two clients with the same ID would get each other's responses.
     :param window: the maximum distance between numbers in use.
     :param owner: see :func:`session_owner`; ``None``, or entropy of the user: the session is only for this client.
+    :ivar clock: returns Unix time. A monotonic clock need not count the time that a process spends in an image.
     :ivar is_doubtful: set it when a write ends with an unknown outcome.
     :ivar client_id: in hexadecimal, as in the header ``X-Client-Id``; empty until the session has been used.
     """
@@ -68,15 +74,17 @@ class ClientSession:
         self._entropy = entropy
         self._window = window
         self._next = 1
+        self.clock: Callable[[], float] = wall_seconds
+        self._used_at = 0.0  # when a number was last taken while none was in use
         self.is_doubtful = False
         self._owner = owner if entropy is os.urandom else None
         self._closed = this_process().closed_sessions  # after a fork, no new client reads this one
-        for client_id, (other, _, closed_at) in reversed(self._closed.copy().items()):
+        for client_id, (other, _, _, closed_at) in reversed(self._closed.copy().items()):
             if abs(wall_seconds() - closed_at) > _MAX_CLOSED_SECONDS:
                 break
             # Only one thread's pop succeeds. Its number counts: another client may have used the session meanwhile.
             if other == self._owner and (taken := self._closed.pop(client_id, None)):
-                self.client_id, (_, self._next, _) = client_id, taken
+                self.client_id, (_, self._next, self._used_at, _) = client_id, taken
                 break
         self._lowest = self._next  # all lower numbers are released
         self._under_way: set[int] = set()
@@ -92,17 +100,17 @@ class ClientSession:
             return
         # A late call of the closed client must not use the numbers of the next one.
         client_id, self.client_id = self.client_id, os.urandom(_ID_BYTES).hex()
-        self._closed[client_id] = owner, self._next, wall_seconds()
+        self._closed[client_id] = owner, self._next, self._used_at, wall_seconds()
         for oldest in list(self._closed)[:-_MAX_CLOSED]:
             self._closed.pop(oldest, None)
 
     def take(self) -> int | None:
         """Return a new number, or ``None`` while the window is full."""
+        if not self._under_way:
+            self._resume()
         number = self._next
         if number - self._lowest >= self._window:
             return None
-        if not self.client_id:
-            self._draw_id()
         self._next = number + 1
         self._under_way.add(number)
         return number
@@ -112,14 +120,28 @@ class ClientSession:
 
         :param count: at most the size of the window.
         """
+        if not self._under_way:
+            self._resume()
         if self._next + count - self._lowest > self._window:
             return None
-        if not self.client_id:
-            self._draw_id()
         numbers = range(self._next, self._next + count)
         self._next += count
         self._under_way.update(numbers)
         return numbers
+
+    def leave(self, client_id: str) -> str:
+        """Leave an ID to a copy of the process; return the ID to use instead. Numbers in use stay valid with both."""
+        if client_id == self.client_id:  # otherwise another call has replaced it
+            self._draw_id()
+        return self.client_id
+
+    def _resume(self) -> None:
+        now = self.clock()
+        if not self.client_id:
+            self._draw_id()
+        elif abs(now - self._used_at) >= _IDLE_SECONDS:
+            self._lowest = self._next = self._next + int.from_bytes(self._entropy(_SKIP_BYTES)[:_SKIP_BYTES], "big")
+        self._used_at = now
 
     def _draw_id(self) -> None:
         self.client_id = self._entropy(_ID_BYTES).hex()

@@ -14,6 +14,7 @@ from functools import partial
 
 from raftkv.simulation.discovery_simulation import run_discovery_seed
 from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED
+from raftkv.simulation.image_simulation import run_image_seed
 from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
 from raftkv.simulation.outcome import Outcome
 from raftkv.simulation.rollout_simulation import run_rollout_seed
@@ -35,6 +36,7 @@ _SCENARIOS: dict[str, tuple[Run, str]] = {
     "semaphores": (run_semaphore_seed, "only let Python clients compete for a semaphore"),
     "settings": (run_settings_seed, "only let Python clients follow settings through typos and refusals"),
     "transfers": (run_transfer_seed, "only let Python clients update several keys, and write under locks"),
+    "images": (run_image_seed, "only let copies of a Python client's memory image write"),
 }
 
 

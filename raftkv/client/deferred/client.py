@@ -387,6 +387,7 @@ class KVClient(CallsHandle):
             on_call=on_call,
             random=random,
             entropy=entropy,
+            clock=None if without_global(reactor) is None else reactor.seconds,
             transport=(self._runtime_class, client_tls) if treq_client is None else None,
             write=write_to_twisted,
         )

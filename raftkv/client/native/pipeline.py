@@ -30,11 +30,12 @@ from raftkv.errors import (
     Overloaded,
     RaftKVError,
     RequestTimeout,
+    SequenceTooOld,
     Unauthenticated,
     may_concern_one,
 )
 from raftkv.kvstore.command_table import SIMPLE_WRITE_CODES
-from raftkv.kvstore.commands import OK, PUT, Command, in_session
+from raftkv.kvstore.commands import OK, PUT, SEQUENCE_TOO_OLD, Command, in_session
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import pack
 from raftkv.protocols.rpc_port.rpc_client import Done, RpcClientProtocol
@@ -44,6 +45,7 @@ _MAX_BYTES: Final = 64 * 1024
 # So many writes are sent before the reactor's turn ends, so that the servers can start. Smaller portions would become
 # smaller log entries, which cost more than the wait.
 _EARLY_WRITES: Final = 96
+_TOO_OLD: Final = (SEQUENCE_TOO_OLD,)
 
 
 class NativeRequest:
@@ -84,7 +86,7 @@ class NativeRequest:
         self.is_admitted = False
         self.numbers: Sequence[int] = ()
         self.commands: tuple[Command, ...] = ()
-        self.results: tuple[Any, ...] = ()  # so far, if some commands were refused
+        self.results: tuple[Any, ...] = ()  # so far, if some commands were refused; None for one that is sent again
         self.call: RetryState | None = None  # the state of its retries, created when an attempt fails
         self.connection: RpcClientProtocol | None = None  # that it was sent on
         self.login: int | None = None  # of the connection on which it may have been applied
@@ -107,7 +109,7 @@ class NativeRequest:
         """
         refusals = [place for place, result in enumerate(results) if is_refusal(result)]
         new = iter(results)
-        self.results = tuple([next(new) if is_refusal(old) else old for old in self.results]) or results
+        self.results = tuple([next(new) if old is None or is_refusal(old) else old for old in self.results]) or results
         if not refusals:
             return self.results
         if self.commands:
@@ -243,6 +245,7 @@ class Pipeline:
     ) -> None:
         self._route = route
         self._session = session
+        session.clock = reactor.seconds
         self._policy = policy
         self._random = random
         self._reactor = reactor
@@ -479,6 +482,8 @@ class Pipeline:
         request.connection = None
         if type(answer) is tuple and request.is_write:
             answer = request.merge(answer)
+            if type(answer) is tuple and _TOO_OLD in answer and self._change_id(request, address):
+                return
         if type(answer) is tuple or not isinstance(answer, RaftKVError):
             self._release(request)
             self._end(request, answer)
@@ -504,6 +509,22 @@ class Pipeline:
             self.connector.leave(connection)
         self._reporter.retried(self.now(), verdict.reason)
         self._retry_later(request, verdict.delay_seconds)
+
+    def _change_id(self, request: NativeRequest, address: str) -> bool:
+        """Send the commands whose numbers are too old again with a new client ID, if that is safe; return whether."""
+        if not request.commands or not (request.call or self._begin_call(request, address)).may_change_id():
+            return False
+        _, shared_id, *_ = request.commands[0]
+        client_id = self._session.leave(shared_id.decode()).encode()
+        request.commands = tuple(
+            in_session(client_id, number, command, pack=pack)
+            for number, command, result in zip(request.numbers, request.items, request.results, strict=True)
+            if result == _TOO_OLD
+        )
+        request.results = tuple(None if result == _TOO_OLD else result for result in request.results)
+        self._reporter.retried(self.now(), f"{request.describe()} at {address}: {SequenceTooOld()}")
+        self._retry_later(request, 0.0)
+        return True
 
     def _begin_call(self, request: NativeRequest, address: str) -> RetryState:
         call = self._call_of(request)

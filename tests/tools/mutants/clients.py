@@ -30,6 +30,20 @@ MUTANTS = (
         hints=("tests.unit.client.test_continued_sessions",),
     ),
     Mutant(
+        name="idle-session-skips-nothing",
+        rule="Copies of a process whose client was idle use different sequence numbers.",
+        reference="our design",
+        edits=(Edit("raftkv/client/session.py", "elif abs(now - self._used_at) >= _IDLE_SECONDS:", "elif False:"),),
+        hints=("tests.unit.client.test_memory_images",),
+    ),
+    Mutant(
+        name="doubtful-write-changes-id",
+        rule="A write that may have been applied is not repeated with another client ID.",
+        reference="our design",
+        edits=(Edit(RETRY, "not has_changed and not self._maybe_received", "not has_changed"),),
+        hints=("tests.unit.client.test_memory_images",),
+    ),
+    Mutant(
         name="every-without-fence",
         rule="A former leader cannot store the end of a periodic job.",
         reference="our design",

@@ -22,6 +22,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv.client.aio
 import raftkv.client.sync
+from raftkv.client import session
 from raftkv.client.deferred import KVClient as DeferredClient
 from tests.support.running_time import use_running_time
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
@@ -141,6 +142,7 @@ class FlavouredTestCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         use_running_time(self)
+        self.patch(session, "wall_seconds", time.monotonic)  # a stall would skip sequence numbers
         self.cluster = self.new_cluster()
         self.driver = self.driver_class()
         self.addCleanup(self.driver.stop)

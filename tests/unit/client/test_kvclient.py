@@ -271,7 +271,6 @@ class RetryTests(ClientTestCase):
             (404, "not_found", errors.NotFound),
             (405, "method_not_allowed", errors.MethodNotAllowed),
             (409, "conflict", errors.Conflict),
-            (409, "sequence_too_old", errors.SequenceTooOld),
             (409, "sequence_reused", errors.SequenceReused),
             (413, "too_large", errors.TooLarge),
             (415, "unsupported_media_type", errors.UnsupportedMediaType),
@@ -279,7 +278,7 @@ class RetryTests(ClientTestCase):
         ):
             self.treq.sent.clear()
             call = self.client.set("k", "v")
-            self.treq.last.refuse(status, code, "unknown" if code == "sequence_too_old" else "not_applied")
+            self.treq.last.refuse(status, code, "not_applied")
             self.error_of(call, kind)
             self.assertEqual(len(self.treq.sent), 1)
 
