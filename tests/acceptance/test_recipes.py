@@ -165,6 +165,21 @@ class RecipeTests(ShopTestCase):
         self.assertEqual(caller.result(), {})
         caller.send("0")
 
+    def test_partitions(self) -> None:
+        """Three workers share the partitions. The third gets all when one is interrupted and one is killed."""
+        work = "lambda partition, leadership: leadership.wait_for_stop(3600)"
+        callers = self.start(f"share(client, 'shop/orders/', {work})")
+
+        def are_held_by(workers: list[Caller]) -> bool:
+            leaders = [self.client.election(f"shop/orders/{each}").info().leader for each in range(64)]
+            pids = {leader and int(leader.label.split(":")[-1]) for leader in leaders}
+            return pids == {worker.pid for worker in workers}
+
+        self.wait_until(lambda: are_held_by(callers), "three workers", 120)
+        callers[0].send_signal(signal.SIGINT)
+        callers[1].kill()
+        self.wait_until(lambda: are_held_by(callers[2:]), "the last worker", 120)
+
     def test_shop_service(self) -> None:
         """Under twistd, the service registers, runs its job once with the settings, and cleans up at its stop."""
         self.client.put_many({"shop/settings/batch_size": "7", "shop/mailer": "0"})
