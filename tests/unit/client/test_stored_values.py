@@ -260,6 +260,14 @@ class MinuteTests(ClientTestCase):
         self.answer_for(120, lambda sent: sent.refuse(503, "no_leader"))
         self.assertEqual(len(self.cache), 0)
 
+    def test_stale_copy_in_an_outage(self) -> None:
+        """A node's stale copy serves too, although each attempt to replace it fails."""
+        starting = self.client.cache("b/", start_within=2).start()
+        self.clock.advance(1)
+        self.treq.last.answer(200, {"kvs": [], "count": 0, "continue": None, "revision": 3})
+        self.answer_for(90, lambda sent: sent.refuse(503, "no_leader"))
+        self.assertEqual(len(self.successResultOf(starting)), 0)
+
     def test_certificate(self) -> None:
         """A refused certificate counts as a refusal, although a watch that had a stream would retry for ever."""
 
