@@ -187,6 +187,15 @@ class SequenceTooOld(OutcomeUnknown):
         return "the sequence number is older than the last 1024 of this client; its response is no longer kept"
 
 
+class NodeAlone(RaftKVError):
+    """The request has the header ``X-Raft-If-Peers``, and the node is a cluster of one."""
+
+    code = "node_alone"
+
+    def __str__(self) -> str:
+        return "the node is a cluster of one; compare the histories of your addresses, and omit X-Raft-If-Peers"
+
+
 class SequenceReused(RaftKVError):
     """The sequence number was used before, for a different request."""
 

@@ -17,6 +17,7 @@ DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
 #: Set during its fixtures: the ID of pytest's process, and each :func:`endpoint` that other processes must not use.
 REAL_CLUSTER = "PYTEST_RAFTKV_REFUSED"
+COMPARISON_SECONDS = 0.5  #: how long a comparison of histories waits for a silent address
 
 
 def node_url(address: str, scheme: str) -> str:
@@ -56,3 +57,11 @@ def nodes_in(variables: Mapping[str, str]) -> set[str]:
     addresses = variables.get("RAFTKV_ADDRESSES", "").replace(",", " ").split()
     urls = {node_url(address, "http").partition("/ns/")[0] for address in addresses}
     return urls or set(variables.get("RAFTKV_DISCOVER", "").replace(",", " ").split())
+
+
+def describe_clusters(addresses: list[str]) -> str:
+    """Return the reason for a refusal, given an address of each cluster."""
+    return (
+        f"{' and '.join(sorted(addresses))} lead to different clusters; give only the addresses of one cluster. If "
+        "the nodes should be one cluster, run raftkv doctor with these addresses"
+    )

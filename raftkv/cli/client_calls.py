@@ -29,7 +29,7 @@ from raftkv.cli.argument_parsing import Duration
 from raftkv.cli.connection_settings import ConnectionSettings, connection_options, stored_token, take_settings
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.node_urls import DEFAULT_ADDRESSES, node_url
+from raftkv.node_urls import DEFAULT_ADDRESSES, describe_clusters, node_url
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
@@ -161,7 +161,7 @@ class ClusterCalls:
     def connect(self) -> Node:
         """Connect to the first node that accepts a connection.
 
-        :raises Failure: there is none.
+        :raises Failure: there is none, or the addresses lead to several clusters.
         """
         from raftkv.cli.first_node import NoNodeAnswers, connect
 
@@ -186,16 +186,14 @@ class ClusterCalls:
             raise Failure(f"no node answers at {where}", "unreachable", advice=advice) from None
 
     def _compare_urls(self) -> None:
-        """Warn if the addresses lead to several clusters. The client does so too late for a short command."""
+        """Fail if the addresses lead to several clusters. The client does so too late for a short command."""
         if self._are_urls_compared:
             return
         self._are_urls_compared = True
         from raftkv.cli.node_probes import one_url_per_history
 
         if len(urls := one_url_per_history(self.urls, self._settings)) > 1:
-            from raftkv.cli.client_warnings import print_warning
-
-            print_warning(f"{' and '.join(urls)} lead to different clusters; run raftkv doctor", as_json=self.as_json)
+            raise Failure(describe_clusters(urls), "different_clusters")
 
     def client(self, *, all_members: bool = False, **settings: Any) -> KVClient:
         """Return a blocking client, which begins with a node that accepts connections. It is a context manager.

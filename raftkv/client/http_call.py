@@ -18,11 +18,12 @@ from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import ClientSource, DiscoveredRoute
 from raftkv.client.operations import Operation
-from raftkv.client.results import CertificateRefused, ClientClosed, NotReached, UnexpectedAnswer
+from raftkv.client.results import CertificateRefused, ClientClosed, DifferentClusters, NotReached, UnexpectedAnswer
 from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route, worth_retrying
 from raftkv.client.session import ClientSession, session_owner
 from raftkv.errors import (
     KeyNotFound,
+    NodeAlone,
     Outcome,
     OutcomeUnknown,
     RaftKVError,
@@ -36,6 +37,8 @@ T = TypeVar("T")
 
 #: In a request, the history that the server has to show on the same connection before the request is sent.
 HISTORY_HEADER: Final = "X-Raft-History"
+#: In the first write to one of several addresses. A cluster of one refuses it, so no other cluster needs a round trip.
+PEERS_HEADER: Final = "X-Raft-If-Peers"
 #: Marks a request that may wait for a lock, and the health check during such a wait. Only the pool of connections reads
 #: it; it is a header because nothing else passes through treq.
 WAIT_HEADER: Final = "X-Raft-Wait"
@@ -199,6 +202,7 @@ class HTTPCall(Generic[T]):
     """
 
     _client_id = ""  # stays when another call replaces that of the session, since this one may have been applied
+    _needs_peers = False  # whether an attempt had PEERS_HEADER
 
     def __init__(
         self, core: Core, operation: Operation[T], timeout_seconds: float, attempt_timeout_seconds: float, now: float
@@ -266,6 +270,10 @@ class HTTPCall(Generic[T]):
         headers = dict(operation.headers)
         if attempt.handshake_factor != 1:
             headers[HANDSHAKE_HEADER] = str(attempt.handshake_factor)
+        if operation.is_write and attempt.address not in self._core.route.comparison.checked:
+            self._needs_peers = self._core.route.needs_peers(attempt.address)
+            if self._needs_peers:
+                headers[PEERS_HEADER] = "true"
         if self._sequence is not None:
             headers["X-Client-Id"] = self._client_id
             headers["X-Request-Seq"] = str(self._sequence)
@@ -298,6 +306,9 @@ class HTTPCall(Generic[T]):
                     self._core.token = None
                 has_waited = bool(self._operation.wait_seconds) and now - self._sent > _ACCEPTED_SECONDS
                 return self._retries.unauthenticated(error, was_accepted=has_waited)
+            if isinstance(error, NodeAlone) and self._needs_peers:
+                self._core.route.comparison.found_alone(self.address)
+                return RetryAfter(0.0)
             if isinstance(error, SequenceTooOld) and not self._is_repeat and self._retries.may_change_id():
                 self._client_id = self._session.leave(self._client_id)
                 return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
@@ -305,6 +316,8 @@ class HTTPCall(Generic[T]):
             if isinstance(error, UnexpectedAnswer) and self._shorten_for_proxy(error) and not worth_retrying(error):
                 return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
             return self._retries.failed(now, error, maybe_received=error.outcome == "unknown", answered=True)
+        if self._needs_peers and not self._core.route.comparison.is_due:
+            self._core.route.comparison.checked.add(self.address)
         if self._operation.is_write and not self._operation.wait_seconds:
             self._core.write_answered(now - self._sent)
         return Finished(result)
@@ -370,6 +383,11 @@ class HTTPCall(Generic[T]):
         route.cancelled_waits[self.address] = waited, now
         if now - self._began >= _BRIEF_SECONDS or waited >= _WAITED_SECONDS:
             route.cancelled(self.address, now)
+
+    def check_addresses(self) -> None:
+        """Raise the error of the call if the addresses lead to several clusters."""
+        if refusal := self._core.route.comparison.refusal:
+            raise self._retries.abandoned(under_way=self._is_repeat, otherwise=DifferentClusters(refusal))
 
     def too_late(self) -> RequestTimeout:
         """Return the error for a call whose deadline passed before it was admitted."""

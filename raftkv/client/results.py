@@ -39,6 +39,12 @@ class CertificateRefused(NotReached):
     code = "certificate_refused"
 
 
+class DifferentClusters(RaftKVError):
+    """The client's addresses lead to several clusters, each with a leader. The message names an address of each."""
+
+    code = "different_clusters"
+
+
 class SemaphoreFull(LockHeld):
     """No slot of a semaphore became free within the time that the caller would wait. Its ``token`` is 0."""
 

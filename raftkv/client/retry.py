@@ -20,6 +20,7 @@ from numbers import Real
 from random import Random
 from typing import Final, NamedTuple
 
+from raftkv.client.history_comparison import HistoryComparison
 from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
 from raftkv.dialing.host_names import LOOKUP_PENDING, NO_HANDSHAKE
 from raftkv.errors import (
@@ -98,7 +99,7 @@ class Route:
     :ivar history: the identity of the cluster's history; empty until a given address has reported one.
     :ivar replacements: how often another history has replaced it.
     :ivar named: the leader of the highest term that was heard, even if it has failed since; ``None`` at first.
-    :ivar warn: called with a message if the given addresses report several histories.
+    :ivar warn: called with a message when another history replaces it.
     :ivar late_handshakes: with which a new call over HTTP begins, up to the time ``late_until``.
     :ivar unanswered_since: by address, when the first HTTP request after its last response was sent.
     :ivar cancelled_waits: by address, how long cancelled calls have waited since then, and when the last one ended.
@@ -126,7 +127,7 @@ class Route:
         self.node_ids: dict[str, str | None] = {}  #: by address; a given name and an advertised one can share a node
         self.warn: Callable[[str], None] = lambda _: None
         self._history_source = ""  # the address that has introduced it
-        self._seen_histories: set[str] = set()
+        self.comparison = HistoryComparison()
         self._is_compared = False
         self._advertised: frozenset[str] = frozenset()  # those of `addresses` that were not given
         self.proven: set[str] = set()  #: addresses that have responded
@@ -147,23 +148,24 @@ class Route:
             self.addresses += added
 
     def take_uncompared(self) -> Sequence[str]:
-        """Return the given addresses whose history the client should pass to :meth:`compare`; only once."""
-        if self._is_compared or not self.history:
+        """Return the given addresses whose history the client should compare in the background; once for each."""
+        if self._is_compared or not self.history or self.comparison.is_due:
             return ()
         self._is_compared = True
         return [address for address in self.addresses if address != self._history_source and self.is_given(address)]
 
-    def compare(self, address: str, history: str) -> None:
-        """Warn if a given address reports another history than all before."""
-        if not history or history in self._seen_histories:
-            return
-        self._seen_histories.add(history)
-        if self.history:
-            other = "before" if address == self._history_source else self._history_source
-            self.warn(
-                f"{address} leads to another cluster (history {history}) than {other} "
-                f"({self.history}); unless the cluster was restored or recovered, correct the client's addresses"
-            )
+    def begin_comparison(self) -> Sequence[str]:
+        """Return all given addresses, for a comparison that calls wait for."""
+        self._is_compared = True
+        given = [address for address in self.addresses if self.is_given(address)]
+        self.comparison.begin(given)
+        return given
+
+    def needs_peers(self, address: str) -> bool:
+        """Return whether the addresses have to be compared before a write, if the node at one is a cluster of one."""
+        if len(self.addresses) - len(self._advertised) < 2:
+            self.comparison.checked.add(address)
+        return address not in self.comparison.checked
 
     @property
     def leader(self) -> str | None:
@@ -227,14 +229,26 @@ class Route:
         """Continue with another history if this address may introduce it; return whether it may."""
         if not self.is_given(address):
             return False
-        self.compare(address, history)
+        comparison = self.comparison
+        if history in comparison.rivals or comparison.refusal:
+            comparison.note(address, history, has_leader=has_leader)
+            if comparison.refusal:
+                return False
         if self.history:
             if not has_leader and address != self._history_source:
                 return False  # such as a node that a recovery has left behind
+            other = "before" if address == self._history_source else self._history_source
+            self.warn(
+                f"{address} leads to another cluster (history {history}) than {other} "
+                f"({self.history}); unless the cluster was restored or recovered, correct the client's addresses"
+            )
+            comparison.restart()
+            self._is_compared = False
             self.replacements += 1
             self._leader, self._leader_term, self._current = None, 0, self.addresses.index(address)
             self.proven.clear()
         self.history, self._history_source = history, address
+        comparison.note(address, history, has_leader=has_leader)
         return True
 
     def failed(self, address: str, now: float) -> None:
@@ -394,7 +408,7 @@ class Attempt:
 class RetryAfter:
     """Make another attempt after a delay, which can be 0.
 
-    :ivar reason: the request, the node and the error of the failed attempt, for the log.
+    :ivar reason: the request, the node and the error of the failed attempt, for the log; empty if it is no failure.
     """
 
     delay_seconds: float

@@ -19,7 +19,7 @@ from raftkv.access.caller_access import Access
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.access.overload import overload_error
 from raftkv.config import LIMIT_KEYS, Limits
-from raftkv.errors import MethodNotAllowed, NotFound, RaftKVError, TooLarge, Unauthenticated
+from raftkv.errors import MethodNotAllowed, NodeAlone, NoLeader, NotFound, RaftKVError, TooLarge, Unauthenticated
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
@@ -174,6 +174,9 @@ class Api:
             host = headers.get(b"host", b"")
             if host not in self.hosts.own and self.hosts.is_foreign(exchange.peer, host):
                 self._check_foreign(route, exchange)
+            if b"x-raft-if-peers" in headers and len(self._node.local_cluster()["members"]) == 1:
+                known = self._node.leadership()
+                raise NodeAlone() if known.leader and known.history_id else NoLeader()  # or there is nothing to compare
             method = route.methods.get(exchange.method)
             if method is None:
                 method = self._implied_method(route, exchange)

@@ -134,5 +134,7 @@ def _plain_head(block: bytes) -> tuple[int, Mapping[bytes, bytes], bytes] | None
         return None
     if b"if-match" in headers or b"if-none-match" in headers:
         return None  # the node could not derive the status for its metrics from the outcome
+    if b"x-raft-if-peers" in headers:
+        return None  # only the node knows its members
     credentials = credentials_of(headers)
     return None if credentials.user else (head.content_length, headers, credentials.token)

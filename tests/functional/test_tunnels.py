@@ -37,10 +37,11 @@ class TunnelTests(CommandTestCase):
         self.assertEqual((self.remote.get("n"), remote["keys"]), ("6", 3001))
 
     async def test_this_program(self) -> None:
-        """All writes reach the given node, and commands report the addresses of both."""
+        """All writes reach the given node, and commands refuse the addresses of both."""
         self.start_both()
         await self.use_remote()
         mirror = f"mirror --check --from {self.remote.url} --to {self.local.url},{self.remote.url}"
         self.assertIn("lead to different clusters", self.call(mirror, status=1))
+        both = f"{self.remote.url},{self.local.url}"
         for command in ("get n", "member list", "bench --requests 1 --keys 1"):
-            self.assertIn("lead to different clusters", self.call(f"{command} -a {self.remote.url},{self.local.url}"))
+            self.assertIn("lead to different clusters", self.call(f"{command} -a {both}", status=1))

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -17,12 +18,13 @@ from twisted.python.failure import Failure
 from raftkv.client.addresses import parse_rpc_address_or_none
 from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
-from raftkv.client.results import CertificateRefused, NotReached
+from raftkv.client.results import CertificateRefused, DifferentClusters, NotReached
 from raftkv.client.retry import NOT_VERIFIED, LateHandshakes, Refusals, RetryPolicy, Route, worth_retrying
 from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
+from raftkv.node_urls import COMPARISON_SECONDS
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
@@ -44,7 +46,7 @@ class LeaderConnector:
     :param hosts: the latest endpoint for each address with a host name.
     :param ready: called with each connection that can be used.
     :param unreachable: called with ``NotReached`` when all addresses have failed; the connector keeps trying. Or with
-        the error of a refused login or certificate; then it waits for the next :meth:`want`.
+        the error of a refused login or certificate, or of several clusters; then it waits for the next :meth:`want`.
     :ivar logins: for each connection, a number that differs if it may be that of another user.
     :ivar connection: the connection to use; ``None`` while there is none.
     :ivar address: of ``connection``.
@@ -95,6 +97,7 @@ class LeaderConnector:
         self._alive: dict[RpcClientProtocol, Deferred[None]] = {}
         self._timer: IDelayedCall | None = None  # for the next attempt
         self._leader_check_timer: IDelayedCall | None = None
+        self._comparison_timer: IDelayedCall | None = None
         self._failures = 0  # consecutive ones
         self._refusals = Refusals(route)
         self._refusal = ""  # the latest one, which says more than the failure of another address
@@ -128,15 +131,16 @@ class LeaderConnector:
     def stop(self) -> Deferred[None]:
         """Close all connections; fires once they are closed."""
         self._stopped = True
-        for timer in (self._timer, self._leader_check_timer):
+        for timer in (self._timer, self._leader_check_timer, self._comparison_timer):
             if timer is not None:
                 timer.cancel()
-        self._timer = self._leader_check_timer = None
+        self._timer = self._leader_check_timer = self._comparison_timer = None
         self.connection = None
         if self._attempt is not None:
             self._attempt.cancel()
-        while self._comparisons:
-            self._comparisons.pop().cancel()
+        for attempt in self._comparisons:
+            if not attempt.called:  # the others have connections
+                attempt.cancel()
         for connection in list(self._alive):
             connection.close()
         return gatherResults(list(self._alive.values())).addCallback(lambda _: None)
@@ -175,29 +179,87 @@ class LeaderConnector:
             limits=replace(RPC_LIMITS, hello_seconds=hello_seconds),
         )
 
-    def _compare(self, address: str) -> None:
-        """Ask a given address for its cluster. A node that is down is compared when it is used."""
+    def _compare(self, addresses: Sequence[str], done: Callable[[], None]) -> None:
+        """Ask given addresses for their clusters. A node that is down is compared when it is used."""
+        pending, seconds = set(addresses), self._policy.connect_timeout_seconds
+        self._comparisons = [attempt for attempt in self._comparisons if not attempt.called]
 
-        def greeted(connection: RpcClientProtocol) -> None:
-            self._route.compare(address, _history_of(connection))
+        def ended(_: object, address: str) -> None:
+            pending.remove(address)
+            if not pending:
+                done()
+
+        for address in addresses:
+            greeted = partial(self._ask_for_history, address)
+            attempt = self._connect(address, seconds).connect(
+                ProtocolFactory(partial(self._protocol, greeted, seconds))
+            )
+            self._comparisons.append(attempt)
+            attempt.addCallback(self._track_until_closed, address).addBoth(ended, address)
+
+    def _track_until_closed(self, protocol: IProtocol, address: str) -> Deferred[None]:
+        closed: Deferred[None] = Deferred()
+        self._track(protocol, address).when_closed(lambda: closed.callback(None))
+        return closed
+
+    def _ask_for_history(self, address: str, connection: RpcClientProtocol) -> None:
+        """Note whether the node has a leader. That needs a login, so the hello is enough for the client's history."""
+        comparison, history, host = self._route.comparison, _history_of(connection), self._hosts.get(address)
+
+        def answered(answer: Any) -> None:
+            if not connection.closing:
+                comparison.note(address, history, has_leader=isinstance(answer, dict) and bool(answer.get("leader")))
+                connection.close()
+                if comparison.refusal:
+                    self._retire()
+
+        def ask(_: object = None) -> None:
+            connection.call("leader", {}, answered)
+
+        if (history == self._route.history and not comparison.is_due) or (host and host.dialing.is_remembered):
+            connection.close()  # a remembered IP address may have a new owner, who must not get the credentials
+        elif self._secret is None:
+            ask()
+        else:
+            connection.call("login", self._login_arguments(), ask, changes=False)
+
+    def _use_after_comparison(self, connection: RpcClientProtocol, address: str) -> None:
+        comparison = self._route.comparison
+
+        def decide() -> None:
+            if self._comparison_timer is not timer:
+                return
+            self._comparison_timer = None
+            if timer.active():
+                timer.cancel()
+            comparison.end()
+            if connection.closing or connection is not self._connecting:
+                return
+            if not comparison.refusal:
+                self._use(connection, address)
+                return
+            self._connecting = None
+            self._retire()
             connection.close()
+            self._unreachable(DifferentClusters(comparison.refusal))
 
-        seconds = self._policy.connect_timeout_seconds
-        attempt = self._connect(address, seconds).connect(ProtocolFactory(lambda: self._protocol(greeted, seconds)))
-        self._comparisons.append(attempt)
-        attempt.addCallbacks(self._track, lambda _: None, callbackArgs=(address,))
+        if self._comparison_timer is not None:
+            self._comparison_timer.cancel()  # its connection was lost
+        timer = self._comparison_timer = self._reactor.callLater(COMPARISON_SECONDS, decide)
+        self._compare(self._route.begin_comparison(), decide)
 
     def _connected(self, protocol: IProtocol, address: str) -> None:
         self._attempt = None
         self._track(protocol, address)
 
-    def _track(self, protocol: IProtocol, address: str) -> None:
+    def _track(self, protocol: IProtocol, address: str) -> RpcClientProtocol:
         if not isinstance(protocol, RpcClientProtocol):
             raise TypeError(f"expected the endpoint to connect our protocol, got {protocol!r}")
         self._alive[protocol] = Deferred()
         protocol.when_closed(lambda: self._lost(protocol, address))
         if self._stopped:
             protocol.close()
+        return protocol
 
     def _not_connected(self, failure: Failure, address: str) -> None:
         self._attempt = self._connecting = None
@@ -295,13 +357,17 @@ class LeaderConnector:
                 return
             self._login_number += 1
         self.logins[connection] = self._login_number
+        connection.call("login", self._login_arguments(), answered, changes=False)
+
+    def _login_arguments(self) -> dict[str, str]:
+        credentials = self._credentials
         kind = "token" if credentials.user is None else "password"
         given = {"user": credentials.user, kind: self._secret, "namespace": credentials.namespace}
-        arguments = {name: value for name, value in given.items() if value is not None}
-        connection.call("login", arguments, answered, changes=False)
+        return {name: value for name, value in given.items() if value is not None}
 
     def _ask_for_leader(self, connection: RpcClientProtocol, address: str) -> None:
-        connection.call("leader", {}, lambda answer: self._leader_reported(connection, address, answer))
+        arguments = {"is_alone": True} if connection is not self.connection and self._route.needs_peers(address) else {}
+        connection.call("leader", arguments, lambda answer: self._leader_reported(connection, address, answer))
 
     def _leader_reported(self, connection: RpcClientProtocol, address: str, answer: Any) -> None:
         """Handle the response of a node that was asked for the leader."""
@@ -317,16 +383,21 @@ class LeaderConnector:
                 self._hops += 1
                 self._connect_next()  # the current connection stays in use until the new one is ready
         elif connection is not self.connection:
+            (self._use_after_comparison if self._route.comparison.is_due else self._use)(connection, address)
+        elif self._route.comparison.refusal:
             self._retire()
-            self._hops = 0
-            self._forget_failures()
-            self._late.reset(address)
-            self._late_at = math.inf
-            self._connecting = None
-            self.connection = connection
-            self.address = address
-            self._schedule_leader_check()
-            self._announce(connection)
+
+    def _use(self, connection: RpcClientProtocol, address: str) -> None:
+        self._retire()
+        self._hops = 0
+        self._forget_failures()
+        self._late.reset(address)
+        self._late_at = math.inf
+        self._connecting = None
+        self.connection = connection
+        self.address = address
+        self._schedule_leader_check()
+        self._announce(connection)
 
     def _learn(self, address: str, answer: Any) -> bool:
         """Note the leader that a node reports; return whether to connect to that one instead."""
@@ -336,8 +407,9 @@ class LeaderConnector:
         named = address if leads is True else parse_rpc_address_or_none(leader)
         history = str(answer.get("history_id") or "")  # the hello has none if it was sent before the first election
         self._route.heard(address, leader=named, term=term if isinstance(term, int) else 0, history=history)
-        for other in self._route.take_uncompared():
-            self._compare(other)
+        if answer.get("is_alone") is True and history:
+            self._route.comparison.found_alone(address)
+        self._compare(self._route.take_uncompared(), self._route.comparison.accept)
         return self._route.choose(self._now(), prefer_leader=True) == self._route.leader != address
 
     def _lost(self, connection: RpcClientProtocol, address: str) -> None:

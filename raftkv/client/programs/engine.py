@@ -9,7 +9,7 @@ import math
 import os
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -21,6 +21,7 @@ from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
+from raftkv.client.programs.address_checks import AddressChecks
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.long_waits import LongWait, NodeChecks
 from raftkv.client.programs.semaphore_waiters import SemaphoreWaiters
@@ -139,6 +140,8 @@ class Engine:
             if not self._parts.core.route.addresses:
                 await self.rest(self._await_addresses(call), stop, until=until)
                 continue
+            if self._parts.core.route.comparison.is_due:
+                await self._compare_addresses(call, stop)
             if call.needs_token:
                 try:
                     await self._get_token(min(call.deadline, until), stop)
@@ -328,6 +331,10 @@ class Engine:
         parts = self._parts
         runtime = parts.runtime
         while True:
+            if parts.core.route.comparison.is_due:
+                await self._compare_addresses(call, stop)
+                if stop.is_set:
+                    raise call.abandoned(under_way=False)
             if call.needs_token:
                 await self._get_token(call.deadline, stop)
             send = call.send(runtime.now())
@@ -355,29 +362,20 @@ class Engine:
             if isinstance(verdict, Finished):
                 if (node := parts.core.route.preferred) != self.reporter.node:
                     self.reporter.moved(runtime.now(), node)
-                self._compare_addresses()
+                parts.address_checks.start()
                 return verdict.value
             if verdict is None:
                 raise call.abandoned(under_way=True)
             if isinstance(verdict, GiveUp):
                 raise verdict.error
-            self.reporter.retried(runtime.now(), verdict.reason)
+            if verdict.reason:
+                self.reporter.retried(runtime.now(), verdict.reason)
             if verdict.delay_seconds > 0 and await runtime.wait(stop, verdict.delay_seconds):
                 raise call.abandoned(under_way=False)
 
-    def _compare_addresses(self) -> None:
-        """Ask the other given addresses for their cluster, once and in the background."""
-        for address in self._parts.core.route.take_uncompared():
-            with suppress(RuntimeError):  # without a thread, the address is compared when a call uses it
-                self.spawn(self._compare(address))
-
-    async def _compare(self, address: str) -> None:
-        core = self._parts.core
-        with suppress(ExchangeFailed, Stopped):  # a node that is down is compared when a call uses it
-            probe = core.probe(address, "/health/live", core.policy.attempt_timeout_seconds)
-            response = await self._parts.runtime.open(probe, self.closing)
-            response.close()
-            core.route.compare(address, response.headers.get("x-raft-history", ""))
+    async def _compare_addresses(self, call: HTTPCall[Any], stop: Flag) -> None:
+        await self._parts.address_checks.compare(call.deadline, stop)
+        call.check_addresses()
 
     def _await_addresses(self, call: HTTPCall[Any]) -> RetryAfter | GiveUp:
         """Return how a call proceeds before the first result of ``discover``."""
@@ -465,7 +463,7 @@ class Engine:
                 self.reporter.failed(self._parts.runtime.now(), "a watch", CertificateRefused(retry.reason))
             return retry
         self._parts.core.heard(call.address, stream.headers)
-        self._compare_addresses()
+        self._parts.address_checks.start()
         kind = stream.headers.get("content-type", "").partition(";")[0].strip().lower()
         if stream.status == 200 and kind == "text/event-stream":
             return stream
@@ -502,6 +500,7 @@ class _Parts:
         self.core = core
         self.runtime = runtime
         self.admission = _Admission(max_running)
+        self.address_checks = AddressChecks(core, runtime, closing)
         self.leader_checks = LeaderChecks(core, runtime, closing)
         self.node_checks = NodeChecks(core, runtime, self.leader_checks)
         self.update_queues = UpdateQueues()

@@ -71,7 +71,7 @@ _LEASES_ARGUMENTS: Final = READ_ARGUMENTS | {"limit", "continue"}
 def node_calls(node: INode) -> dict[str, Call]:
     """Return the calls that report the status of a node."""
 
-    def leader(_: Mapping[str, Any]) -> object:
+    def leader(arguments: Mapping[str, Any]) -> object:
         known = node.leadership()
         return {
             "node_id": known.node_id,
@@ -81,6 +81,7 @@ def node_calls(node: INode) -> dict[str, Call]:
             "rpc_addr": known.leader_rpc_addr,
             "is_leader": known.is_leader,
             "history_id": known.history_id,
+            **({"is_alone": len(node.local_cluster()["members"]) == 1} if arguments.get("is_alone") else {}),
         }
 
     return {"leader": leader, "cluster": lambda _: node.local_cluster(), "status": lambda _: node.status()}

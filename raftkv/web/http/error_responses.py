@@ -29,6 +29,7 @@ STATUS_CODES: Final[dict[str, int]] = {
     errors.Compacted.code: 410,
     errors.PreconditionFailed.code: 412,
     errors.LockNotHeld.code: 412,
+    errors.NodeAlone.code: 412,
     errors.TooLarge.code: 413,
     errors.UnsupportedMediaType.code: 415,
     errors.Overloaded.code: 429,

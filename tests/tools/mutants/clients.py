@@ -44,6 +44,20 @@ MUTANTS = (
         hints=("tests.unit.client.test_memory_images",),
     ),
     Mutant(
+        name="first-write-without-comparison",
+        rule="A cluster of one gets no write before the client has compared its addresses.",
+        reference="our design",
+        edits=(Edit(RETRY, "return address not in self.comparison.checked", "return False"),),
+        hints=("tests.unit.client.test_named_cluster",),
+    ),
+    Mutant(
+        name="client-moves-to-rival",
+        rule="A client does not move to the other cluster at its addresses when its own fails.",
+        reference="our design",
+        edits=(Edit("raftkv/client/history_comparison.py", "if own == self._own and address in given", "if False"),),
+        hints=("tests.unit.client.test_named_cluster",),
+    ),
+    Mutant(
         name="every-without-fence",
         rule="A former leader cannot store the end of a periodic job.",
         reference="our design",

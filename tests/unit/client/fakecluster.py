@@ -21,6 +21,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 from twisted.internet.testing import StringTransport
 
+from raftkv import errors
 from raftkv.errors import NoLeader, RaftKVError
 from raftkv.kvstore import Store, commands
 from raftkv.testing import MemoryStore
@@ -87,6 +88,7 @@ class FakeCluster:
     :ivar history: that the responses name; empty for none, as with release 0.2.0.
     :ivar leader: the URL that they name as the leader's; empty for none.
     :ivar term: that they name; empty for the store's.
+    :ivar is_alone: whether the nodes claim to be a cluster of one.
     :ivar unready: the nodes whose health check fails.
     :ivar streamed: the bodies of all streams, as far as they were sent.
     """
@@ -99,6 +101,7 @@ class FakeCluster:
         self.seen: list[Seen] = []
         self.probes: list[Seen] = []
         self.history = self.leader = self.term = ""
+        self.is_alone = False
         self.unready: set[int] = set()
         self._silent: set[socket.socket | int] = set()
         self.streams = 0
@@ -245,6 +248,8 @@ class FakeCluster:
                     refusal = NoLeader()
                     refusal.retry_after_seconds = 0 if trouble == "no leader" else 3600
                     raise refusal
+                if self.is_alone and "x-raft-if-peers" in request.headers:
+                    raise errors.NodeAlone
                 self.before.get(request.line, lambda _: None)(request)
             except RaftKVError as error:
                 told = error_response(error, is_write=request.method != "GET")
@@ -290,7 +295,8 @@ class FakeCluster:
         :param waits: ``False``: the connection breaks without the store noticing it, so a lock's queue is unchanged.
         """
         memory, http, end = self.memory, h11.Connection(h11.CLIENT), _StoreEnd(self.changed)
-        head = h11.Request(method=request.method, target=request.target, headers=list(request.headers.items()))
+        headers = [each for each in request.headers.items() if each[0] != "x-raft-if-peers"]
+        head = h11.Request(method=request.method, target=request.target, headers=headers)
         protocol = memory._site.buildProtocol(end.getPeer())
         protocol.makeConnection(end)
         protocol.dataReceived(http.send(head) + http.send(h11.Data(data=request.body)) + http.send(h11.EndOfMessage()))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.client import DifferentClusters
 from raftkv.client.handles import add_advertised
+from raftkv.client.programs import address_checks
 from raftkv.client.reporting import Reporter
 from raftkv.client.retry import Route
 from raftkv.kvstore import commands
@@ -88,14 +91,69 @@ class HttpTests(FlavouredTestCase):
         self.leave(self.enter(self.client.watch("k")))
         self.assertEqual((self.cluster.seen[-1].node, self.other.seen), (2, []))
 
+    def mixed_client(self, *, is_alone: bool = True) -> None:
+        collect_warnings(self)
+        self.patch(address_checks, "COMPARISON_SECONDS", 10.0)
+        self.cluster.leader = self.cluster.addresses[0]
+        self.cluster.is_alone = self.other.is_alone = is_alone
+        self.client = self.make(more=[self.other.addresses[0]])
+
+    def refusal(self) -> str:
+        return str(self.fails(DifferentClusters, lambda: self.client.set("k", "v")))
+
     def test_mixed_addresses(self) -> None:
-        """Given addresses of two clusters are reported while the first one still works."""
-        warnings = collect_warnings(self)
-        self.client = self.make(more=[self.cluster.addresses[1], self.other.addresses[0]])
+        """Given addresses of two larger clusters are refused as soon as the second has responded."""
+        self.mixed_client(is_alone=False)
         self.write(1)
-        self.cluster.wait_for(lambda: bool(warnings))
-        self.assertIn(f"{self.other.addresses[0]} leads to another cluster (history theirs) than", warnings[0])
-        self.assertEqual((self.write(), len(warnings)), ([1, 1, 1], 1))
+        self.cluster.wait_for(lambda: self.client._engine.core.route.comparison.refusal)
+        self.assertIn(self.other.addresses[0], self.refusal())
+        self.fails(DifferentClusters, lambda: self.client.get("k"))
+        self.fails(DifferentClusters, self.entering(self.client.watch("k")))
+
+    def test_clusters_of_one(self) -> None:
+        """They get no write, also if the client's own one fails."""
+        self.mixed_client()
+        self.refusal()
+        self.cluster.close()
+        self.refusal()
+        self.assertEqual((self.cluster.store.revision, self.other.store.revision), (0, 0))
+
+    def test_rival_ends(self) -> None:
+        """The client continues when the other cluster has been shut down."""
+        self.mixed_client()
+        self.refusal()
+        self.other.close()
+        self.assertEqual(self.write(2), [0, 0, 0])
+
+    def test_restored_node_by_node(self) -> None:
+        """The client continues when all addresses show the new history."""
+        self.mixed_client()
+        self.refusal()
+        self.cluster.history = "theirs"
+        self.write(2)
+        self.assertEqual(self.cluster.store.revision, 2)
+
+    def test_left_behind(self) -> None:
+        """A node of another history does not count without a leader."""
+        self.mixed_client()
+        self.other.leader = ""
+        self.write(2)
+        self.assertEqual(self.cluster.store.revision, 2)
+
+    def test_silent_address(self) -> None:
+        """A larger cluster gets each write at once, and a cluster of one after a single wait."""
+        self.other.silence(0)
+        self.mixed_client(is_alone=False)
+        self.assertEqual(self.write(2), [0, 0])
+        self.mixed_client()
+        self.patch(address_checks, "COMPARISON_SECONDS", 0.1)
+        self.assertEqual(self.write(2), [0, 0, 0])
+
+    def test_single_address(self) -> None:
+        """A cluster of one gets the first write at once."""
+        self.cluster.leader, self.cluster.is_alone = self.cluster.addresses[0], True
+        self.assertEqual(self.write(1), [0])
+        self.assertEqual(self.cluster.probes, [])
 
     def test_restored(self) -> None:
         """A given address introduces a new history. A cache loads again, although id and revision are the same."""
@@ -141,12 +199,34 @@ class NativeTests(native_cases.NativeTestCase):
         """Without a history, the given node gets the requests."""
         self.assertEqual(self.writes_with("", ""), (1, 0))
 
-    def test_mixed_addresses(self) -> None:
-        """Given addresses of two clusters are reported."""
-        warnings, self.node.leads = collect_warnings(self), True
-        self.assertEqual(self.writes_with("ours", "theirs", B), (1, 0))
-        self.assertIn(f"{B} leads to another cluster", warnings[0])
+    def mixed_client(self) -> Any:
+        self.node.leads, self.node.history, self.other.history = True, "ours", "theirs"
+        return self.make(A, B)
+
+    def test_clusters_of_one(self) -> None:
+        """They get no write, and no connection stays open."""
+        error = self.error_of(self.mixed_client().set("k", "v"), DifferentClusters)
+        self.assertIn(f"{A} and {B} lead to different clusters", str(error))
+        self.assertEqual((self.node.applied, self.other.applied), (0, 0))
         self.assertEqual(self.network.open_to(B), [])
+
+    def test_larger_clusters(self) -> None:
+        """They are refused as soon as the second has responded, until all addresses show one history."""
+        collect_warnings(self)
+        self.node.local_cluster = lambda: {"members": [{}, {}, {}]}
+        client = self.mixed_client()
+        client.set("k", "v").addErrback(lambda failure: failure.trap(DifferentClusters))
+        self.turns()
+        self.error_of(client.get("k"), DifferentClusters)
+        self.node.history = "theirs"
+        self.run_call(client.set("k", "v"))
+
+    def test_left_behind(self) -> None:
+        """A node of another history does not count without a leader."""
+        client = self.mixed_client()
+        leaderless = replace(self.other.leadership(), leader=None, is_leader=False)
+        self.other.leadership = lambda: leaderless
+        self.run_call(client.set("k", "v"))
 
 
 class HistoryTests(SynchronousTestCase):

@@ -908,6 +908,7 @@ class ErrorTests(SynchronousTestCase):
             errors.Conflict("no"),
             errors.LevelNotSupported(1, ("n2", "n3")),
             errors.SequenceTooOld(),
+            errors.NodeAlone(),
             errors.SequenceReused(),
             errors.PreconditionFailed(5),
             errors.TooLarge("no"),

@@ -1,0 +1,61 @@
+"""Nodes whose files lack their peers, and clients and commands that get all their addresses."""
+
+from __future__ import annotations
+
+import shutil
+
+from raftkv.client import KVClient, NativeClient
+from raftkv.errors import RaftKVError
+from tests.functional.commands import CommandTestCase
+
+
+class SeparateStoresTests(CommandTestCase):
+    """Two clusters of one. The second has HTTP workers."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.make_node("n1")
+        self.make_node("n2", httpWorkers=1)
+        for node in self.nodes:
+            node.start()
+        self.wait_ready(*self.nodes)
+        self.urls = [node.url for node in self.nodes]
+
+    async def test_clients(self) -> None:
+        """No client gets a lock or writes, whichever address is its first."""
+        ports = [node.settings["rpcAddr"] for node in self.nodes]
+        codes = []
+        for order in (1, -1):
+            clients = KVClient(self.urls[::order]), KVClient(self.urls[::order]), NativeClient(ports[::order])
+            for call in (clients[0].lock("x").acquire(), clients[1].set("k", "v"), clients[2].set("k", "v")):
+                try:
+                    await call
+                except RaftKVError as error:
+                    codes.append(error.code)
+            for client in clients:
+                await client.close()
+        self.assertEqual(codes, ["different_clusters"] * 6)
+        self.assertEqual([node.status()["revision"] for node in self.nodes], [0, 0])
+
+    def test_commands(self) -> None:
+        """A command fails and names the addresses, and ``doctor`` runs."""
+        self.variables = {"RAFTKV_ADDRESSES": ",".join(self.urls)}
+        for command in ("set k v", "get k"):
+            self.assertIn(f"{' and '.join(sorted(self.urls))} lead to different", self.call(command, status=1))
+        self.assertEqual([node.status()["revision"] for node in self.nodes], [0, 0])
+        self.assertIn("each node is a cluster of one", self.call("doctor", status=1))
+
+    async def test_new_history(self) -> None:
+        """Clients continue when the other cluster ends, and when their own is replaced at its address."""
+        first, second = self.nodes
+        clients = KVClient(self.urls), NativeClient([node.settings["rpcAddr"] for node in self.nodes])
+        for client in clients:
+            self.addCleanup(client.close)
+            await self.assertFailure(client.increment("n"), RaftKVError)
+        second.stop()
+        for _ in range(2):
+            self.assertEqual([(await client.increment("n")).value for client in clients], [1, 2])
+            first.stop()
+            shutil.rmtree(first.data_dir)
+            first.start()
+            self.wait_ready(first)
