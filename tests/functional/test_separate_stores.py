@@ -59,3 +59,15 @@ class SeparateStoresTests(CommandTestCase):
             shutil.rmtree(first.data_dir)
             first.start()
             self.wait_ready(first)
+
+    async def test_with_logins(self) -> None:
+        """Nodes that require a login are compared too."""
+        password = "the same on both nodes"
+        for node in self.nodes:
+            node.control("PUT", "/v1/auth/users/alice", {"roles": ["admin"], "password": password})
+            self.assertEqual(node.control("POST", "/v1/auth/close").status, 200)
+        for kind, addresses in (KVClient, self.urls), (NativeClient, [node.settings["rpcAddr"] for node in self.nodes]):
+            client = kind(addresses, user="alice", password=password)
+            self.addCleanup(client.close)
+            error = await self.assertFailure(client.set("k", "v"), RaftKVError)
+            self.assertEqual(error.code, "different_clusters")
