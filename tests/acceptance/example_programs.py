@@ -99,7 +99,7 @@ with KVClient.from_env() as client:
     client.election("shop/saver").lead(work, "")
 """,
     "service": """
-import contextlib, dataclasses, logging, signal, sys, time, logged
+import dataclasses, logging, signal, sys, time, logged
 from service_discovery import announce
 from raftkv.client import StaleCache
 from raftkv.client.sync import KVClient
@@ -108,8 +108,10 @@ client, Settings = KVClient.from_env(), dataclasses.make_dataclass("Settings", [
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 with client, client.settings("shop/settings/", Settings) as settings, announce(client, "shop", sys.argv[1]):
     while True:
-        with contextlib.suppress(StaleCache):
+        try:
             logging.info("page size %d", settings.current.page_size)
+        except StaleCache:
+            logging.info("page size -1")
         time.sleep(0.5)
 """,
 }
@@ -306,8 +308,8 @@ class Service(Program):
         self._add_server()
 
     def page_sizes(self) -> list[int | None]:
-        """Return the setting that each server has logged last; ``None`` if it has not started, or has ended."""
-        last = {pid: int(text.split()[-1]) for pid, text in self.events(r"page size \d+")}
+        """Return the setting that each server has logged last: -1 without one, and ``None`` unless it runs."""
+        last = {pid: int(text.split()[-1]) for pid, text in self.events(r"page size -?\d+")}
         return [last.get(server.pid) if server.poll() is None else None for server in self.servers.values()]
 
     def _add_server(self) -> None:
