@@ -76,7 +76,7 @@ class EncodingTests(SynchronousTestCase):
 
         def records(path):
             dump = Dump(io.BytesIO(Path(path).read_bytes()))
-            dump.check(lambda *_: None, allow_empty=False)
+            dump.check(lambda *_: None, allow_empty=False, allow_partial=False)
             return [json.loads(line)["key"] for line in dump.lines(lambda *_: None)]
 
         for text in ('{"key": "ä", "value": "1"}', '[{"key": "ä", "flags": 0, "value": "MQ=="}]'):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import sys
 import traceback
 from collections.abc import Mapping
 from dataclasses import InitVar, dataclass, field, make_dataclass
@@ -23,7 +22,7 @@ from pydantic_settings import BaseSettings
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client import Delete, Event, Put, Record, StaleCache
+from raftkv.client import Event, Put, Record, StaleCache
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.reporting import Reporter
@@ -32,62 +31,10 @@ from tests.support.property_tests import seeded
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, in_all_flavours
 from tests.unit.client.forking import Child
-from tests.unit.client.logged_case import LoggedTestCase
+from tests.unit.client.settings_case import Model, Plain, SettingsTestCase, check
 
 INVALID = object()
 SEE_IGNORED = "is invalid; the attribute 'ignored' of the settings has the reason"
-
-
-def check(settings: Any) -> None:
-    """The rules of both classes. Their texts have the values."""
-    if settings.low > settings.high:
-        raise ValueError(f"{settings.low} is above {settings.high}")
-    if bool(settings.user) != bool(settings.password):
-        raise KeyError(f"only one of {settings.user} and {settings.password}")
-    if settings.size == 13:
-        sys.exit("unlucky")
-
-
-@dataclass(frozen=True)
-class Plain:
-    size: int = 20
-    dark: bool = False
-    low: int = 0
-    high: int = 10
-    user: str = ""
-    password: str = ""
-
-    def __post_init__(self) -> None:
-        check(self)
-
-
-class Model(pydantic.BaseModel, frozen=True):
-    size: int = 20
-    dark: bool = False
-    low: int = 0
-    high: int = 10
-    user: str = ""
-    password: str = ""
-
-    @pydantic.model_validator(mode="after")
-    def checked(self) -> Model:
-        check(self)
-        return self
-
-
-class SettingsTestCase(LoggedTestCase):
-    """Settings below ``s/``."""
-
-    def start(self, **options: Any) -> Any:
-        settings = self.client.settings("s/", Plain, **{"start_within": 60, **options})
-        self.addCleanup(self.run_call, settings.close)
-        return self.run_call(settings.start)
-
-    def write(self, settings: Any, **values: str | None) -> None:
-        """Write in one transaction, and wait until the settings have seen it."""
-        changes = [Delete(f"s/{key}") if value is None else Put(f"s/{key}", value) for key, value in values.items()]
-        result = self.run_call(lambda: self.client.transaction(success=changes))
-        self.run_call(lambda: settings.wait_for(result.revision))
 
 
 class LifeTests(SettingsTestCase):

@@ -17,7 +17,7 @@ from tests.unit.client.fakes import FakeResponse
 from tests.unit.client.flavour_drivers import BlockingDriver, in_all_flavours
 from tests.unit.client.forking import Child
 from tests.unit.client.http_case import ClientTestCase
-from tests.unit.client.test_settings import Model, Plain, SettingsTestCase
+from tests.unit.client.settings_case import Model, Plain, SettingsTestCase
 
 RANGE, WATCH = "GET /v1/kv", "GET /v1/watch"
 
