@@ -9,6 +9,19 @@ from tests.functional.dashboard_removals import REMOVALS, RemovalTestCase
 from tests.functional.dashboard_user import WRITES
 
 _SAVES = ("key", "new key", "copy of a folder", "user", "new user", "role", "new role", "namespace", "new namespace")
+_MESSAGE = "document.querySelector('dialog .message')?.innerText"
+#: Each release is sent twice, and another client acquires the lock in between.
+_RELEASE_TWICE = """(lock) => {
+    const real = fetch;
+    window.releases = 0;
+    window.fetch = async (path, sent) => {
+        if (sent.method !== "DELETE") return real(path, sent);
+        await real(path, sent);
+        const body = JSON.stringify({ttl: 900, label: `next-${releases + 1}`});
+        await real(lock, {method: "POST", headers: {"Content-Type": "application/json"}, body});
+        return real(path, sent).finally(() => (releases += 1));
+    };
+}"""
 
 
 class TableTests(RemovalTestCase):
@@ -66,6 +79,30 @@ class ActionTests(RemovalTestCase):
         self.wait_for("/was created|Nothing was saved/.test(document.body.innerText)")
         self.assertEqual(self.administer("GET", "/v1/kv?prefix=k")["count"], 1)
         self.see("The key was created.")
+
+    def test_refused_repeat(self) -> None:
+        """If the browser repeats a copy or the save of an account, the page does not deny the change."""
+        self.send_twice()
+        for name in ("copy of a folder", "copy of a key", "user", "role", "new user"):
+            form, edit = FORMS[name], FORMS[name].edits[0]
+            expected = {**self.begin(form), **(edit.changes or {})}
+            self.operate(edit.label, edit.keys, by_mouse=True)
+            self.click("Copy" if form.kind == "folder" else "Save")
+            message = self.wait_until(lambda: self.browser.run(_MESSAGE), "the refusal")
+            self.assertEqual(self.stored(form), expected, name)
+            self.assertIn("may have been applied", message)
+            self._leave(form)
+
+    def test_release_sent_twice(self) -> None:
+        """If the browser repeats a release, the next holder keeps the lock, and the page does not deny the release."""
+        self.ask(REMOVALS["lock"])
+        self.browser.run(f"({_RELEASE_TWICE})('v1/locks/{self.name}')")
+        for count, button in enumerate(("Release", "Release even if it changes again"), 1):
+            self.click(button)
+            self.wait_for(f"releases === {count}")
+            self.assertEqual(self.administer("GET", f"/v1/locks/{self.name}").get("label"), f"next-{count}")
+            self.see(f"is next-{count}")
+            self.assertIn("may have been applied", self.browser.run(_MESSAGE))
 
     def test_change_after_last_read(self) -> None:
         """The node refuses a removal whose object changes after the page's last read, and the page asks again."""

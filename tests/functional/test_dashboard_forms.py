@@ -50,7 +50,7 @@ class AccountTests(FormTestCase):
             self.browser.run(f"({_AT_PUT})({both})")
             self.operate(label, by_mouse=True)
             self.click("Save")
-            self.see(f"Nothing was saved: this {form.kind} was")
+            self.see(f"The {form.kind} has changed during the request" if other["body"] else "this user was removed")
             emptied = {**before, "roles" if form.kind == "user" else "grants": []}
             self.assertEqual(self.stored(form), emptied if other["body"] else {})
             self.click("Cancel", "Discard")

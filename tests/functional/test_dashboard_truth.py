@@ -45,6 +45,15 @@ class ListTests(FolderTestCase):
         self.see("job/2")
         self.assertEqual(self.browser.run(_CHANGES), ["job/2"])
 
+    def test_prefix_with_space(self) -> None:
+        """A space at the end belongs to a watched prefix."""
+        self.watch()
+        self.fill("Show changes", "New ")
+        self.see("Waiting for changes", "New")
+        self.put({"Newark": "", "New York": ""})
+        self.see("New York")
+        self.assertEqual(self.browser.run(_CHANGES), ["New York"])
+
     def test_pause(self) -> None:
         """After a pause, the list has the changes that it has missed, or a mark if the history lacks them."""
 
@@ -144,6 +153,14 @@ class ListTests(FolderTestCase):
         self.browser.run("document.querySelector('.history summary').click()")
         self.click("Show the middle", "Show the middle")
         self.see("xcx")
+
+    def test_many_long_lines(self) -> None:
+        """A long line is compared only with the lines to which it can have moved, not with all changed ones."""
+        script = """import("./dashboard/difference.js").then(({compare}) => {
+            const lines = (letter, count) => Array(count).fill(letter.repeat(3000)).join("\\n");
+            return Math.max(...compare(lines("a", 300), lines("b", 301)).map((row) => row.counterparts.length));
+        })"""
+        self.assertEqual(self.browser.run(script), 3)
 
     def test_space_after_search(self) -> None:
         """A space at the end of a search, as after a paste, is ignored."""

@@ -46,6 +46,9 @@ const plain = (message) =>
     .replace(/^grants\[(\d+)\]\.?/, (_, index) => `grant ${Number(index) + 1} `)
     .replace(/^[\w ]+(?=: )/, (field) => field.replace("_base64", "").replaceAll("_", " ").trim());
 
+/** For a write whose condition has failed although it held just before. The page cannot see such a repeat. */
+export const MAYBE_REPEATED = "Your request may have been applied, since a browser repeats a request if its connection breaks.";
+
 /** The requests whose response is overdue. */
 export const overdue = { requests: new Set(), onChange() {} };
 
@@ -150,11 +153,12 @@ const roleFields = ({ grants = [], cluster }) => ({
  * @param before the document at the start of the edit; `{}` for a new one.
  */
 export async function putAccount(kind, before, document) {
-  const check = async () => {
+  const check = async ({ isSent } = {}) => {
     const current = (await readAccounts(kind)).find(({ name }) => name === document.name);
-    if (!before.name && current) throw new Error(`This ${kind} exists already.`);
-    if (before.name && (!current || Object.keys(changesOf(before, current)).length))
-      throw new Error(`Nothing was saved: this ${kind} was ${current ? "changed" : "removed"} since you began to edit. Cancel, and edit it again.`);
+    if (before.name ? current && !Object.keys(changesOf(before, current)).length : !current) return;
+    if (isSent && current) throw new Error(`The ${kind} has changed during the request. ${MAYBE_REPEATED} Cancel, and check the ${kind}.`);
+    if (!before.name) throw new Error(`This ${kind} exists already.`);
+    throw new Error(`Nothing was saved: this ${kind} was ${current ? "changed" : "removed"} since you began to edit. Cancel, and edit it again.`);
   };
   // A role is replaced as a whole; a user and a namespace keep the fields that are left out.
   const fields = kind === "role" ? roleFields(document) : changesOf(before, document);
@@ -163,7 +167,7 @@ export async function putAccount(kind, before, document) {
   try {
     await request("PUT", accountPath(kind, document.name), {}, { ...fields, replaces });
   } catch (error) {
-    if (["conflict", "not_found"].includes(error.code)) await check(); // these codes have other causes, too
+    if (["conflict", "not_found"].includes(error.code)) await check({ isSent: true }); // these codes have other causes, too
     throw error;
   }
 }
@@ -273,9 +277,10 @@ export async function putKey(key, revision, value, { lease = 0, ttl = 0 } = {}) 
 export async function copyKeys(query, source, target) {
   const [list, txn] = [scoped("v1/kv"), scoped("v1/txn")]; // the address may change between the requests
   const [[kind, name]] = Object.entries(target);
-  const exists = new Error(`Nothing was copied: a ${kind === "key" ? "key" : "folder"} with this name exists already.`);
+  const noun = kind === "key" ? "key" : "folder";
   // Before any refusal of the size, after which the page offers a command that would overwrite the folder.
-  if (kind === "prefix" && (await get(list, { prefix: name, count_only: true })).count) throw exists;
+  const exists = kind === "key" ? await readKey(name) : (await get(list, { prefix: name, count_only: true })).count;
+  if (exists) throw new Error(`Nothing was copied: a ${noun} with this name exists already.`);
   const reads = [];
   let page, records;
   do {
@@ -289,7 +294,7 @@ export async function copyKeys(query, source, target) {
     compare: [{ ...keyField(name, kind), target: "version", op: "=", value: 0 }],
     success: records.map(({ key, value, value_base64 }) => ({ op: "put", ...keyField(name + key.slice(source.length)), value, value_base64 })),
   });
-  if (!succeeded) throw exists;
+  if (!succeeded) throw new Error(`A ${noun} with this name was created during the copy. ${MAYBE_REPEATED}`);
   return { count: records.length, leased: page.count - records.length };
 }
 
@@ -342,7 +347,8 @@ export function lockRemoval(name) {
     const { token, lease, label, waiters = [] } = await get(path);
     return token ? { token, lease, label, next: waiters.slice(0, 1) } : gone("The lock has no holder.");
   };
-  const apply = (shown) => request("DELETE", path, shown?.token ? { token: shown.token } : { force: true }).then(({ released }) => released, falseFor("lock_not_held"));
+  // Always by token: a browser that repeats a forced release would release the next holder too.
+  const apply = async (shown) => request("DELETE", path, { token: (shown ?? (await read())).token }).then(({ released }) => released, falseFor("lock_not_held"));
   return { read, apply };
 }
 

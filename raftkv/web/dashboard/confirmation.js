@@ -1,9 +1,11 @@
 // Every action that destroys something. It affects exactly what its question has shown, or asks again.
 
+import { MAYBE_REPEATED } from "./api.js";
 import { ask, Failure, Message, say } from "./widgets.js";
 import { html } from "./vendor/preact.js";
 
-const CHANGED = html`<${Message} kind="warning">It has changed since the question, so nothing was done. This is its present state.</${Message}>`;
+const changed = (isSent) =>
+  html`<${Message} kind="warning">It has changed since the question${isSent ? `. ${MAYBE_REPEATED}` : ", so nothing was done."} This is its present state.</${Message}>`;
 
 const factsOf = ({ revision, ...facts }) => JSON.stringify(facts); // the revision of the store also counts other changes
 
@@ -11,12 +13,14 @@ const factsOf = ({ revision, ...facts }) => JSON.stringify(facts); // the revisi
 async function askAndApply({ read, apply }, { title, action, describe }) {
   let shown = await read();
   if (document.querySelector("dialog[open]")) return null; // of a second click during that read
-  for (let isRepeated = false; ; isRepeated = true) {
-    const other = isRepeated && `${action} even if it changes again`;
-    const answer = await ask(title, [isRepeated && CHANGED, describe(shown)], action, { other });
+  for (let warning; ; ) {
+    const other = warning && `${action} even if it changes again`;
+    const answer = await ask(title, [warning, describe(shown)], action, { other });
     if (!answer) return null;
-    const result = answer === "other" ? await apply(null) : factsOf(await read()) === factsOf(shown) && (await apply(shown));
+    const isSent = answer === "other" || factsOf(await read()) === factsOf(shown);
+    const result = isSent && (await apply(answer === "other" ? null : shown));
     if (result) return result;
+    warning = changed(isSent);
     shown = await read();
   }
 }

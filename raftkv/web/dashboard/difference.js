@@ -80,7 +80,8 @@ export function compare(before, after) {
   runs.forEach(([x, y, length], place) => {
     const [removed, added] = [old.slice(oldEnd, x), now.slice(nowEnd, y)];
     // A long line is shown only in part, so it always needs a counterpart by which to find that part.
-    const counterparts = (line, index, others) => (line.length > 2 * CHANGED_CHARACTERS ? others : removed.length === added.length ? [others[index]] : []);
+    const shift = Math.abs(removed.length - added.length);
+    const counterparts = (line, index, others) => (!shift || line.length > 2 * CHANGED_CHARACTERS ? others.slice(Math.max(0, index - shift), index + shift + 1) : []);
     removed.forEach((line, index) => rows.push({ tag: "del", line, counterparts: counterparts(line, index, added) }));
     added.forEach((line, index) => rows.push({ tag: "ins", line, counterparts: counterparts(line, index, removed) }));
     const [first, last] = [place ? CONTEXT_LINES : 0, place < runs.length - 1 ? CONTEXT_LINES : 0];

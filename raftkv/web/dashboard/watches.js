@@ -64,8 +64,8 @@ function Changes({ rights }) {
   const [permitted, choice] = useRange(rights.ranges("read"));
   const [prefix, setPrefix] = useState("");
   const [isRunning, setRunning] = useState(true);
-  const range = narrowed(permitted, prefix.trimEnd());
-  const isElsewhere = rights.ranges("read").some((other) => narrowed(other, prefix.trimEnd()));
+  const range = narrowed(permitted, prefix);
+  const isElsewhere = rights.ranges("read").some((other) => narrowed(other, prefix));
   return html`
     <section aria-labelledby="changes">
       <h2 id="changes">Changes</h2>
