@@ -1,6 +1,5 @@
 """A replicated, linearizable key-value store on Raft, in Python on Twisted."""
 
-import importlib
 import os
 
 __version__ = "0.10.0"
@@ -24,7 +23,3 @@ _DISTRIBUTIONS = ("raftkv-", "raftkv_client-")
 _folder = os.path.dirname(os.path.dirname(__file__))
 if os.path.isdir(_folder) and os.access(_folder, os.R_OK):  # it may be a ZIP file
     _check_distributions(_folder)
-
-# orjson imports these while it initializes, and crashes the process if Ctrl-C interrupts one of the imports.
-for _module in ("dataclasses", "datetime", "enum", "json", "uuid"):
-    importlib.import_module(_module)

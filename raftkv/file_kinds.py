@@ -21,17 +21,12 @@ MAX_TEXT_BYTES: Final = 64 * 1024 * 1024  #: of a file or line that is read whol
 TOO_LARGE: Final = f"has more than {MAX_TEXT_BYTES >> 20} MiB, so this is probably the wrong file"
 NOT_CONTENT: Final = "the path of a file, not its content"  #: follows "expected" in an error
 
-#: PEM, also in base64; several lines; a token; a line of a key file.
-_CONTENT: Final = r"-----BEGIN|LS0tLS1CRUdJT|\n.|rkv_[\w-]{43}(?![\w./-])|^[\w.-]+ ([\w+/-]{43}=|[0-9a-fA-F]{64})$"
-#: ``user:password``, but no drive; JSON; a token, also Consul's; a key without its id or its ``=``.
-#: A new file may have such a name.
-_LIKELY_CONTENT: Final = (
-    r"^([^/\\:]{2,}:|\{|(rkv_[\w-]+|[0-9a-fA-F-]{36}|[0-9a-fA-F]{64}|[\w+/-]{43}=|[\w.-]+ [\w+/-]{43})$)"
-)
+#: PEM, also in base64; several lines; JSON; a token; a line of a key file.
+_CONTENT: Final = r'-----BEGIN|LS0tLS1CRUdJT|\n.|^\{"|rkv_[\w-]{43}(?![\w./-])|^[\w.-]+ ([\w+/-]{43}=|[0-9a-fA-F]{64})$'
 _MAX_SECRET_BYTES: Final = 8192
 _MAX_YAML_BYTES: Final = 1024 * 1024  # without comment lines and indentation
-_YAML_LINE: Final = re.compile(rb"[^\s\0][^\r\n]*")
-_ACCOUNTS_SECTION: Final = re.compile(rb"""(users|roles|namespaces)["']?\s*:(?!\s*(\[|-\s))""")  # a map, not a list
+_YAML_LINE: Final = rb"[^\s\0][^\r\n]*"
+_ACCOUNTS_SECTION: Final = rb"""(users|roles|namespaces)["']?\s*:(?!\s*(\[|-\s))"""  # a map, not a list
 #: Keys that a file of each kind still has if it is full of mistakes.
 _USUAL_KEYS: Final = {
     "configuration": r"raft(\.\w+)?|node_?id|data_?dir|(rpc|http)_?addr",
@@ -68,15 +63,12 @@ _KINDS: Final[tuple[tuple[FileKind, bytes, str], ...]] = (
 )
 
 
-def is_content(path: str | os.PathLike[str], *, must_exist: bool = True) -> bool:
-    """Return whether a path looks like the content of a file, which may be a secret; an error must not quote it.
+def is_content(path: str | os.PathLike[str]) -> bool:
+    """Return whether a path is certainly the content of a file, which may be a secret; an error must not quote it.
 
-    :param must_exist: false for a file that may be created, so that only certain cases count.
+    A password cannot be recognized, so no error quotes the path of a secret's file unless that exists.
     """
-    text = os.fsdecode(path).strip()
-    return not os.path.lexists(path) and bool(
-        re.search(_CONTENT, text) or (must_exist and re.search(_LIKELY_CONTENT, text))
-    )
+    return not os.path.lexists(path) and re.search(_CONTENT, os.fsdecode(path).strip()) is not None
 
 
 def pieces_of(file: IO[bytes], *, one_line: bool = False) -> Iterator[bytes]:
@@ -178,11 +170,11 @@ def may_quote(text: str, expected: Literal["configuration", "accounts"]) -> bool
 def _reason_not_to_parse(data: bytes, expected: FileKind) -> str:
     """PyYAML takes seconds and up to 200 MB for each MiB. Only a file of accounts can be valid with so much content."""
     content = bytearray()
-    for line in _YAML_LINE.finditer(data):
+    for line in re.finditer(_YAML_LINE, data):
         if not line[0].startswith(b"#"):
             content += line[0] + b"\n"
         if len(content) > _MAX_YAML_BYTES:
-            is_accounts = expected == "accounts" and _ACCOUNTS_SECTION.search(content[:400])
+            is_accounts = expected == "accounts" and re.search(_ACCOUNTS_SECTION, content[:400])
             return (
                 ""
                 if is_accounts

@@ -1,4 +1,4 @@
-"""Shortens the start of a node, which consists mostly of imports.
+"""Shortens the start of a node or a command, which consists mostly of imports.
 
 A node imports 900 modules, and the garbage collector would visit their objects several times. The collector belongs to
 the whole process, so only entry points use this module.

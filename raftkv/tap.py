@@ -83,7 +83,7 @@ class Options(usage.Options):
         if self["memory-shared-by"] < 1:
             raise SystemExit(f"raftkv: --memory-shared-by: found {self['memory-shared-by']}, expected at least 1")
         for option in ("data-dir", "tls-dir"):
-            if is_content(self[option] or "", must_exist=False):
+            if is_content(self[option] or ""):
                 raise SystemExit(f"raftkv: --{option}: expected {NOT_CONTENT}")
         try:
             self.user = ServiceUser.from_options(self.parent or {})

@@ -188,6 +188,8 @@ class ClientTls:
 
     def _load(self) -> ssl.SSLContext:
         for name, path in self.files.items():
+            if name == "key" and not os.path.lexists(path):  # it may be the key itself
+                raise ValueError(f"key: the file does not exist; expected {NOT_CONTENT}")
             if not os.access(path, os.R_OK):
                 raise ValueError(f"{name}: {path} does not exist, or cannot be read")
         ca, cert, key = map(self.files.get, ("ca", "cert", "key"))

@@ -18,7 +18,10 @@ ROOT, SETTINGS = (Path(), COPIED_SETTINGS) if COPIED_SETTINGS.exists() else (Pat
 PACKAGES = ["raftkv", "raftkv.client*", "raftkv.dialing", "raftkv.discovery", "raftkv.testing"]
 #: The client's modules in the packages that it shares with the server.
 MODULES = {
-    "raftkv": {"__init__", "errors", "file_kinds", "free_ports", "host_port", "key_text", "node_urls", "tls"},
+    "raftkv": {
+        *("__init__", "errors", "file_kinds", "free_ports", "host_port"),
+        *("json_library", "key_text", "node_urls", "tls"),
+    },
     "raftkv.testing": {
         "__init__",
         "process_cluster",

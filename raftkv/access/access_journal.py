@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
-import orjson
 from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from raftkv.errors import RaftKVError
+from raftkv.json_library import orjson
 from raftkv.log_lines.hidden_keys import hiding_keys
 from raftkv.log_lines.line_backlog import LineBacklog
 

@@ -6,23 +6,26 @@ starts quickly. ``client_calls`` has the options and the client that commands sh
 
 from __future__ import annotations
 
-import atexit
-import gc
-import importlib
-import io
-import os
-import sys
-from contextlib import nullcontext
-from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from raftkv.quick_imports import quick_imports
 
-import click
+with quick_imports():
+    import atexit
+    import gc
+    import importlib
+    import io
+    import os
+    import sys
+    from contextlib import nullcontext
+    from itertools import takewhile
+    from typing import TYPE_CHECKING, Any
 
-from raftkv import __version__
-from raftkv.cli.failures import AS_JSON, Failure, JSONFailure, failure_of, refuse_on_windows
-from raftkv.cli.printing import STANDARD_OUTPUT, cleanup_at_sigterm, with_complete_writes
-from raftkv.file_kinds import NOT_CONTENT, is_content
-from raftkv.node_urls import variables_for_tests
+    import click
+
+    from raftkv import __version__
+    from raftkv.cli.failures import AS_JSON, Failure, JSONFailure, failure_of, refuse_on_windows
+    from raftkv.cli.printing import STANDARD_OUTPUT, cleanup_at_sigterm, with_complete_writes
+    from raftkv.file_kinds import NOT_CONTENT
+    from raftkv.node_urls import variables_for_tests
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
 #: By section of the help and by name: the module of a command, and its summary.
 COMMANDS = {
     "Keys": {
-        "get": ("key_commands", "Print the value of a key, or all keys with a prefix."),
+        "get": ("get_command", "Print the value of a key, or all keys with a prefix."),
         "set": ("key_commands", "Set a key to a value, or to the content of a file."),
         "delete": ("key_commands", "Delete a key, or all keys with a prefix."),
         "ls": ("key_commands", "List the keys in a folder."),
@@ -194,8 +197,8 @@ class LazyCommands(click.Group):
                 error, raftkv_errors.ConfigurationError | raftkv_errors.StorageError
             ):
                 shown = click.ClickException(str(error))
-            elif isinstance(error, click.UsageError) and _quotes_secret(error):
-                shown = click.UsageError(f"an unexpected argument may be a secret; give {NOT_CONTENT}", error.ctx)
+            elif isinstance(error, click.UsageError):
+                shown = _without_arguments(error)
             elif isinstance(error, click.ClickException):
                 shown = error
             elif isinstance(error, OSError) and not isinstance(error, BrokenPipeError):  # click handles that one
@@ -211,13 +214,15 @@ class LazyCommands(click.Group):
             raise shown from None
 
 
-def _quotes_secret(error: click.UsageError) -> bool:
-    """Return whether click would quote a private key as an option, or a key file's line that a shell has split."""
-    if isinstance(error, click.NoSuchOption):
-        return "-----BEGIN" in error.option_name
-    text, _, words = error.message.partition(" (")
-    is_extra = text.startswith("Got unexpected extra argument")
-    return is_extra and any(is_content(f"id {word}", must_exist=False) for word in words.removesuffix(")").split())
+def _without_arguments(error: click.UsageError) -> click.UsageError:
+    """Replace an error of click that quotes extra arguments, such as a password, or a private key as an option."""
+    if isinstance(error, click.NoSuchOption) and "-----BEGIN" in error.option_name:
+        return click.UsageError(f"an unexpected argument may be a secret; give {NOT_CONTENT}", error.ctx)
+    if error.message.startswith("Got unexpected extra argument") and error.ctx is not None:
+        names = [each.human_readable_name for each in error.ctx.command.params if isinstance(each, click.Argument)]
+        where = f" after {names[-1]}" if names else ""
+        return click.UsageError(f"Got an unexpected argument{where}; it may be a secret, so it is hidden.", error.ctx)
+    return error
 
 
 @click.group(cls=LazyCommands, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})

@@ -21,7 +21,6 @@ from itertools import pairwise, takewhile
 from typing import IO, Any, Final, NamedTuple
 
 import click
-import orjson
 
 from raftkv.cli.apply_file import values_in
 from raftkv.cli.argument_parsing import OpenedFile, check_text
@@ -34,6 +33,7 @@ from raftkv.client.operations.operation import value_fields
 from raftkv.client.sync import KVClient
 from raftkv.errors import AnswerNotKept, BadRequest, Compacted, MissingRight, RaftKVError, TooLarge
 from raftkv.file_kinds import read_input
+from raftkv.json_library import orjson
 
 _ATTEMPTS: Final = 10
 _LISTED_KEYS: Final = 100  # of those that are not from the file

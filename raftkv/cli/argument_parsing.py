@@ -13,7 +13,6 @@ from typing import Any
 import click
 
 from raftkv.file_kinds import NOT_CONTENT, is_content, read_input
-from raftkv.quantities import TIME_UNITS, quantity
 
 _LONG_OPTION = re.compile(r"--[A-Za-z]")
 
@@ -84,6 +83,8 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic 
         """Return the number of seconds."""
         if isinstance(value, float):
             return value  # the default
+        from raftkv.quantities import TIME_UNITS, quantity  # with decimal, which most commands do not need
+
         seconds = math.nan if (exact := quantity(value, TIME_UNITS)) is None else float(exact)
         if not math.isfinite(seconds):
             self.fail(f"{value!r} is not a duration, such as 30 (seconds), 10m or 2h.", param, ctx)
@@ -99,7 +100,7 @@ class _NoContent(click.ParamType):  # type: ignore[type-arg]  # likewise
     """Refuses the content of a file in the place of its path, since later errors would print that secret."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if isinstance(value, str) and is_content(value, must_exist=False):
+        if isinstance(value, str) and is_content(value):
             self.fail(f"expected {NOT_CONTENT}", param, ctx)
         return super().convert(value, param, ctx)
 
@@ -120,6 +121,26 @@ class InputFile(GivenPath):
         if ctx is not None and not ctx.resilient_parsing:
             value = input_path(value)
         return super().convert(value, param, ctx)
+
+
+class SecretPath(GivenPath):
+    """The path of an existing file with a secret. If there is no such file, the text may be the secret itself."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the path; an error does not quote it."""
+        if value != "-":
+            try:
+                os.stat(value)
+            except OSError as error:
+                self.fail(f"{error.strerror}; expected {NOT_CONTENT}", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+class _SecretFile(SecretPath, InputFile):
+    """Such a file that a command only reads."""
+
+
+SECRET_FILE = _SecretFile(dir_okay=False)
 
 
 def read_standard_input(*, one_line: bool = False) -> bytes:

@@ -201,7 +201,7 @@ def _nodes(arguments: Sequence[str]) -> Iterator[_WantedNode]:
     found: dict[str, _WantedNode] = {}
     for argument in arguments:
         node_id, equals, listed = argument.partition("=")
-        if equals and not is_content(argument, must_exist=False) and not Path(argument).exists():
+        if equals and not is_content(argument) and not Path(argument).exists():
             hosts, node = listed.replace(",", " ").split(), _WantedNode(node_id, [])
         else:
             config = load_config(input_path(argument))

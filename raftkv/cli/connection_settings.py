@@ -10,20 +10,22 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import quote
 
 import click
 
-from raftkv.cli.argument_parsing import InputFile, check_text
+from raftkv.cli.argument_parsing import SECRET_FILE, InputFile, check_text
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, replacing_file
-from raftkv.file_kinds import is_content, read_secret
+from raftkv.file_kinds import read_secret
+from raftkv.key_text import encode_key
 
 if TYPE_CHECKING:
     from raftkv.tls import ClientTls
 
 TOKEN_VARIABLE = "RAFTKV_TOKEN"
 
+_PUBLIC_FILE = InputFile(exists=True, dir_okay=False)
+_UNRESERVED = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_~"
 _DESCRIPTORS = ("/dev/stdin", "/dev/fd/", "/proc/")
 
 
@@ -58,7 +60,7 @@ class ConnectionSettings(NamedTuple):
     @property
     def path_prefix(self) -> str:
         """The beginning of the paths of keys."""
-        return f"/ns/{quote(self.namespace, safe='')}" if self.namespace else ""
+        return f"/ns/{path_segment(self.namespace)}" if self.namespace else ""
 
     def tls(self) -> ClientTls:
         """Return the TLS for connections to nodes."""
@@ -97,6 +99,11 @@ class ConnectionSettings(NamedTuple):
         return stored_token(self.login_names) or self.token  # after a logout, a node reports that it has ended
 
 
+def path_segment(text: str) -> str:
+    """Return a key or name for a URL. Dots are encoded too, or a proxy may take ``..`` for a relative path."""
+    return "".join(chr(byte) if byte in _UNRESERVED else f"%{byte:02X}" for byte in encode_key(text))
+
+
 def connection_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that :func:`take_settings` reads."""
     namespace = click.option(
@@ -114,7 +121,7 @@ def connection_options(command: Callable[..., None]) -> Callable[..., None]:
         ("ca", "ca_file", "Use TLS, and trust this CA."),
     ):
         variable = f"RAFTKV_{option.upper().replace('-', '_')}"
-        file = InputFile(exists=name != "token_file", dir_okay=False)
+        file = SECRET_FILE if option in ("token-file", "key") else _PUBLIC_FILE
         command = click.option(f"--{option}", name, type=file, envvar=variable, show_envvar=True, help=text)(command)
     return namespace(command)
 
@@ -132,8 +139,7 @@ def take_settings(options: dict[str, Any]) -> ConnectionSettings:
         try:
             token = read_secret(token_file)
         except OSError as error:
-            path = "" if is_content(token_file) else f" {token_file}"  # it may be the token itself
-            raise click.UsageError(f"--token-file{path}: {error.strerror}") from None
+            raise click.UsageError(f"--token-file: {error.strerror}") from None
     if token is not None and not re.fullmatch(r"[!-~]+", token):
         raise click.UsageError(f"{token_file or TOKEN_VARIABLE}: expected only a token, which begins with rkv_")
     # A pipe can be read only once, and a child process has other descriptors.

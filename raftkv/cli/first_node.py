@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.failures import refuse_on_windows
@@ -71,7 +70,7 @@ class Node:
         """Return the connection for a request whose response is read in pieces."""
         from http.client import HTTPConnection
 
-        connection = HTTPConnection(urlsplit(self.url).netloc or "localhost")
+        connection = HTTPConnection(_authority(self.url))
         self._connected.settimeout(timeout_seconds)
         connection.sock, connection.auto_open = self._connected, 0  # it would connect again without TLS
         return connection
@@ -103,7 +102,7 @@ class Node:
 
         from raftkv.dialing.blocking_http import exchange
 
-        fields = {"Host": urlsplit(self.url).netloc or "localhost", **self._settings.headers, **headers}
+        fields = {"Host": _authority(self.url), **self._settings.headers, **headers}
         if body or method != "GET":
             fields["Content-Length"] = str(len(body))
         try:
@@ -211,6 +210,13 @@ def _connect_unix(url: str, reasons: dict[str, str]) -> socket.socket | None:
     return None
 
 
+def _authority(url: str) -> str:
+    """Return ``host[:port]`` of a URL that has been checked. The import of ``urllib`` takes longer than a request."""
+    return "localhost" if url.startswith("unix:") else url.split("/")[2]
+
+
 def _host_and_port(url: str) -> tuple[str, int]:
-    parts = urlsplit(url)
-    return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
+    authority = _authority(url)
+    host, _, port = authority[1:].partition("]") if authority.startswith("[") else authority.partition(":")
+    name, percent, zone = host.partition("%")
+    return name.lower() + percent + zone, int(port.removeprefix(":") or (443 if url.startswith("https:") else 80))

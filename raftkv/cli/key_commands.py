@@ -1,7 +1,4 @@
-"""``raftkv get``, ``set``, ``delete``, ``incr`` and ``ls``.
-
-Scripts call ``get`` often, so it imports neither the client library nor its errors unless it needs them.
-"""
+"""``raftkv set``, ``delete``, ``incr`` and ``ls``."""
 
 from __future__ import annotations
 
@@ -10,7 +7,6 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
 
 import click
 
@@ -25,9 +21,7 @@ if TYPE_CHECKING:
     from raftkv.client import AnyRevision, Deleted, DeletedRange, Fence, Page, Record
     from raftkv.client.sync import KVClient
 
-_CONSISTENCIES = ("linearizable", "lease", "stale")
 _PAGE_SIZE = 1000
-_VALUES_PAGE_SIZE = 500  # of get --prefix; a pipe has to take so many lines in a minute
 _SMALL_PART_SIZE = 50  # a delete of so few keys does not wait for a slow voter
 _LONG = "{:>10}  {:>7}  {:>6}  "
 
@@ -45,77 +39,6 @@ def _condition_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--if-revision", type=click.IntRange(0), metavar="N", help="Only if the key was last changed at revision N."
     )
     return revision(exists(command))
-
-
-@click.command()
-@click.argument("key", shell_complete=complete_key)
-@click.option("--prefix", is_flag=True, help="Print all keys that begin with KEY, each with a tab and its value.")
-@click.option("--revision", type=click.IntRange(1), metavar="N", help="Print the value as of revision N.")
-@click.option(
-    "--consistency",
-    type=click.Choice(_CONSISTENCIES),
-    default="linearizable",
-    show_default=True,
-    help="Consistency of the read.",
-)
-@click.option("--max-stale", type=float, metavar="SECONDS", help="With stale: maximum age of the data.")
-@cluster_command
-def get(
-    calls: ClusterCalls, key: str, prefix: bool, revision: int | None, consistency: Any, max_stale: float | None
-) -> None:
-    """Print the value of KEY. The exit status is 1 if the key does not exist.
-
-    Other errors give 1 too. To write a default, use "set --if-absent".
-
-    The value is printed unchanged; a line feed is added in a terminal only.
-    """
-    if prefix:
-        if max_stale is not None:
-            raise click.UsageError("--max-stale is for one KEY.")
-        with calls.client() as client:
-            pages = client._sized_pages(_VALUES_PAGE_SIZE, prefix=key, revision=revision, consistency=consistency)
-            _Listing(as_json=calls.as_json, values=True).show(pages)
-        return
-    value = _read(calls, key, revision, consistency, max_stale)
-    if value is None:
-        at = "" if revision is None else f" at revision {revision}"
-        raise Failure(f"key {key!r} does not exist{at}", "key_not_found")
-    click.echo(value, nl=sys.stdout.isatty() and not value.endswith(b"\n"))
-
-
-def _read(
-    calls: ClusterCalls, key: str, revision: int | None, consistency: Any, max_stale: float | None
-) -> bytes | None:
-    """Return the value, or the record as JSON; ``None`` if the key does not exist."""
-    given = {"revision": revision, "consistency": consistency, "max_stale": max_stale}
-    query = "&".join(f"{name}={value}" for name, value in given.items() if value is not None)
-    accept = "application/json" if calls.as_json else "application/octet-stream"
-    path = "/v1/kv/" + quote(encode_key(key), safe="").replace(".", "%2E")  # no proxy may take ".." for a relative path
-    node = calls.connect()
-    response = node.request(
-        "GET",
-        f"{calls.settings.path_prefix}{path}?{query}",
-        {"Accept": accept},
-        timeout_seconds=calls.timeout_seconds / 3,
-    )
-    if response is not None and response[0] == 200:
-        return response[1]
-    if response is not None and response[0] == 404 and b'"key_not_found"' in response[1]:
-        return None
-    if response is None:  # the node may hang, so begin with another one
-        calls.urls = tuple(sorted(calls.urls, key=node.url.__eq__))
-    return _read_patiently(calls, key, revision, consistency, max_stale)
-
-
-def _read_patiently(
-    calls: ClusterCalls, key: str, revision: int | None, consistency: Any, max_stale: float | None
-) -> bytes | None:
-    """Read with the client library, which knows all errors, and when to try again."""
-    with calls.client() as client:
-        record = client.get_record(key, revision=revision, consistency=consistency, max_stale=max_stale)
-    if record is None:
-        return None
-    return json_line(record_fields(record)) if calls.as_json else record.value
 
 
 @click.command("set", cls=DashedArguments)
@@ -336,7 +259,7 @@ def ls(
             number = client.count(prefix=below, revision=revision)
             calls.show({"count": number}, str(number))
             return
-        listing = _Listing(as_json=calls.as_json, long=long, values=values, reverse=reverse)
+        listing = Listing(as_json=calls.as_json, long=long, values=values, reverse=reverse)
         pages = client._sized_pages(
             min(limit or _PAGE_SIZE, _PAGE_SIZE),
             grows=recursive and not limit,
@@ -371,7 +294,7 @@ def _printed_folder(client: KVClient, text: str, revision: int | None) -> str:
     return text
 
 
-class _Listing:
+class Listing:
     """Prints keys and folders.
 
     :ivar is_empty: whether there was none yet.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.cli.argument_parsing import GivenPath, InputFile, input_path
+from raftkv.cli.argument_parsing import SECRET_FILE, GivenPath, SecretPath, input_path
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.printing import json_line
 from raftkv.persistence.key_file import (
@@ -27,9 +27,9 @@ from raftkv.persistence.key_file import (
 if TYPE_CHECKING:
     from raftkv.persistence.file_cipher import Keyring
 
-_file = click.argument("file", type=GivenPath(dir_okay=False))
+_file = click.argument("file", type=SecretPath(dir_okay=False))
 key_file_option = click.option(
-    "--key-file", "keys_path", type=InputFile(), metavar="FILE", help="File with the keys, if the data is encrypted."
+    "--key-file", "keys_path", type=SECRET_FILE, metavar="FILE", help="File with the keys, if the data is encrypted."
 )
 
 
@@ -53,7 +53,7 @@ def keys() -> None:
 
 
 @keys.command()
-@_file
+@click.argument("file", type=GivenPath(dir_okay=False))
 @json_option
 def create(file: str, as_json: bool) -> None:
     """Create FILE with one key; only its owner can read it."""

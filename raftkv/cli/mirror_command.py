@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from raftkv.cli.argument_parsing import InputFile
+from raftkv.cli.argument_parsing import SECRET_FILE, InputFile
 from raftkv.cli.client_calls import json_option, node_urls
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, one_line
@@ -77,11 +77,12 @@ class _Output:
 
 
 def _login_reader(
-    context: click.Context, parameter: click.Parameter, path: Path | None
+    context: click.Context, parameter: click.Parameter, given: str | None
 ) -> Callable[[], tuple[str, str]] | None:
     """Return a function that returns the latest user and password of a file."""
-    if path is None:
+    if given is None:
         return None
+    path = Path(given)
     latest = _read_login(path)
 
     def read() -> tuple[str, str]:
@@ -127,14 +128,16 @@ def _tls_of(side: str, options: dict[str, Any]) -> ClientTls:
 @click.option("--prefix", default="", help="Copy only the keys with this prefix.")
 @click.option("--dest-prefix", help="Replaces --prefix in the copied keys.")
 @click.option("--check", is_flag=True, help="Only compare; the exit status is 1 if keys differ.")
-@click.option("--from-auth", type=_FILE, callback=_login_reader, help="File with user:password for the source.")
-@click.option("--to-auth", type=_FILE, callback=_login_reader, help="File with user:password for the destination.")
+@click.option("--from-auth", type=SECRET_FILE, callback=_login_reader, help="File with user:password for the source.")
+@click.option(
+    "--to-auth", type=SECRET_FILE, callback=_login_reader, help="The same for the destination."
+)
 @click.option("--from-ca", type=_FILE, help="CA of the source's certificate.")
 @click.option("--to-ca", type=_FILE, help="CA of the destination's certificate.")
 @click.option("--from-cert", type=_FILE, help="Client certificate for the source.")
-@click.option("--from-key", type=_FILE, help="Private key of --from-cert.")
+@click.option("--from-key", type=SECRET_FILE, help="Private key of --from-cert.")
 @click.option("--to-cert", type=_FILE, help="Client certificate for the destination.")
-@click.option("--to-key", type=_FILE, help="Private key of --to-cert.")
+@click.option("--to-key", type=SECRET_FILE, help="Private key of --to-cert.")
 @json_option
 def mirror(prefix: str, dest_prefix: str | None, check: bool, as_json: bool, **sides: Any) -> None:
     """Copy keys between etcd and raftkv clusters, and follow their changes until interrupted.

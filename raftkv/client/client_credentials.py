@@ -5,13 +5,14 @@ The engine and the native client's connector log in with them.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from raftkv.errors import Unauthenticated
-from raftkv.file_kinds import NOT_CONTENT, is_content, read_secret
+from raftkv.file_kinds import NOT_CONTENT, read_secret
 
 SecretSource: TypeAlias = str | Callable[[], str]  #: a password or token, or a function that returns the current one
 
@@ -101,8 +102,8 @@ def token_in_file(path: str) -> str:
 
     :raises Unauthenticated: it cannot be read, or has no token.
     """
-    if is_content(path):
-        raise Unauthenticated(f"the token file cannot be read: expected {NOT_CONTENT}")
+    if not os.path.lexists(path):  # it may be the token itself
+        raise Unauthenticated(f"the token file cannot be read: it does not exist; expected {NOT_CONTENT}")
     name = f"the token file {path}"
     try:
         token = read_secret(path)

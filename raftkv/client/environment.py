@@ -12,7 +12,6 @@ from raftkv.client.addresses import parse_addresses, split_namespace
 from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import Fence
-from raftkv.file_kinds import is_content
 from raftkv.node_urls import DEFAULT_ADDRESSES, node_url, variables_for_tests
 
 # A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
@@ -72,8 +71,7 @@ def _connection_keywords(variables: Mapping[str, str], given: Mapping[str, Any])
     if not given.get("tls"):
         found |= {name: variable(name) for name in _FILES}
     if token_file := variable("token_file"):
-        path = token_file if is_content(token_file) else os.path.abspath(token_file)  # it must stay recognizable
-        found["token"] = partial(token_in_file, path)  # read again after a refusal
+        found["token"] = partial(token_in_file, os.path.abspath(token_file))  # read again after a refusal
     scheme = "https" if any({**found, **given}.get(name) for name in ("tls", "ca", "cert")) else "http"
     addresses = (variable("addresses") or "").replace(",", " ").split()
     if not addresses and (source := variable("discover")):

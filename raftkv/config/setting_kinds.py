@@ -59,7 +59,7 @@ def describe(node: yaml.Node | None) -> str:
     if isinstance(node, yaml.SequenceNode):
         return "a list" if node.value else "an empty list"
     text: str = node.value
-    if is_content(text, must_exist=False):
+    if is_content(text):
         return HIDDEN
     shown = repr(text if len(text) <= 60 else text[:57] + "...")
     names = {"int": "a number", "float": "a number", "bool": "a boolean", "null": "nothing", "str": "text"}

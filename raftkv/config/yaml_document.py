@@ -18,6 +18,8 @@ from raftkv.config.settings_table import SETTINGS
 from raftkv.errors import ConfigurationError
 from raftkv.file_kinds import NOT_CONTENT, is_content
 
+#: ``user:password``, but no drive; a token, also Consul's; a key without its id or its ``=``.
+_LIKELY_SECRET: Final = r"[^/\\:]{2,}:|(rkv_[\w-]+|[0-9a-fA-F-]{36}|[0-9a-fA-F]{64}|[\w+/-]{43}=|[\w.-]+ [\w+/-]{43})$"
 _BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 _SECTIONS: Final = frozenset(key.rpartition(".")[0] for key in _BY_KEY if "." in key)
 _VARIABLE: Final = re.compile(r"\$(?:(\$)|\{([A-Za-z_][A-Za-z0-9_]*)\}|([A-Za-z_][A-Za-z0-9_]*)|(\{))")
@@ -94,7 +96,7 @@ class YamlDocument:
         found: dict[str, Any] = {}
         for key, node in self._walk(self._root, ""):
             is_path = key in paths and isinstance(node, yaml.ScalarNode)
-            if is_path and is_content(os.path.expandvars(node.value), must_exist=key not in created):
+            if is_path and _may_be_secret(os.path.expandvars(node.value), is_created=key in created):
                 self._refused.add(key)
                 self._add(key, node.start_mark.line, HIDDEN, NOT_CONTENT)
                 continue
@@ -242,3 +244,9 @@ def _nearest(key: str) -> str:
         if close:
             return f"a known one; did you mean {table[close[0]]}?"
     return f"one of {', '.join(sorted({name.partition('.')[0] for name in _BY_KEY}))}"
+
+
+def _may_be_secret(path: str, *, is_created: bool) -> bool:
+    """Guess, since ``config show`` prints paths, also on a machine that lacks the files."""
+    is_missing = not is_created and not os.path.lexists(path)
+    return is_content(path) or (is_missing and re.match(_LIKELY_SECRET, path.strip()) is not None)

@@ -17,8 +17,6 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
-import orjson
-
 from raftkv.dialing.host_names import NEW_OWNER, Dialing
 from raftkv.dialing.socket_race import connect_socket
 from raftkv.etcd.etcd_errors import (
@@ -31,6 +29,7 @@ from raftkv.etcd.etcd_errors import (
 )
 from raftkv.etcd.etcd_messages import METHODS, EtcdMethod
 from raftkv.host_port import join_address
+from raftkv.json_library import orjson
 from raftkv.tls import ClientTls, pending_alert, server_name
 
 TIMEOUT_SECONDS: Final = 15.0  #: for connecting, and for each call

@@ -13,10 +13,9 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Any, Final, NoReturn, Protocol
 
-import orjson
-
 from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAUTHENTICATED, UNAVAILABLE
 from raftkv.etcd.etcd_messages import CompareTarget
+from raftkv.json_library import orjson
 from raftkv.mirror.etcd_endpoint import EndpointError
 from raftkv.mirror.lease_copies import TTL_REFUSAL, LeaseCopies
 from raftkv.mirror.mirrored_range import MirrorCheckpoint, MirroredRange, MirrorError, quoted_key

@@ -13,8 +13,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
 
-import orjson
-
+from raftkv.json_library import orjson
 from raftkv.mirror.etcd_endpoint import EndpointError, EtcdEndpoint
 
 CHECKPOINT_PREFIX: Final = b"raftkv-mirror/"

@@ -15,7 +15,6 @@ from http import HTTPStatus
 from itertools import chain, repeat
 from typing import Any, Final
 
-import orjson
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
@@ -30,6 +29,7 @@ from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, MESSAGES, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.etcd_releases import is_release
 from raftkv.etcd.response_memory import DOCUMENT_BYTES, SizedResponse
+from raftkv.json_library import orjson
 from raftkv.kvstore.command_checks import strict_operations
 from raftkv.reading.range_reads import STEP_RECORDS
 from raftkv.reading.turn_budget import TurnBudget

@@ -11,11 +11,11 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import Final
 
-import orjson
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from raftkv.errors import Compacted, Forbidden, Overflow, RaftKVError, Unauthenticated
 from raftkv.interfaces import Record
+from raftkv.json_library import orjson
 from raftkv.key_text import key_fields
 from raftkv.watches import IWatch, WatchEvent
 from raftkv.web.http.error_responses import fail, status_code

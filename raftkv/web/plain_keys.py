@@ -11,13 +11,12 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-import orjson
-
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
 from raftkv.access.overload import overload_error
 from raftkv.errors import KeyNotFound, RaftKVError
 from raftkv.interfaces import Command, Consistency, Result
+from raftkv.json_library import orjson
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import checked_key, checked_value
 from raftkv.kvstore.commands import OK, in_session, plain_put

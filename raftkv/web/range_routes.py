@@ -11,11 +11,11 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Final
 
-import orjson
 from twisted.internet.defer import Deferred
 
 from raftkv.errors import BadRequest, RaftKVError
 from raftkv.interfaces import Result
+from raftkv.json_library import orjson
 from raftkv.key_text import base64_text, escaped_key, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.read_results import RangePage

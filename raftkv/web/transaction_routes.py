@@ -11,10 +11,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import orjson
-
 from raftkv.errors import BadRequest, RaftKVError, TooLarge
 from raftkv.interfaces import Command, Result
+from raftkv.json_library import orjson
 from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import (

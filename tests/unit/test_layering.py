@@ -74,6 +74,7 @@ class LayeringTests(SynchronousTestCase):
         "fault_tolerance": set(),
         "file_kinds": set(),
         "host_port": set(),
+        "json_library": set(),
         "key_text": set(),
         "node_urls": set(),
         "free_ports": set(),
@@ -92,7 +93,17 @@ class LayeringTests(SynchronousTestCase):
         "snapshot": {"errors", "interfaces", "raft", "persistence"},
         "engine": {"errors", "interfaces", "raft", "kvstore", "persistence", "snapshot"},
         "reading": {"key_text", "errors", "interfaces", "kvstore"},
-        "access": {"log_lines", "errors", "interfaces", "config", "transport", "kvstore", "reading", "watches"},
+        "access": {
+            "json_library",
+            "log_lines",
+            "errors",
+            "interfaces",
+            "config",
+            "transport",
+            "kvstore",
+            "reading",
+            "watches",
+        },
         "protocols": {
             "key_text",
             *("errors", "interfaces", "config", "raft", "kvstore", "reading"),
@@ -125,9 +136,11 @@ class LayeringTests(SynchronousTestCase):
         "log_lines": {"errors"},
         "http2": set(),
         "etcd": {
+            "json_library",
             *("errors", "interfaces", "kvstore", "reading", "watches", "config", "access", "transport"),
         },
         "web": {
+            "json_library",
             "key_text",
             "http2",
             "etcd",
@@ -135,6 +148,7 @@ class LayeringTests(SynchronousTestCase):
             *("alarms", "fault_tolerance", "config", "transport", "access", "__version__"),
         },
         "client": {
+            "json_library",
             "dialing",
             "host_port",
             "file_kinds",
@@ -150,8 +164,10 @@ class LayeringTests(SynchronousTestCase):
             "__version__",
         },
         "bench": {"tls", "errors", "protocols", "kvstore", "client"},
-        "mirror": {"host_port", "dialing", "discovery", "tls", "etcd"},
+        "mirror": {"json_library", "host_port", "dialing", "discovery", "tls", "etcd"},
         "cli": {
+            "quick_imports",
+            "json_library",
             "quantities",
             "dialing",
             "fault_tolerance",

@@ -38,6 +38,7 @@ LIKELY = (
     *(f"ann:{MARK}/x", f"{MARK}-0000-4000-8000-000000000000", f'{{"users": "{MARK}"}}'),
     *(KEY, MARK * 8, f"k1 {KEY[:-1]}"),
 )
+PASSWORD = MARK  #: any word
 CREATED_KEYS = ("controlSocket", "raft.dataDir", "raft.archiveDir", "audit.file")
 NODE = {"raft.nodeID": "n", "raft.dataDir": "data", "discovery.source": "etcd:http://127.0.0.1:1/p"}
 
@@ -73,7 +74,7 @@ class CommandTests(SecretTestCase):
 
     def test_credentials(self):
         """The options and variables for credentials also refuse a password, Consul's token, and a bare key."""
-        for secret in (*CERTAIN, *LIKELY):
+        for secret in (*CERTAIN, *LIKELY, PASSWORD):
             for line in (
                 "get a --token-file",
                 "get a --json --key",
@@ -83,28 +84,28 @@ class CommandTests(SecretTestCase):
                 "keys use k1 --",
             ):
                 self.assert_hidden(CliRunner().invoke(main, [*line.split(), secret]).output, line)
-            for name in ("KEY", "TOKEN_FILE", "DISCOVER_KEY", "DISCOVER_TOKEN_FILE"):
-                variables = {f"RAFTKV_{name}": secret, "RAFTKV_DISCOVER_CERT": "cert"}
-                done = CliRunner().invoke(main, "get a --discover etcd:https://127.0.0.1:1/p", env=variables)
-                self.assert_hidden(done.output, name)
+            for name in ("KEY", "TOKEN_FILE"):
+                self.assert_hidden(CliRunner().invoke(main, "get a", env={f"RAFTKV_{name}": secret}).output, name)
+
+    def test_files_of_a_source(self):
+        """The error about a source's token file does not quote it."""
+        for secret in (*CERTAIN, *LIKELY, PASSWORD):
+            variables = {"RAFTKV_DISCOVER_TOKEN_FILE": secret}
+            output = CliRunner().invoke(main, "get a --discover etcd:https://127.0.0.1:1/p", env=variables).output
+            self.assertRegex(output, "token.file")
+            self.assertNotIn(MARK, output)
 
     def test_arguments(self):
         """A private key as an argument is not quoted as an unknown option, nor a token as the name of a node."""
         for line in ("keys add", "config check", "import --json", "certs create", "certs create --"):
             self.assert_hidden(CliRunner().invoke(main, [*line.split(), PEM]).output, line)
 
-    def test_split_by_the_shell(self):
-        """A key that an unquoted variable has made an extra argument is not quoted. Other extra arguments are."""
-        for key in (KEY, MARK * 8):
-            for words in (["k1", key], ["k1", key, "k2", key]):
-                self.assert_hidden(
-                    CliRunner().invoke(main, ["snapshot", "status", "x", "--key-file", *words]).output, key
-                )
-        self.assertIn("(host:8080)", CliRunner().invoke(main, "snapshot status x host:8080").output)
-
-    def test_digest_as_extra_argument(self):
-        """A digest looks like a key, so it is not quoted either. The error still says what is wrong."""
-        self.assertIn("unexpected argument", CliRunner().invoke(main, ["set", "sum", "file", MARK * 8]).output)
+    def test_extra_argument(self):
+        """An extra argument, such as a password, is named by its position."""
+        for line, last in (("login alice", "USER"), ("login alice --json x", "USER"), ("set sum file", "VALUE")):
+            output = CliRunner().invoke(main, [*line.split(), PASSWORD]).output
+            self.assertNotIn(MARK, output)
+            self.assertIn(f"unexpected argument after {last}", output)
 
     def test_unusual_names(self):
         """A file that exists may have any name, and a new one may have a colon or be a digest."""
@@ -119,9 +120,9 @@ class CommandTests(SecretTestCase):
             self.assertEqual(CliRunner().invoke(main, ["keys", "create", name]).exit_code, 0, name)
 
     def test_missing_file(self):
-        """The error names an ordinary path."""
+        """The error names the path of a file that has no secret."""
         for path in ("tls.key", "/run/rkv_token", "rkv_tls/a.key", "C:\\certs\\tls.key", "my certs/a:b.key", "a" * 43):
-            self.assertIn(repr(path), CliRunner().invoke(main, ["get", "a", "--key", path]).output)
+            self.assertIn(repr(path), CliRunner().invoke(main, ["get", "a", "--ca", path]).output)
 
 
 class ClientTests(SecretTestCase):
@@ -135,15 +136,21 @@ class ClientTests(SecretTestCase):
                 self.assert_refused(ValueError, deferred.KVClient, "https://127.0.0.1:1", reactor=Clock(), **files)
                 self.assert_refused(ValueError, native.NativeClient, "127.0.0.1:1", reactor=Clock(), **files)
 
+    def test_key(self):
+        """A key whose file does not exist is not quoted."""
+        Path("tls.crt").touch()
+        for secret in (*LIKELY, PASSWORD):
+            self.assert_refused(ValueError, sync.KVClient, "https://127.0.0.1:1", cert="tls.crt", key=secret)
+
     def test_discovery(self):
-        """So does a source of addresses."""
-        for secret in (*CERTAIN, *LIKELY):
+        """A source of addresses refuses the content of its files."""
+        for secret in CERTAIN:
             for name in ("token_file", "ca", "cert", "key"):
                 self.assert_refused(ValueError, Discovery, "etcd:https://127.0.0.1:1/p", **{"cert": "c", name: secret})
 
     def test_token_file(self):
         """The variable for a token's file fails at the first request."""
-        for secret in (*CERTAIN, *LIKELY):
+        for secret in (*CERTAIN, *LIKELY, PASSWORD):
             self.assert_refused(Unauthenticated, client_keywords({"RAFTKV_TOKEN_FILE": secret}, {})["token"])
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import orjson
-
 from raftkv.client.answers import Answer, Fields, fields_of
 from raftkv.client.model import DeletedRange, OperationResult, Page, TransactionResult
 from raftkv.client.operations.key_operations import increment_fields, read_counter, read_page
@@ -26,6 +24,7 @@ from raftkv.client.operations.operation import (
 from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
 from raftkv.client.results import Deleted, Record, Written
 from raftkv.client.validation import CheckedFence, Edges, Pair, Reading, encode_transaction
+from raftkv.json_library import orjson
 from raftkv.key_text import base64_text
 
 

@@ -10,8 +10,6 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-import orjson
-
 from raftkv.client.model import Page
 from raftkv.client.operations.operation import value_fields
 from raftkv.client.programs.iteration import ItemIteration
@@ -20,6 +18,7 @@ from raftkv.client.results import Record, key_bytes
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import Pair
 from raftkv.errors import BadRequest, RequestTimeout, TooLarge
+from raftkv.json_library import orjson
 from raftkv.key_text import escaped_key, key_fields
 
 T = TypeVar("T")

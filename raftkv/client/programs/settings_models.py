@@ -14,9 +14,8 @@ from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
-import orjson
-
 from raftkv.client.number_text import json_number
+from raftkv.json_library import orjson
 
 T = TypeVar("T")
 

@@ -22,8 +22,6 @@ from functools import partial
 from types import TracebackType
 from typing import Final, NoReturn
 
-import orjson
-
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer, Fields
 from raftkv.client.http_call import HTTPCall
 from raftkv.client.model import Event
@@ -34,6 +32,7 @@ from raftkv.client.programs.iteration import Iteration
 from raftkv.client.results import ClientClosed, UnexpectedAnswer
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Stream
 from raftkv.errors import BadRequest, Compacted, RaftKVError, RequestTimeout
+from raftkv.json_library import orjson
 
 # How long a node may be silent. This bounds how long the events can be out of date unnoticed. A watch costs its node
 # three small messages in this time.

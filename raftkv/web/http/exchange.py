@@ -11,11 +11,11 @@ from email.utils import formatdate
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-import orjson
 from twisted.logger import Logger
 
 from raftkv.access.caller_access import Access
 from raftkv.interfaces import INode, Leadership
+from raftkv.json_library import orjson
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.response_body import StreamedResponse
 

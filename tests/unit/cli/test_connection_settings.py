@@ -70,7 +70,7 @@ class ConnectionSettingsTests(SynchronousTestCase):
     def test_renewed_token_file(self) -> None:
         """The client of a running command, and its child program, read the token file again. A missing one is named."""
         path = self.folder.absolute() / "token"
-        self.assertIn(str(path), str(self.assertRaises(UsageError, take_settings, {"token_file": str(path)})))
+        self.assertIn("--token-file", str(self.assertRaises(UsageError, take_settings, {"token_file": str(path)})))
         self.folder.mkdir()
         path.write_text("rkv_1")
         settings = take_settings({"token_file": str(path)})

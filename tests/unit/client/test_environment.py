@@ -77,8 +77,8 @@ class KeywordTests(SynchronousTestCase):
             self.assertNotIn("secret", str(self.assertRaises(ValueError, sync.KVClient.from_env)))
 
     def test_missing_token_file(self) -> None:
-        """The error names the path, unless that is a token."""
-        for path, text in (("/no/file", "the token file /no/file cannot"), ("rkv_canary", "the token file cannot")):
+        """The error names the path only if it exists, since it may be a token."""
+        for path, text in (("/", "the token file / cannot"), ("rkv_canary", "the token file cannot")):
             with (
                 mock.patch.dict(
                     os.environ, {"RAFTKV_TOKEN_FILE": path, "RAFTKV_ADDRESSES": "unix:/no/socket"}, clear=True
