@@ -6,6 +6,8 @@ import re
 from ipaddress import ip_address
 from typing import Final
 
+from raftkv.node_urls import without_secrets
+
 # Not urlsplit: it accepts any character in a name, and changes its case, on which a cluster's id depends.
 _ADDRESS: Final = re.compile(
     r"(?:(?P<name>(?!-)(?:[\w-]{1,63}\.)*[\w-]{1,63}(?<!-)\.?)|\[(?P<ip>[\w:.%-]+)\])(?::(?P<port>[0-9]{1,5}))?",
@@ -31,7 +33,8 @@ def split_address(text: object, default_port: int | None = None) -> tuple[str, i
             return host, default_port
         if 0 < (port := int(match["port"] or 0)) < 65536:
             return host, port
-    raise ValueError(f"expected host:port with a port from 1 to 65535, got {text!r:.80}")
+    shown = without_secrets(text) if isinstance(text, str) else text
+    raise ValueError(f"expected host:port with a port from 1 to 65535, got {shown!r:.80}")
 
 
 def join_address(host: str, port: int) -> str:

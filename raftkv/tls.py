@@ -82,6 +82,12 @@ def ssl_problem(error: OSError) -> str:
     return str(getattr(error, "reason", None) or error.strerror or error).lower().replace("_", " ")
 
 
+def is_plain_server(error: BaseException | None) -> bool:
+    """Return whether a handshake has failed because the server does not speak TLS."""
+    reason = getattr(error, "reason", "") if isinstance(error, ssl.SSLError) else ""
+    return reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+
+
 def refuse_content(paths: Mapping[str, FilePath | None]) -> None:
     """Raise :exc:`ValueError` with the name of an argument that has the content of a file instead of its path."""
     for name, path in paths.items():

@@ -135,7 +135,7 @@ def run_client_load(load: Load, monitor: LoadMonitor) -> Measurements:
 
     async def all_of_them(reactor: Any) -> None:
         client = NativeClient(
-            (*load.addresses, *load.others), tls=load.tls_context(), token=load.token, namespace=load.namespace
+            (*load.addresses, *load.others), tls=load.tls_context() or False, token=load.token, namespace=load.namespace
         )
         call = _call(client, load)
         schedule = _Schedule(load.rate) if load.rate else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, islice
 from typing import Any
 
@@ -26,7 +27,7 @@ _user = click.option("--user", callback=check_text, help="Only this user.")
 
 @click.command()
 @click.argument("user", callback=check_text, required=False)
-@cluster_command
+@partial(cluster_command, sends_password=True)
 def login(calls: ClusterCalls, user: str | None) -> None:
     """Log in as USER. The password is asked for, or read from standard input.
 

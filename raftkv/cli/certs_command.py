@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -23,7 +22,7 @@ from raftkv.dialing.host_names import Dialing
 from raftkv.dialing.socket_race import connect_socket
 from raftkv.errors import ConfigurationError
 from raftkv.file_kinds import is_content
-from raftkv.tls import server_name, ssl_problem, unverified_context
+from raftkv.tls import is_plain_server, server_name, ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
 from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
 
@@ -227,9 +226,8 @@ def _certificate_of_port(text: str) -> x509.Certificate:
         ):
             found = encrypted.getpeercert(binary_form=True)
     except OSError as error:
-        is_plain = isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
         raise Failure(
-            f"{address}: {'it does not speak TLS' if is_plain else ssl_problem(error)}", "unreachable"
+            f"{address}: {'it does not speak TLS' if is_plain_server(error) else ssl_problem(error)}", "unreachable"
         ) from None
     return x509.load_der_x509_certificate(found or b"")
 

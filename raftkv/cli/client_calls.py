@@ -17,7 +17,7 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, update_wrapper
 from itertools import islice
@@ -29,7 +29,7 @@ from raftkv.cli.argument_parsing import Duration
 from raftkv.cli.connection_settings import ConnectionSettings, connection_options, stored_token, take_settings
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.node_urls import DEFAULT_ADDRESSES, describe_clusters, node_url
+from raftkv.node_urls import DEFAULT_ADDRESSES, describe_clusters, node_url, split_addresses, without_secrets
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
@@ -49,32 +49,34 @@ _MEMBERS_SECONDS = 6.0
 _URL = re.compile(r"https?://(\[::1\]|\w[\w.-]*)(:(?!0+$)[1-5]?\d{1,4})?", re.ASCII)
 
 
-def node_urls(addresses: Sequence[str], scheme: str = "http") -> tuple[str, ...]:
+def node_urls(addresses: Sequence[str], *, has_tls: bool = False, has_secret: bool = False) -> tuple[str, ...]:
     """Return the URLs of addresses as people type them.
 
     :param addresses: each has one or more addresses, separated by commas: ``host[:port]``, a URL or ``unix:PATH``.
-    :param scheme: of those without one.
+    :param has_tls: as for :func:`raftkv.node_urls.node_url`; likewise ``has_secret``.
     :raises click.UsageError: an address is invalid.
     """
+    try:
+        parts = split_addresses(addresses)
+    except ValueError as error:
+        raise click.UsageError(f"{error}; use 'raftkv login', or the option for a file with credentials.") from None
     urls = []
-    for address in (part.strip() for text in addresses for part in text.split(",")):
-        if not address:
-            continue
-        url = node_url(address, scheme)
+    for address in parts:
+        url = node_url(address, has_tls=has_tls, has_secret=has_secret)
         if url.startswith("unix:"):
             urls.append(url)
             continue
-        if "@" in address:  # not repeated, since it may have a password
-            raise click.UsageError("An address cannot have a user or password; use 'raftkv login'.")
         if "/ns/" in address:
-            raise click.UsageError(f"{address!r}: give the namespace with --namespace, or in RAFTKV_NAMESPACE.")
+            shown = without_secrets(address)
+            raise click.UsageError(f"{shown!r}: give the namespace with --namespace, or in RAFTKV_NAMESPACE.")
         if not _URL.fullmatch(url):
             from raftkv.client.addresses import parse_addresses
 
             try:
                 parse_addresses(url)
             except ValueError:
-                raise click.UsageError(f"{address!r} is not the address of a node, such as 127.0.0.1:8080") from None
+                shown = without_secrets(address)
+                raise click.UsageError(f"{shown!r} is not the address of a node, such as 127.0.0.1:8080") from None
         urls.append(url)
     return tuple(urls)
 
@@ -113,6 +115,7 @@ class ClusterCalls:
     :param timeout_seconds: for each call of the client.
     :param patience_seconds: how long to wait for a node that accepts connections.
     :param source: in which ``urls`` were found. Clients ask it again if they fail.
+    :param bare_urls: those of ``urls`` that have ``http`` only because the command has no secret.
     :ivar reached_url: of the node with which the latest :meth:`client` begins.
     """
 
@@ -125,6 +128,7 @@ class ClusterCalls:
         patience_seconds: float,
         as_json: bool = False,
         source: ClientSource | None = None,
+        bare_urls: Collection[str] = (),
     ) -> None:
         self.urls = tuple(urls or (url.replace("http", settings.scheme, 1) for url in DEFAULT_ADDRESSES))
         self._settings = settings
@@ -133,6 +137,7 @@ class ClusterCalls:
         self.has_default_urls = not urls
         self.reached_url = ""
         self._source = source
+        self._bare_urls = bare_urls
         self._nodes: dict[str, NodeName | None] = {}  # by URL
         self._patience_seconds = patience_seconds
         self._are_urls_compared = len(urls) < 2
@@ -180,7 +185,10 @@ class ClusterCalls:
             if error.is_tls_failure and self.settings.ca:
                 advice = "check that the node uses TLS, with a certificate for this address from the CA of --ca"
             elif error.is_tls_failure:
-                advice = "check that the node uses TLS, and give the certificate of its CA with --ca or in RAFTKV_CA"
+                advice = (
+                    "check that the node uses TLS, and give the certificate of its CA with --ca or in RAFTKV_CA. "
+                    f"For a cluster without TLS, write {'http+ before the source' if self._source else 'http://'}"
+                )
             elif self.is_control:
                 advice = "check that the node runs, and use its user or root"
             raise Failure(f"no node answers at {where}", "unreachable", advice=advice) from None
@@ -236,8 +244,9 @@ class ClusterCalls:
 
     def member_urls(self, cluster: Cluster) -> dict[str, str]:
         """Return the URLs that members advertise, by id. They may lead elsewhere; see :meth:`verified_url`."""
+        has_secret = self.is_control and bool(self.settings.token)  # otherwise the given addresses have decided
         return {
-            member.id: f"{self.scheme}://{member.http_addr}"
+            member.id: node_url(member.http_addr, has_tls=self.scheme == "https", has_secret=has_secret)
             for member in cluster.members
             if member.http_addr and not member.former
         }
@@ -277,7 +286,9 @@ class ClusterCalls:
         # Without the token of a login, which has to stay bound to its addresses.
         if self._source is not None:
             return {"RAFTKV_ADDRESSES": "", "RAFTKV_DISCOVER": self._source.full_text, **self._settings.variables()}
-        return {"RAFTKV_ADDRESSES": ",".join(self.urls), **self._settings.variables()}
+        # A child may have a secret of its own, so it gets no "http://" that the user has not written.
+        addresses = (url.removeprefix("http://") if url in self._bare_urls else url for url in self.urls)
+        return {"RAFTKV_ADDRESSES": ",".join(addresses), **self._settings.variables()}
 
     def note(self, text: str) -> None:
         """Print a remark for people on standard error, unless the output is JSON."""
@@ -311,16 +322,22 @@ def cluster_options(command: Callable[..., None]) -> Callable[..., None]:
     return json_option(_address_option(_discover_option(connection_options(command))))
 
 
-def take_calls(options: dict[str, Any], *, is_patient: bool = False) -> ClusterCalls:
+def take_calls(options: dict[str, Any], *, is_patient: bool = False, sends_password: bool = False) -> ClusterCalls:
     """Remove the shared options from those of a command, and return what they describe.
 
     :param is_patient: whether to wait for the whole time-out for a node that accepts connections.
+    :param sends_password: whether the command sends a secret even without credentials.
     """
     settings, timeout = take_settings(options), options.pop("timeout")
-    urls: Sequence[str] = node_urls(options.pop("addresses", None) or (), settings.scheme)
+    addresses, has_secret = options.pop("addresses", None) or (), sends_password or bool(settings.token)
+    urls: Sequence[str] = node_urls(addresses, has_tls=settings.has_tls)
+    # The loopback has the same URL in both cases, so most commands read no logins here.
+    for_secret = node_urls(addresses, has_tls=settings.has_tls, has_secret=True)
+    if for_secret != urls and (has_secret or stored_token(for_secret) or stored_token(urls)):
+        urls = for_secret
     source = None
     if name := _chosen_source(options.pop("discover", None), has_addresses=bool(urls)):
-        source, urls = _discover(name, settings, patience_seconds=timeout if is_patient else 0)
+        source, urls = _discover(name, settings, has_secret=has_secret, patience_seconds=timeout if is_patient else 0)
     return ClusterCalls(
         urls,
         settings,
@@ -328,6 +345,7 @@ def take_calls(options: dict[str, Any], *, is_patient: bool = False) -> ClusterC
         patience_seconds=timeout if is_patient else PATIENCE_SECONDS,
         as_json=options.pop("as_json", False),
         source=source,
+        bare_urls={*urls} - {*for_secret},
     )
 
 
@@ -362,7 +380,9 @@ def _chosen_source(name: str | None, *, has_addresses: bool) -> str | None:
     return typed.get("discover") or (None if has_addresses else name)
 
 
-def _discover(name: str, settings: ConnectionSettings, *, patience_seconds: float) -> tuple[ClientSource, list[str]]:
+def _discover(
+    name: str, settings: ConnectionSettings, *, has_secret: bool, patience_seconds: float
+) -> tuple[ClientSource, list[str]]:
     """Return a source, and at least one URL from it."""
     from raftkv.client.discovered_route import Discovery, client_source
     from raftkv.discovery.source_model import SourceFailed
@@ -371,10 +391,10 @@ def _discover(name: str, settings: ConnectionSettings, *, patience_seconds: floa
         given = Discovery.with_variables(name, os.environ)
     except ValueError as error:
         raise click.UsageError(f"--{error}") from None
-    source = client_source(
-        given, has_tls=settings.scheme == "https", ca=settings.ca, cert=settings.cert, key=settings.key
-    )
+    source = client_source(given, has_tls=settings.has_tls, ca=settings.ca, cert=settings.cert, key=settings.key)
     assert source is not None
+    if has_secret or stored_token([source.full_text]):
+        source = source.with_secret()
     look_up, deadline = source.looking_up("http"), time.monotonic() + patience_seconds
     while True:
         try:
@@ -385,12 +405,15 @@ def _discover(name: str, settings: ConnectionSettings, *, patience_seconds: floa
         time.sleep(1)
 
 
-def cluster_command(function: Callable[Concatenate[ClusterCalls, P], None]) -> Callable[..., None]:
+def cluster_command(
+    function: Callable[Concatenate[ClusterCalls, P], None], *, sends_password: bool = False
+) -> Callable[..., None]:
     """Add the options for the address, credentials and ``--json`` to a command, and pass it a :class:`ClusterCalls`."""
 
     def call(*args: Any, **options: Any) -> None:
         source = click.get_current_context().get_parameter_source("timeout")
-        calls = take_calls(options, is_patient=source is not click.core.ParameterSource.DEFAULT)
+        is_patient = source is not click.core.ParameterSource.DEFAULT
+        calls = take_calls(options, is_patient=is_patient, sends_password=sends_password)
         function(calls, *args, **options)
 
     return cluster_options(_timeout_option(update_wrapper(call, function)))

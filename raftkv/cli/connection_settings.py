@@ -48,9 +48,14 @@ class ConnectionSettings(NamedTuple):
         return "ConnectionSettings(***)"
 
     @property
+    def has_tls(self) -> bool:
+        """Whether a file for TLS is given."""
+        return bool(self.ca or self.cert)
+
+    @property
     def scheme(self) -> str:
-        """The scheme of addresses that have none."""
-        return "https" if self.ca or self.cert else "http"
+        """The scheme of this machine's nodes."""
+        return "https" if self.has_tls else "http"
 
     @property
     def headers(self) -> dict[str, str]:

@@ -105,10 +105,11 @@ def _read_login(path: Path) -> tuple[str, str]:
     return user.strip().replace("%3A", ":"), password
 
 
-def _parse_urls(context: click.Context, parameter: click.Parameter, given: str) -> tuple[str, ...]:
-    urls = () if "@" in given else node_urls([given])
+def _urls_of(side: str, options: dict[str, Any]) -> tuple[str, ...]:
+    has_tls = bool(options[f"{side}_ca"] or options[f"{side}_cert"])
+    urls = node_urls([options[f"{side}_urls"]], has_tls=has_tls, has_secret=options[f"{side}_auth"] is not None)
     if not urls or not all(url.startswith("http") and url.count("/") == 2 for url in urls):
-        raise click.BadParameter("expected addresses without a user or path, such as http://127.0.0.1:2379")
+        raise click.UsageError(f"--{side}: expected addresses without a path, such as http://127.0.0.1:2379")
     return urls
 
 
@@ -123,15 +124,13 @@ def _tls_of(side: str, options: dict[str, Any]) -> ClientTls:
 
 
 @click.command()
-@click.option("--from", "from_urls", required=True, metavar="URL", callback=_parse_urls, help="The source.")
-@click.option("--to", "to_urls", required=True, metavar="URL", callback=_parse_urls, help="The destination.")
+@click.option("--from", "from_urls", required=True, metavar="URL", help="The source.")
+@click.option("--to", "to_urls", required=True, metavar="URL", help="The destination.")
 @click.option("--prefix", default="", help="Copy only the keys with this prefix.")
 @click.option("--dest-prefix", help="Replaces --prefix in the copied keys.")
 @click.option("--check", is_flag=True, help="Only compare; the exit status is 1 if keys differ.")
 @click.option("--from-auth", type=SECRET_FILE, callback=_login_reader, help="File with user:password for the source.")
-@click.option(
-    "--to-auth", type=SECRET_FILE, callback=_login_reader, help="The same for the destination."
-)
+@click.option("--to-auth", type=SECRET_FILE, callback=_login_reader, help="The same for the destination.")
 @click.option("--from-ca", type=_FILE, help="CA of the source's certificate.")
 @click.option("--to-ca", type=_FILE, help="CA of the destination's certificate.")
 @click.option("--from-cert", type=_FILE, help="Client certificate for the source.")
@@ -146,12 +145,13 @@ def mirror(prefix: str, dest_prefix: str | None, check: bool, as_json: bool, **s
     first start; a later start resumes.
     """
     prefixes = {"from": os.fsencode(prefix), "to": os.fsencode(prefix if dest_prefix is None else dest_prefix)}
+    urls = {side: _urls_of(side, sides) for side in prefixes}
     tls = {side: _tls_of(side, sides) for side in prefixes}
     with ExitStack() as stack:
         output = stack.enter_context(closing(_Output(as_json=as_json)))
 
         def connect(side: str) -> RemoteEndpoint:
-            endpoint = RemoteEndpoint(sides[f"{side}_urls"], tls=tls[side], login=sides[f"{side}_auth"])
+            endpoint = RemoteEndpoint(urls[side], tls=tls[side], login=sides[f"{side}_auth"])
             stack.callback(endpoint.close)
             try:
                 endpoint.connect(prefix_bounds(prefixes[side])["key"])

@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from raftkv.host_port import join_address, split_address
+from raftkv.node_urls import split_addresses, without_secrets
 
 _SCHEMES: Final = ("http", "https")
 _NAMESPACE_PATH: Final = re.compile(r"(/ns/[^/]+)?")
@@ -23,15 +24,19 @@ def parse_addresses(addresses: str | Iterable[str]) -> tuple[str, ...]:
     :return: the URLs, without a final slash.
     :raises ValueError: an address is invalid.
     """
-    given = [addresses] if isinstance(addresses, str) else list(addresses)
-    parsed: list[str] = []
+    given = [addresses] if isinstance(addresses, str) else addresses
+    return tuple(map(_parse_address, _split(given, example="http://localhost:8080")))
+
+
+def _split(texts: Iterable[str], *, example: str) -> list[str]:
+    """Return the addresses in a caller's argument; at least one."""
+    given = list(texts)
     for text in given:
         if not isinstance(text, str):
-            raise ValueError(f"address {text!r}: expected a string such as 'http://localhost:8080'")
-        parsed.extend(_parse_address(part.strip()) for part in text.split(",") if part.strip())
-    if not parsed:
-        raise ValueError("no address given; expected something like 'http://localhost:8080'")
-    return tuple(parsed)
+            raise ValueError(f"address {without_secrets(repr(text))}: expected a string such as {example!r}")
+    if not (addresses := split_addresses(given)):
+        raise ValueError(f"no address given; expected something like {example!r}")
+    return addresses
 
 
 def split_namespace(addresses: Iterable[str], namespace: str | None) -> tuple[list[str], str | None]:
@@ -71,14 +76,15 @@ def leader_address(named: str, *, asked: str) -> str | None:
         return None
     try:
         # Always the same scheme, so that credentials never move from TLS to plain text.
-        return _parse_address(f"{scheme}://{named.rpartition('://')[2]}")
+        [address] = parse_addresses(f"{scheme}://{named.rpartition('://')[2]}")
     except ValueError:
         return None
+    return address
 
 
 def _parse_address(text: str) -> str:
     def wrong(problem: str) -> ValueError:
-        shown = re.sub(r"(^\w+://|^).*@", r"\1***@", text)
+        shown = without_secrets(text)
         return ValueError(f"address {shown!r}: {problem}; expected something like 'http://localhost:8080'")
 
     if text.startswith("unix:"):
@@ -86,8 +92,6 @@ def _parse_address(text: str) -> str:
         if not path or "\0" in path:
             raise ValueError(f"address {text!r}: expected something like 'unix:/var/lib/raftkv/control.sock'")
         return f"unix:{path}"
-    if "@" in text:
-        raise wrong("a user name or password is not supported in an address")
     if "://" not in text:
         raise wrong("the scheme is missing")
     try:
@@ -117,13 +121,7 @@ def parse_rpc_addresses(addresses: Iterable[str]) -> tuple[str, ...]:
 
     :raises ValueError: an address is invalid.
     """
-    parsed: list[str] = []
-    for text in addresses:
-        if not isinstance(text, str):
-            raise ValueError(f"address {text!r}: expected a string such as 'localhost:8081'")
-        parsed.extend(parse_rpc_address(part) for part in text.split(",") if part.strip())
-    if not parsed:
-        raise ValueError("no address given; expected something like 'localhost:8081'")
+    parsed = list(map(parse_rpc_address, _split(addresses, example="localhost:8081")))
     for observer in RPC_OBSERVERS:
         observer(set(parsed))
     return tuple(parsed)
@@ -134,12 +132,13 @@ def parse_rpc_address(text: str) -> str:
 
     :raises ValueError: it is invalid.
     """
+    shown = without_secrets(text)
     if "://" in text or text.startswith("unix:/"):
-        raise ValueError(f"address {text!r}: expected the rpcAddr of a node, such as 'localhost:8081', not a URL")
+        raise ValueError(f"address {shown!r}: expected the rpcAddr of a node, such as 'localhost:8081', not a URL")
     try:
         return join_address(*split_address(text.strip()))
     except ValueError:
-        raise ValueError(f"address {text!r}: expected something like 'localhost:8081'") from None
+        raise ValueError(f"address {shown!r}: expected something like 'localhost:8081'") from None
 
 
 def parse_rpc_address_or_none(text: object) -> str | None:

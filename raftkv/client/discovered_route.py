@@ -14,6 +14,7 @@ from raftkv.client.retry import Route
 from raftkv.discovery import open_source
 from raftkv.discovery.certificate_names import use_names
 from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
+from raftkv.node_urls import needs_tls
 from raftkv.tls import FilePath, refuse_content
 
 #: How often a client without any address checks for the result of the lookup. The thread calls nothing in the client,
@@ -22,14 +23,20 @@ LOOKUP_CHECK_SECONDS: Final = 0.01
 _LOOKUP_SECONDS: Final = 1.0  # at least, between two lookups
 _FILES: Final = ("token_file", "ca", "cert", "key")
 _TLS_PREFIX: Final = "https+"
+_PLAIN_PREFIX: Final = "http+"
 _DEFAULT_PORTS: Final = {"http": 8080, "rpc": 8081}
+
+
+def _without_prefix(source: str) -> str:
+    return source.removeprefix(_TLS_PREFIX if source.startswith(_TLS_PREFIX) else _PLAIN_PREFIX)
 
 
 @dataclass(frozen=True, slots=True)
 class Discovery:
     """The keyword ``discover`` of a client, for a source that needs more than its name.
 
-    :ivar source: ``dns:NAME``, ``etcd:URL/PREFIX`` or ``consul:URL/SERVICE``; after ``https+`` if the nodes use TLS.
+    :ivar source: ``dns:NAME``, ``etcd:URL/PREFIX`` or ``consul:URL/SERVICE``; after ``https+`` if the nodes use TLS,
+        or ``http+`` to send a token or password to other machines without TLS.
     :ivar token_file: has ``user:password`` for etcd, or an ACL token for Consul.
     :ivar ca: trusted for an ``https`` source, besides the system's authorities; ``None``: the client's ``ca``.
     :ivar cert: presented to such a source, with ``key``; ``None``: the client's, if the source demands a certificate.
@@ -52,7 +59,7 @@ class Discovery:
 
     def __post_init__(self) -> None:
         try:
-            SourceName.parse(str(self.source).removeprefix(_TLS_PREFIX))
+            SourceName.parse(_without_prefix(str(self.source)))
         except ValueError as expected:  # without the value, which may have a password
             raise ValueError(f"discover: expected {expected}") from None
         refuse_content({f"discover: {name}": getattr(self, name) for name in _FILES})
@@ -65,16 +72,20 @@ class ClientSource:
     """A source as one client uses it. It can be pickled.
 
     :ivar uses_tls: for all discovered nodes; a source cannot change that (B83).
+    :ivar is_plain: whether the user has chosen plain text.
+    :ivar has_secret: whether the client sends a token or a password.
     """
 
     text: str
     access: SourceAccess
     uses_tls: bool
+    is_plain: bool = False
+    has_secret: bool = False
 
     @property
     def full_text(self) -> str:
-        """The name of the source, with the prefix for TLS."""
-        return _TLS_PREFIX + self.text if self.uses_tls else self.text
+        """The name of the source, with the prefix for TLS or for plain text."""
+        return (_TLS_PREFIX if self.uses_tls else _PLAIN_PREFIX if self.is_plain else "") + self.text
 
     def looking_up(self, port: Literal["http", "rpc"]) -> Callable[[], list[str]]:
         """Return a blocking function that returns URLs, or RPC addresses, or raises ``SourceFailed``."""
@@ -83,11 +94,22 @@ class ClientSource:
 
         def look_up() -> list[str]:
             addresses = source.addresses(port, _DEFAULT_PORTS[port])
+            if self.has_secret and not self.uses_tls and not self.is_plain and any(map(needs_tls, addresses)):
+                if port == "rpc":  # its client has chosen between TLS and plain text before the lookup
+                    raise SourceFailed(
+                        "it lists other machines, to which a token or password is not sent in plain text; write "
+                        f"{_TLS_PREFIX}{self.text}, or {_PLAIN_PREFIX}{self.text} for a cluster without TLS"
+                    )
+                return self.with_tls().looking_up(port)()  # which accepts fewer answers
             if self.uses_tls and self.access.ca_file:
                 use_names(getattr(source, "names", {}), self.access.ca_file)
             return [scheme + address for address in addresses]
 
         return look_up
+
+    def with_secret(self) -> ClientSource:
+        """Return the source for a client that sends a token or a password."""
+        return replace(self, has_secret=True)
 
     def with_tls(self) -> ClientSource:
         """Return the source for a client that uses TLS, if necessary with the system's authorities."""
@@ -112,7 +134,8 @@ def client_source(
     if discover is None or isinstance(discover, ClientSource):
         return discover
     given = discover if isinstance(discover, Discovery) else Discovery(discover)
-    uses_tls = has_tls or given.source.startswith(_TLS_PREFIX)
+    is_plain = given.source.startswith(_PLAIN_PREFIX)
+    uses_tls = (has_tls and not is_plain) or given.source.startswith(_TLS_PREFIX)
     paths = (given.token_file, given.ca or ca, *((given.cert, given.key) if given.cert else (cert, key)))
     token_file, ca_file, cert_file, key_file = (
         os.path.abspath(os.path.expanduser(path)) if path else "" for path in paths
@@ -125,7 +148,7 @@ def client_source(
         is_cert_on_demand=not given.cert,
         stays_in_domain=uses_tls and ca is None,
     )
-    return ClientSource(text=given.source.removeprefix(_TLS_PREFIX), access=access, uses_tls=uses_tls)
+    return ClientSource(text=_without_prefix(given.source), access=access, uses_tls=uses_tls, is_plain=is_plain)
 
 
 class DiscoveredRoute(Route):

@@ -12,10 +12,8 @@ from raftkv.client.addresses import parse_addresses, split_namespace
 from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import Fence
-from raftkv.node_urls import DEFAULT_ADDRESSES, node_url, variables_for_tests
+from raftkv.node_urls import DEFAULT_ADDRESSES, node_url, split_addresses, variables_for_tests
 
-# A keyword of the caller replaces the variables for all keywords of its group, which would not fit together with it.
-_GROUPS = (("addresses", "discover"), ("token", "user", "password"))
 _FILES = ("ca", "cert", "key")
 # Where RAFTKV_LOCK is held. A program under "raftkv lock" may change the other variables, as by loading a .env file.
 _LOCK_PLACES: Final = "RAFTKV_LOCK_PLACES"
@@ -72,15 +70,18 @@ def _connection_keywords(variables: Mapping[str, str], given: Mapping[str, Any])
         found |= {name: variable(name) for name in _FILES}
     if token_file := variable("token_file"):
         found["token"] = partial(token_in_file, os.path.abspath(token_file))  # read again after a refusal
-    scheme = "https" if any({**found, **given}.get(name) for name in ("tls", "ca", "cert")) else "http"
-    addresses = (variable("addresses") or "").replace(",", " ").split()
+    if not given.keys().isdisjoint(("token", "user", "password")):  # the variable's token would not fit with them
+        del found["token"]
+    keywords = {name: value for name, value in found.items() if value is not None} | dict(given)
+    if not given.keys().isdisjoint(("addresses", "discover")):
+        return keywords
+    addresses = split_addresses((variable("addresses") or "").split())
     if not addresses and (source := variable("discover")):
-        found["discover"] = Discovery.with_variables(source, variables)
-    else:
-        addresses = addresses or [url.removeprefix("http://") for url in DEFAULT_ADDRESSES]
-        found["addresses"] = [node_url(address, scheme) for address in addresses]
-    replaced = {name for group in _GROUPS if not given.keys().isdisjoint(group) for name in group}
-    return {name: value for name, value in found.items() if value is not None and name not in replaced} | dict(given)
+        return keywords | {"discover": Discovery.with_variables(source, variables)}
+    has_tls = any(keywords.get(name) for name in ("tls", "ca", "cert"))
+    has_secret = any(keywords.get(name) is not None for name in ("token", "password"))
+    addresses = addresses or [url.removeprefix("http://") for url in DEFAULT_ADDRESSES]
+    return keywords | {"addresses": [node_url(each, has_tls=has_tls, has_secret=has_secret) for each in addresses]}
 
 
 def parse_fence(text: str) -> Fence:

@@ -114,6 +114,7 @@ class Core:
             self.route = Route(nodes, follow_leader=follow_leader)
         else:
             source = source.with_tls() if any(node.startswith("https:") for node in nodes) else source
+            source = source.with_secret() if credentials.has_secret else source
             self.route = DiscoveredRoute(nodes, source, "http", follow_leader=follow_leader)
         self.credentials = replace(credentials, namespace=namespace)
         self.token = None if credentials.has_secret else ""

@@ -19,6 +19,7 @@ import yaml
 from raftkv.config.node_config import NODE_ID_PATTERN, Address
 from raftkv.discovery.source_model import SOURCE_FORMS, SourceName
 from raftkv.file_kinds import is_content
+from raftkv.node_urls import split_addresses, without_secrets
 from raftkv.quantities import TIME_UNITS, quantity
 
 HIDDEN: Final = "text that may be a secret"  #: describes a value without quoting it
@@ -61,6 +62,7 @@ def describe(node: yaml.Node | None) -> str:
     text: str = node.value
     if is_content(text):
         return HIDDEN
+    text = without_secrets(text)
     shown = repr(text if len(text) <= 60 else text[:57] + "...")
     names = {"int": "a number", "float": "a number", "bool": "a boolean", "null": "nothing", "str": "text"}
     name = names.get(node.tag.removeprefix(_TAG), node.tag)
@@ -162,8 +164,6 @@ class DiscoverySource:
         try:
             SourceName.parse(text)
         except ValueError as expected:
-            if "@" in text:  # the error must not repeat a password
-                node = yaml.ScalarNode(node.tag, f"***@{text.rpartition('@')[2]}", node.start_mark)
             raise InvalidValue(node, str(expected)) from None
         return text
 
@@ -351,7 +351,10 @@ class Addresses:
             return ()
         items = node.value
         if _written(node):
-            texts = filter(str.strip, node.value.split(","))
+            try:
+                texts = split_addresses([node.value])
+            except ValueError:
+                raise InvalidValue(node, f"{self.expected}, without a user or password") from None
             items = [yaml.ScalarNode(node.tag, text, node.start_mark) for text in texts]
         elif not isinstance(node, yaml.SequenceNode):
             raise InvalidValue(node, self.expected)

@@ -26,7 +26,7 @@ from raftkv.client.handles import CAMPAIGNS, ENGINE_OBSERVERS, ENGINES_FROM_ENV,
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.programs.engine import Engine
 from raftkv.errors import LockNotHeld
-from raftkv.node_urls import TEST_CLUSTERS, nodes_in
+from raftkv.node_urls import TEST_CLUSTERS, endpoint, nodes_in
 from raftkv.testing.pytest_requests import RequestGuard
 from raftkv.testing.pytest_variables import AddressChanges
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables
@@ -142,7 +142,7 @@ class _Cleanup:
     def check_client(self, engine: Engine) -> None:
         """Refuse a new client with the real addresses of the variables, and warn if real keys may remain."""
         fixture = f"the fixture {self.request.fixturename} has served a test with raftkv_env"
-        if _addresses(engine) & nodes_in(os.environ) - TEST_ADDRESSES:
+        if {*map(endpoint, _addresses(engine))} & {*map(endpoint, nodes_in(os.environ) - TEST_ADDRESSES)}:
             pytest.fail(f"{fixture}, so its cleanup must not use {_targets([engine])}; {_USE_FROM_ENV}")
         if self.has_real_client and _is_for_tests(engine):
             _warn(f"{fixture}, so it is cleaned up on a test node; use a separate fixture for the real cluster")

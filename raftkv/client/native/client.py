@@ -54,6 +54,7 @@ from raftkv.client.validation import Pair, Reading, checked_fence
 from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.discovery.certificate_names import certificate_name
 from raftkv.errors import RaftKVError
+from raftkv.node_urls import needs_tls
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 from raftkv.tls import ClientTls, FilePath
 
@@ -99,6 +100,7 @@ class NativeClient:
     :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.
     :param connect: makes an endpoint for a ``host:port``; ``None``: TCP.
     :param tls: ``True`` for TLS with the system's certificate authorities, or a context. ``ca`` and ``cert`` imply TLS.
+        So does a token or password with an address outside the loopback, unless this is ``False``.
     :param ca: as for :class:`raftkv.client.KVClient`; likewise ``cert``, ``key``, ``user``, ``password``, ``token``,
         ``namespace`` and ``on_call``.
     :param random: for the back-off.
@@ -144,9 +146,14 @@ class NativeClient:
             connect_timeout_seconds=time_limit("connect_timeout", connect_timeout),
         )
         credentials = ClientCredentials(user=user, password=password, token=token, namespace=namespace)
+        nodes = parse_rpc_addresses(given) if given or source is None else ()
+        if credentials.has_secret and tls is None and not client_tls.files and connect is None:
+            tls = any(map(needs_tls, nodes)) and not (source and source.is_plain)
+            if source is not None:
+                source = source.with_tls() if tls else source.with_secret()
         make_pipeline = partial(
             _make_pipeline,
-            parse_rpc_addresses(given) if given or source is None else (),
+            nodes,
             source=source,
             reactor=without_global(reactor),
             policy=policy,

@@ -14,7 +14,7 @@ from raftkv.client.runtime import ExchangeFailed, set_tcp_options
 from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.dialing.host_names import NO_HANDSHAKE
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
-from raftkv.tls import ClientTls
+from raftkv.tls import ClientTls, is_plain_server
 from raftkv.transport.tls_connection import TlsConnection
 
 
@@ -73,6 +73,8 @@ class _ClientConnection(TlsConnection):
 
     def tls_failed(self, reason: str) -> None:
         refusal = self._tls.refusal(self.error)
+        if is_plain_server(self.error):
+            reason += "; for a cluster without TLS, pass tls=False"
         if not self.opened.called:
             self.opened.errback(ExchangeFailed(refusal or f"no TLS connection: {reason}", maybe_received=False))
         elif refusal and isinstance(self.protocol, RpcClientProtocol):  # TLS 1.3 refuses a client after the handshake

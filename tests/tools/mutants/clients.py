@@ -377,4 +377,18 @@ MUTANTS = (
         edits=(Edit("raftkv/testing/pytest_redirection.py", "self._imported or ", ""),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
+    Mutant(
+        name="secret-in-plain-text",
+        rule="With a secret, an address without a scheme means https, except on the loopback.",
+        reference="our design",
+        edits=(Edit("raftkv/node_urls.py", " or (has_secret and needs_tls(address))", ""),),
+        hints=("tests.functional.test_secret_addresses",),
+    ),
+    Mutant(
+        name="discovered-node-gets-plain-secret",
+        rule="A client sends its secret to a discovered node of another machine only over TLS.",
+        reference="our design",
+        edits=(Edit("raftkv/client/http_call.py", "source.with_secret() if credentials.has_secret else ", ""),),
+        hints=("tests.functional.test_secret_addresses",),
+    ),
 )

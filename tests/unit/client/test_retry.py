@@ -127,7 +127,7 @@ class AddressTests(SynchronousTestCase):
         ):
             with self.assertRaises(ValueError) as caught:
                 parse_addresses(wrong)
-            self.assertIn(repr(wrong).replace("u:p@", "***@"), str(caught.exception))
+            self.assertIn(repr(wrong).replace("u:p@", "***@").replace("?q", "?***"), str(caught.exception))
 
     def test_leader(self) -> None:
         """A leader's address shares the scheme of the node that names it, and nonsense is none."""
