@@ -86,7 +86,7 @@ class HugeFileTests(SynchronousTestCase):
             def read():
                 with self.path.open("rb") as file:
                     dump = Dump(file)
-                    dump.check(lambda *_: None, allow_empty=False)
+                    dump.check(lambda *_: None, allow_empty=False, allow_partial=False)
                     self.assertEqual(sum(1 for _ in dump.lines(lambda *_: None)), len(records))
 
             self.assertLess(self.peak_bytes(read), 4 * MIB)

@@ -29,8 +29,8 @@ class KeysTests(SynchronousTestCase):
         self.assertEqual((before, 0o600), (self.path.read_text(), self.path.stat().st_mode & 0o777))
         self.assertEqual([self.path], list(self.path.parent.iterdir()))
         self.path /= "missing"
-        for command in ("create", "add"):
-            self.assertIn(str(self.path), self.keys(command, status=1))
+        self.assertIn(str(self.path), self.keys("create", status=1))
+        self.assertIn("'FILE': Not a directory", self.keys("add", status=2))
 
     def test_storage_engine(self) -> None:
         """A configuration with a key file and RocksDB has to accept that the names of keys stay readable."""
