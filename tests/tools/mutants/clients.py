@@ -138,7 +138,7 @@ MUTANTS = (
                 "if False and not self._real.isdisjoint(",
             ),
         ),
-        hints=("tests.functional.test_pytest_fixtures.FixtureTests.test_real_requests",),
+        hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
         name="settings-split-transaction",
