@@ -249,7 +249,7 @@ class Replica(Service):
         await self._until(
             lambda: min(node.commit_index, node.stable_index) >= last_index, self._config.election_timeout_seconds
         )
-        await archiver.finish(self._config.limits.request_timeout_seconds)
+        await archiver.finish(last_index, self._config.limits.request_timeout_seconds)
 
     def _give_up(self) -> None:
         """Fail all pending requests: the node has failed, so nothing will complete and its state must not be read."""

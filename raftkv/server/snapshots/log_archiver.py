@@ -177,19 +177,25 @@ class Archiver(Service):
         self._complete_since = self._clock.seconds() - self._settings.interval_seconds
         self._loop.start(min(self._settings.interval_seconds / 4, _MAX_CHECK_SECONDS), now=False)
 
-    async def finish(self, patience_seconds: float) -> None:
-        """Archive all committed entries before a stop, unless that fails or makes no progress for some time."""
-        self._progress_at = self._clock.seconds()
+    async def finish(self, last_index: int, patience_seconds: float) -> None:
+        """Archive all committed entries before a stop, unless that fails or makes no progress for some time.
+
+        :param last_index: the end of the log when the stop began. Any entry up to it may have been acknowledged.
+        """
+        self._progress_at, is_committed = self._clock.seconds(), self._target >= last_index
         errors: list[str] = []
         done = self.archive_now().addErrback(lambda failure: errors.append(failure.getErrorMessage()))
         while not done.called and self._clock.seconds() < self._progress_at + patience_seconds:
             await deferLater(self._clock, _FINISH_CHECK_SECONDS)
-        if errors or not done.called:
+        if not done.called:
+            errors.append("the archive hangs")
+        if not is_committed and (self.position or 0) < last_index:
+            errors.append("no leader has confirmed its last entries; start a majority, and stop it when it is ready")
+        if errors:
             self._log.warn(
-                "{node_id} stops, although its log may be archived only up to {last_index}: {reason}",
+                "{node_id} stops, although its archive may lack acknowledged writes: {reason}",
                 node_id=self._node.node_id,
-                last_index=self.position or 0,
-                reason=errors[0] if errors else "the archive hangs",
+                reason="; ".join(errors),
             )
 
     def stopService(self) -> Deferred[None]:

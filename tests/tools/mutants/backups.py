@@ -547,6 +547,13 @@ MUTANTS = (
         hints=("tests.unit.server.test_archiver",),
     ),
     Mutant(
+        name="stop-hides-unconfirmed-entries",
+        rule="A node that stops with entries which it cannot archive says so.",
+        reference="our design",
+        edits=(Edit(ARCHIVING, "if not is_committed and", "if False and"),),
+        hints=("tests.unit.server.test_archive_at_stop",),
+    ),
+    Mutant(
         name="restore-ignores-the-clock",
         rule="A later restore begins above an earlier one.",
         reference="our design",
