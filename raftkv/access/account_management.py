@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from raftkv.access.access_journal import time_text
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import new_token
+from raftkv.access.default_access import may_be_open
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.passwords import PasswordChecks
 from raftkv.access.token_renewals import end_of_etcd_login
@@ -196,6 +197,11 @@ class AccountManagement:
             raise Conflict(
                 "this node has the setting auth.initial, so it would not serve an open cluster; "
                 "first remove the setting from all nodes, and restart them"
+            )
+        if not (self._local.accounts.is_open or may_be_open(self._local.config, self._local.has_other_machines)):
+            raise Conflict(
+                "the members are on several machines, so an open cluster would fail all health checks; "
+                "first add the setting auth.anonymous: true to all nodes, and reload them"
             )
 
     async def close(self, access: Access, *, plaintext: bool) -> Document:

@@ -192,12 +192,11 @@ class Authorizer(Service):
     def missing_login(self) -> str:
         """Return why the node must not be ready with an open cluster; empty if it may. It has to have caught up."""
         local = self._local
-        return missing_login(local.config, local.accounts, lambda: bool(local.config.on_other_machines(self.peers())))
+        return missing_login(local.config, local.accounts, local.has_other_machines)
 
     def peers(self) -> list[str]:
         """Return the Raft addresses of the other members."""
-        members, node_id = self._local.node.local_cluster()["members"], self._local.config.node_id
-        return [member["raft_addr"] for member in members if member["id"] != node_id]
+        return self._local.peers()
 
     def status(self) -> dict[str, Any]:
         """Return the fields for the node's status."""

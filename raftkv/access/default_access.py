@@ -74,8 +74,13 @@ def missing_login(config: NodeConfig, accounts: Accounts, has_other_machines: Ca
         return ""
     if config.auth_initial:
         return _unapplied(accounts)
+    return "" if may_be_open(config, has_other_machines) else _NO_LOGIN
+
+
+def may_be_open(config: NodeConfig, has_other_machines: Callable[[], bool]) -> bool:
+    """Return whether a node without ``auth.initial`` can be ready while its cluster is open."""
     is_replaced = config.auth_anonymous or config.tls_requires_client_cert
-    return "" if is_replaced or not has_other_machines() else _NO_LOGIN
+    return is_replaced or not has_other_machines()
 
 
 def _unapplied(accounts: Accounts) -> str:

@@ -115,6 +115,15 @@ class LocalAccounts:
         age_seconds = self.key_value.staleness()
         return age_seconds is None or age_seconds > limit_seconds
 
+    def peers(self) -> list[str]:
+        """Return the Raft addresses of the other members."""
+        members = self.node.local_cluster()["members"]
+        return [member["raft_addr"] for member in members if member["id"] != self.config.node_id]
+
+    def has_other_machines(self) -> bool:
+        """Return whether a member is on another machine."""
+        return bool(self.config.on_other_machines(self.peers()))
+
     def start(self) -> None:
         """Note whether the node starts without data."""
         self._is_new = not self.node.status()["last_index"]

@@ -78,6 +78,13 @@ MUTANTS = (
         hints=TESTS,
     ),
     Mutant(
+        name="opened-without-the-waiver",
+        rule="A node does not open its cluster if it would then be unready.",
+        reference="our design",
+        edits=(Edit("raftkv/access/account_management.py", "is_open or may_be_open(", "is_open or 1 or may_be_open("),),
+        hints=TESTS,
+    ),
+    Mutant(
         name="foreign-host-with-invented-token",
         rule="Credentials that a cluster ignores do not excuse a foreign Host.",
         reference="our design",

@@ -140,6 +140,7 @@ class OtherMachineTests(DefaultsTestCase):
         self.node.configure(tls_mode="required")
         self.close()
         client = RpcPeer(self)
+        self.leader.configure(auth_anonymous=True)
         self.control("POST /v1/auth/open")
         self.control("DELETE /v1/auth/users/root")
         self.advance(1)
@@ -156,6 +157,20 @@ class OtherMachineTests(DefaultsTestCase):
         self.advance(1)
         self.expect(200, "GET /health/ready")
 
+    def test_opening(self) -> None:
+        """No request opens a cluster whose nodes would then all fail their health checks."""
+        self.close()
+        for line, body in (
+            ("POST /v1/auth/open", None),
+            ("PUT /v1/auth/users/anonymous", {"roles": ["all"]}),
+            ("POST /v3/auth/disable", {}),
+        ):
+            self.assertIn(b"auth.anonymous", self.ask(line, body=body, peer=CONTROL).body, line)
+        self.expect(200, "GET /health/ready")
+        self.node.configure(auth_anonymous=True)
+        self.expect(200, "POST /v1/auth/open", peer=CONTROL)
+        self.expect(200, "GET /health/ready")
+
     def test_login_as_nobody(self) -> None:
         """Without users, a login fails instead of returning a token for ``anonymous``."""
         for peer in (LOCAL, REMOTE, CONTROL):
@@ -167,7 +182,10 @@ class SingleNodeTests(DefaultsTestCase):
     size = 1
 
     def test_ready(self) -> None:
-        """A node without other members is ready for its own machine."""
+        """A node without other members is ready for its own machine, also after it was closed and opened."""
+        self.expect(200, "GET /health/ready")
+        self.close()
+        self.control("POST /v1/auth/open")
         self.expect(200, "GET /health/ready")
 
     def test_members(self) -> None:
