@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftkv.kvstore import commands
 from raftkv.kvstore.account_commands import CHANGED_MEANWHILE, condition_of
-from raftkv.kvstore.accounts import LAST_CHANGE, OPEN_ANONYMOUS, Accounts, Token, User, role_of, token_id
+from raftkv.kvstore.accounts import LAST_CHANGE, LAST_NAMESPACE, OPEN_ANONYMOUS, Accounts, Token, User, role_of, token_id
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
 from raftkv.kvstore.digest import DigestedTable
@@ -28,7 +28,6 @@ KEPT_CHANGES: Final = 10_000  #: in the table of the audit trail; see :mod:`raft
 MAX_TOKENS: Final = 10_000  #: of one user
 _LOGINS_ENDED_AT_ONCE: Final = 100  # the oldest ones, if a user has too many tokens
 FREED_REVISION: Final = "freed_revision"  #: counter: from this revision on, the history has no removed namespace
-_LAST_NAMESPACE: Final = "last_namespace"
 
 _Fields = tuple[tuple[str, Any], ...]
 
@@ -223,7 +222,7 @@ class AccountExecution:
             fields = dict(quotas)
             changed = {field: fields.pop(field) for field in SHARE_FIELDS if field in fields}
             limited = {field: fields.pop(field) for field in WRITE_LIMIT_FIELDS if field in fields}
-            new = (old or Namespace(name, self._count(_LAST_NAMESPACE)))._replace(**fields)
+            new = (old or Namespace(name, self._count(LAST_NAMESPACE)))._replace(**fields)
             shares = accounts.shares(new.number)._replace(**changed)
             accounts.share_table.set(new.number, shares if any(shares[1:]) else None)
             limits = accounts.write_limits(new.number)._replace(**limited)

@@ -25,6 +25,7 @@ from raftkv.kvstore.namespaces import DEFAULT, Namespace, Shares, WriteLimits
 from raftkv.kvstore.rights import ADMIN, ADMIN_ROLE, ALL_ROLE, BUILT_IN_ROLES, AccessRole, Grant, Permissions
 
 LAST_CHANGE: Final = "last_change"  #: the name of a counter
+LAST_NAMESPACE: Final = "last_namespace"  #: likewise
 #: Begins the note of a login through etcd's API; its Unix time in milliseconds follows. Other logins have no note.
 ETCD_LOGIN_NOTE: Final = "etcd login at "
 _CACHED_PERMISSIONS: Final = 4096
@@ -185,8 +186,11 @@ class Accounts:
 
     @property
     def shows_all_keys(self) -> bool:
-        """Whether every caller may read every stored key: no user was changed, and all keys are in ``default``."""
-        return not (self.user_table.rows or self.namespace_table.rows or self.removed_namespaces.rows)
+        """Whether every caller may read every stored key: no user was changed, and all keys are in ``default``.
+
+        A namespace counts after its removal too, since the history still has its keys.
+        """
+        return not (self.user_table.rows or self.namespace_table.rows or LAST_NAMESPACE in self.counters.rows)
 
     def invalidate(self) -> None:
         """Discard what was derived from the tables; called after a change."""

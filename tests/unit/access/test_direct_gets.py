@@ -45,3 +45,13 @@ class DirectGetTests(ServedClusterTestCase):
         stored = store.accounts.namespace("team").key(b"a")
         self.assertEqual(store.get(stored)[0], b"2")
         self.assertEqual([get(stored) for get in self.gets()], [None, None])
+
+    def test_past_of_removed_namespace(self):
+        """A range at an old revision has no keys of a namespace that was removed since then."""
+        self.control("PUT /v1/namespaces/team", {})
+        self.control("PUT /ns/team/v1/kv/a", b"2")
+        revision = self.leader.replica.state().revision
+        self.control("DELETE /v1/namespaces/team?force=true")
+        self.wait(lambda: not self.leader.replica.state().accounts.removed_namespaces.rows)
+        page = self.access.state().page(b"", b"", 10, revision=revision)
+        self.assertEqual([key for key, _ in page.items], [b"a"])
