@@ -112,6 +112,8 @@ class RpcPortTotals:
             return f"{self._limits.max_connections} connections are open ({_CONNECTIONS_SETTING})"
         if self._quota.is_full or self.clients >= self._quota.port_limit:
             return f"{self.clients} connections are open (the node's limit of open files)"
+        if not self.account.admits_connection(others := self._quota.open_count - 1):
+            return f"{others} connections are open ({SHORTAGE})"
         return ""
 
     def add_waiting(self, size_bytes: int, reads: int) -> None:

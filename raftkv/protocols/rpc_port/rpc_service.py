@@ -111,7 +111,8 @@ class RpcService(Service):
 
     def build_connection(self) -> RpcServerProtocol | None:
         """Create the protocol of a new connection; ``None`` if no descriptor or no memory is left."""
-        if not self._totals.account.admits_connection(self._quota.open_count):
+        may_be_node = self.connection_count() - self.client_count() < _NOT_CLIENTS  # its hello will show that
+        if not (may_be_node or self._totals.account.admits_connection(self._quota.open_count)):
             self._warnings.warn("refused a connection: limits.maxMemoryBytes leaves no room for it")
             return None
         if not self._quota.has_room():

@@ -628,6 +628,16 @@ class LimitTests(RpcTestCase):
         self.network.flush()
         self.client()
 
+    def test_exhausted_memory(self) -> None:
+        """A node without memory for more connections refuses clients with the reason, and accepts some nodes."""
+        self.service._quota.open_count = 2000
+        self.service._totals.account.is_exhausted = True
+        self.assertIn("limits.maxMemoryBytes", str(self.raw().messages))
+        self.network.flush()
+        for _ in range(64):
+            self.client(Purpose.NODE)
+        self.failureResultOf(self.network.client("a:rpc").connect(None))
+
     def test_descriptors(self) -> None:
         """At the limit of open files clients are refused first, and then also nodes."""
         quota = ConnectionQuota(4)  # one of them spare
