@@ -150,7 +150,7 @@ class Conflict(RaftKVError):
 
 
 class LevelNotSupported(Conflict):
-    """Some members run a program that does not support the feature level of the request.
+    """A leader of 0.10.0 does not know that all members support a request. Only during an upgrade.
 
     :ivar level: the feature level.
     :ivar members: their ids.

@@ -71,7 +71,7 @@ def _parts_to_forward(
 ) -> Iterator[tuple[Sequence[_Request], Sequence[Command]]]:
     """End a part after each request that returns records, since the leader sends the results of a write in one message.
 
-    The requests before it stay in its part. Alone, it would be forwarded at once, and overtake them.
+    The requests before it stay in its part. Their results are short, and they save a request to the leader.
     """
     first_request = first_command = stop = 0
     for taken, request in enumerate(requests, 1):

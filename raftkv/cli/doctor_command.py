@@ -114,7 +114,7 @@ def _cluster(calls: ClusterCalls, *, is_alone: bool) -> Iterator[Finding]:
         yield from check_tolerance(tolerance)
         reported = {finding.check for finding in given}
         yield from (finding for finding in check_cluster(cluster, statuses) if finding.check not in reported)
-        if cluster.get("leader") and any(each and each.get("feature_level") for each in statuses.values()):
+        if cluster.get("leader"):
             yield from _quotas(calls, statuses)
     elif not given:
         reason = _get(calls, "/health/ready", with_errors=True).get("error", {}).get("message", "no reason is known")

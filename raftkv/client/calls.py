@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from raftkv.client import operations
-from raftkv.client.key_calls import Fencing, KeyCalls, page_limit
+from raftkv.client.key_calls import Fencing, KeyCalls
 from raftkv.client.model import (
     EventType,
     FenceLike,
@@ -50,6 +50,7 @@ from raftkv.client.validation import (
     Pair,
     Reading,
     checked_fence,
+    positive,
     service_instance,
 )
 
@@ -360,7 +361,9 @@ class Calls(KeyCalls):
         :param timeout: seconds for each request; ``None``: the client's.
         """
         pages = PageIteration(
-            lambda token: self._engine.call(operations.locks(page_limit(page_size), token), timeout_seconds=timeout)
+            lambda token: self._engine.call(
+                operations.locks(positive("page_size", page_size), token), timeout_seconds=timeout
+            )
         )
         return ItemIteration(pages, lambda page: page.locks)
 

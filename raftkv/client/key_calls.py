@@ -873,7 +873,7 @@ class KeyCalls:
         :param timeout: seconds for each request; ``None``: the client's.
         """
         pages = PageIteration(
-            lambda token: self._encoder.leases(page_limit(page_size), token).send(self._sender, timeout)
+            lambda token: self._encoder.leases(positive("page_size", page_size), token).send(self._sender, timeout)
         )
         return ItemIteration(pages, lambda page: page.leases)
 
@@ -886,8 +886,3 @@ def _update_of(keys: Sequence[bytes]) -> str:
 def _after_put(old: Record, value: bytes, revision: int) -> Record:
     created = old.create_revision or revision
     return replace(old, value=value, create_revision=created, mod_revision=revision, version=old.version + 1)
-
-
-def page_limit(page_size: int | None) -> int:
-    """Check the size of a page of leases or locks."""
-    return 500 if page_size is None else positive("limit", page_size)

@@ -11,7 +11,16 @@ from typing import Any, Final
 
 from raftkv.kvstore import commands
 from raftkv.kvstore.account_commands import CHANGED_MEANWHILE, condition_of
-from raftkv.kvstore.accounts import LAST_CHANGE, LAST_NAMESPACE, OPEN_ANONYMOUS, Accounts, Token, User, role_of, token_id
+from raftkv.kvstore.accounts import (
+    LAST_CHANGE,
+    LAST_NAMESPACE,
+    OPEN_ANONYMOUS,
+    Accounts,
+    Token,
+    User,
+    role_of,
+    token_id,
+)
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, Signature
 from raftkv.kvstore.commands import ACCOUNT_CONFLICT, OK, UNAUTHENTICATED, Command, Result
 from raftkv.kvstore.digest import DigestedTable

@@ -224,7 +224,7 @@ def _lease_and_wait(document: dict[str, Any], limits: Limits) -> tuple[int, int,
 def _label_of(exchange: Exchange, document: dict[str, Any]) -> tuple[bytes, bool]:
     """Return the label of a request, or ``b""``, and whether it is a client's default.
 
-    Clients send it in a header, since older nodes ignore unknown headers, but refuse unknown fields.
+    The Python clients send it in a header, which can also mark it as a default.
 
     :raises BadRequest: it is invalid, and no default; likewise :exc:`TooLarge`.
     """

@@ -292,7 +292,7 @@ def _ask(
 
 
 def _label_header(label: str | None) -> dict[str, str]:
-    """Return the header for a label. Older nodes ignore it; they would refuse a field."""
+    """Return the header for a label; without one, it names this process."""
     if label is None:
         return {"X-Label": quote(f"{socket.gethostname()}:{os.getpid()}", safe=":", errors="replace") + ";default"}
     encoded = text_bytes(label, "label")

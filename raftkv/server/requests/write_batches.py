@@ -68,7 +68,7 @@ class PendingWrite:
     :ivar has_passed_barrier: whether the state is known to include all that was committed before it arrived.
     :ivar counted: the rates that its commands have counted against.
     :ivar is_repeated: whether it was forwarded before, with an unknown outcome.
-    :ivar result_bytes: the largest size of the records in its results; only known while memory is short.
+    :ivar result_bytes: the largest size of the records in its results.
     """
 
     commands: Sequence[Command]

@@ -51,7 +51,7 @@ class LeaseTests(FlavouredTestCase):
         """All leases are listed, over as many pages as it takes."""
         made = [self.run_call(lambda: self.client.grant_lease(9)).id for _ in range(5)]
         self.assertEqual([lease.id for lease in self.all_of(self.client.leases(page_size=2))], made)
-        self.assertEqual([lease.id for lease in self.all_of(self.client.leases(page_size=None))], made)
+        self.assertEqual([lease.id for lease in self.all_of(self.client.leases())], made)
 
     def test_block(self) -> None:
         """A lease lives as long as a block, and its keys with it; it stands wherever a lease can."""
