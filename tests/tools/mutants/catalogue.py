@@ -70,6 +70,7 @@ SUITES: dict[str, tuple[str, ...]] = {
     "log_lines": ("tests.unit.log_lines", "tests.unit.daemon"),
     "client": ("tests.unit.client",),
     "mirror": ("tests.unit.mirror",),
+    "node_urls.py": ("tests.unit.cli",),
     "config": ("tests.unit.test_config",),
     "cli": ("tests.unit.cli",),
     "testing": ("tests.functional.test_pytest_fixtures",),
