@@ -106,7 +106,11 @@ class ResultMemory:
         """Refuse to sort by value if a node with an engine would read too many values into its memory."""
         records = self._store().records
         if records.large_bytes < MAX_BIN_BYTES:
-            stored_bytes = inf if revision else sum(size_bytes for _, _, size_bytes in records.usage.rows())
+            stored_bytes: float = sum(size_bytes for _, _, size_bytes in records.usage.rows())
+            if revision:
+                history = records.history
+                is_loading = history.keeps(revision) and history.first_revision > revision + 1
+                stored_bytes += inf if is_loading else history.replaced_bytes
             sorted_bytes = min(2 * limit * self._limits.max_value_bytes or inf, stored_bytes)
             if sorted_bytes > min(self._responses.size_bytes, _MOST_SORTED_BYTES):
                 raise LimitReached(f"sorting by value in a write may exceed {SHORTAGE}; read the range with a limit")

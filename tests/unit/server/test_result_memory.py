@@ -66,6 +66,17 @@ class ResultMemoryTests(ProposalsTestCase):
         self.submit("sorted", BY_VALUE)
         self.assertIsInstance(self.answers["sorted"], LimitReached)
 
+    def test_sorting_at_old_revision(self):
+        """At an old revision, the values that were replaced since then count too, and nothing else."""
+        past = commands.sorted_range(b"a", b"z", revision=1, sort_by=commands.TARGET_VALUE)
+        self.store.records.large_bytes = 1024
+        self.store.apply(1, commands.pack_batch(0, 0, [commands.put(b"k", b"1"), commands.put(b"k", b"2")]))
+        self.submit("few", commands.transaction([], [past]))
+        self.assertNotIn("few", self.answers)
+        self.store.apply(2, commands.pack_batch(0, 0, [commands.put(b"k", bytes(2**20)), commands.delete(b"k")]))
+        self.submit("sorted", commands.transaction([], [past]))
+        self.assertIsInstance(self.answers["sorted"], LimitReached)
+
 
 class LargeAccountTests(ProposalsTestCase):
     """The account has 2 GiB, which is room for the largest results of 1,024 reads of a key."""
