@@ -38,12 +38,13 @@ def in_present_scopes(source: Deferred[T]) -> Deferred[T]:
 def keep_scopes_from(reactor: Any) -> None:
     """Prevent the reactor for asyncio from passing a fence on to unrelated code.
 
-    It runs all timers in the context of the last caller that has added one, and a socket's events in the context in
-    which the socket was added. After a job had slept once, all timers of the process would have its fence.
+    It runs all timers in the context of the last caller that has added or reset the earliest one, and a socket's events
+    in the context in which the socket was added. After a job had slept once, all timers of the process would have its
+    fence. Neither Twisted nor asyncio has a hook for this; ``docs/decisions/clients.md`` has the alternatives.
     """
     module = sys.modules.get("twisted.internet.asyncioreactor")
     if module is not None and isinstance(reactor, module.AsyncioSelectorReactor):
-        for name in ("callLater", "addReader", "addWriter"):
+        for name in ("runUntilCurrent", "addReader", "addWriter"):
             method = getattr(reactor, name)
             if getattr(method, "func", None) is not call_within:
                 setattr(reactor, name, partial(call_within, (), method))

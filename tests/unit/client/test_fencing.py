@@ -416,6 +416,13 @@ class MemoryTests(SynchronousTestCase):
 
     def test_reactor_for_asyncio(self) -> None:
         """A timer that has nothing to do with a job does not get its fence from that reactor."""
+        self.check_unrelated_timer(lambda reactor: reactor.callLater(0.001, lambda: None))
+
+    def test_timer_that_is_reset(self) -> None:
+        """Nor does it if the job moves another timer forward."""
+        self.check_unrelated_timer(lambda reactor: reactor.callLater(60, lambda: None).reset(0.001))
+
+    def check_unrelated_timer(self, set_next_timer: Any) -> None:
         loop = asyncio.new_event_loop()
         self.addCleanup(loop.close)
         reactor = AsyncioSelectorReactor(loop)
@@ -430,8 +437,9 @@ class MemoryTests(SynchronousTestCase):
             await leadership.resign()
             await Deferred.fromFuture(loop.create_task(asyncio.sleep(0)))  # continues outside a timer, as after a read
             unrelated.run(reactor.callLater, 0.01, written.callback, None)
-            await deferLater(reactor, 0.001)
-            await deferLater(reactor, 0.05)
+            pause = deferLater(reactor, 0.05)
+            set_next_timer(reactor)
+            await pause
 
         async def main() -> None:
             async with client:
