@@ -6,6 +6,8 @@ import subprocess
 import threading
 from pathlib import Path
 
+from raftkv.client import StaleCache
+
 
 def follow(client, prefix, path, reload_command):
     changed = threading.Event()
@@ -13,7 +15,11 @@ def follow(client, prefix, path, reload_command):
         cache.on_change(lambda events: changed.set())
         while True:
             changed.clear()
-            Path(f"{path}.new").write_text(json.dumps(dict(cache.snapshot())))
+            try:
+                Path(f"{path}.new").write_text(json.dumps(dict(cache.snapshot())))
+            except StaleCache:  # the client is refused, as with an expired token
+                changed.wait(5)
+                continue
             os.replace(f"{path}.new", path)  # readers never see half a file
             has_failed = subprocess.call(reload_command) != 0
             changed.wait(5 if has_failed else None)

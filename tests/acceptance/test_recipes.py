@@ -165,6 +165,21 @@ class RecipeTests(ShopTestCase):
         self.assertEqual(caller.result(), {})
         caller.send("0")
 
+    def test_key_file_while_refused(self) -> None:
+        """A reload that is repeated while the cache cannot be read does not end the program."""
+        path = self.folder / "backends.json"
+        reload_command = ["sh", "-c", f"cat {path}; echo; read status; exit $status"]
+        caller = self.start("from key_file import *", "raftkv.client.programs.cache_program._REFUSED_SECONDS = 0")[0]
+        self.assertEqual(caller.ask(f"follow(client, 'shop/backends/', {str(path)!r}, {reload_command})"), {})
+        self.refusals_are_expected = True
+        self.administer("PUT", "/v1/auth/users/shop", {"roles": []})
+        self.wait_until(lambda: self.nodes[0].log().count("refused shop"), "a refusal")
+        caller.send("1")
+        self.assertEqual(select.select([caller.stdout], [], [], 7)[0], [])
+        self.administer("PUT", "/v1/auth/users/shop", {"roles": ["shop"]})
+        self.assertEqual(caller.result(), {})
+        caller.send("0")
+
     def test_partitions(self) -> None:
         """Three workers share the partitions. The third gets all when one is interrupted and one is killed."""
         work = "lambda partition, leadership: leadership.wait_for_stop(3600)"
