@@ -347,8 +347,12 @@ class HistoryRestorer:
                 self._segment_bytes += RECORD_BYTES + len(key) + value_bytes(record)
                 record = without_value(record, large_bytes)
             if previous is not None or record is None or record[3] != 1:
-                if type(previous) is tuple and len(previous[0]) >= large_bytes:
-                    previous = without_value(previous, large_bytes)
+                if type(previous) is tuple:
+                    if len(previous[0]) >= large_bytes:
+                        previous = without_value(previous, large_bytes)
+                    elif record is not None and previous[0] == record[0]:
+                        # One object, as after etcd's ignore_value. Copies could exceed the memory at each start.
+                        previous = (record[0], *previous[1:])
                 if not _can_precede(previous, record, revision):
                     raise ValueError(f"before revision {revision}, {key!r} cannot have been {previous!r}")
                 if (previous if type(previous) is int else previous[2]) >= oldest:

@@ -19,6 +19,7 @@ from typing import Any
 from raftkv.etcd.etcd_messages import CompareTarget
 from raftkv.kvstore import commands
 from tests.acceptance import full_node_cases as cases
+from tests.acceptance import port_connections
 from tests.acceptance.full_node_cases import KV, Case, Data, http_transaction, with_gateway, write
 from tests.acceptance.port_connections import Connection, connect
 from tests.functional.processes import Node
@@ -214,12 +215,13 @@ class SmallNodeTests(BurstTestCase):
         node, keys = self.start_node(httpWorkers=1), ["a", "b"]
         for key in keys:
             self.call(node, "PUT", f"/v1/kv/{key}", random.Random(key).randbytes(1_400_000))
-        for _ in range(4):
+        self.patch(port_connections, "READ_BYTES", 4096)  # so that the kernel buffers little
+        for _ in range(8):
             with contextlib.ExitStack() as stack:
                 clients = self.connections(stack, node, "POST /v1/get", READERS)
                 self.settle([node])
                 with suspended(node):
-                    for client in clients * 3:  # the kernel's buffers take one response
+                    for client in clients * 2:
                         client.send({"body": {"keys": keys}})
                 self.settle([node], 60)
             self.settle([node], 60)

@@ -7,7 +7,7 @@ import tracemalloc
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Restorer, Store
-from raftkv.kvstore.commands import compact, delete_range, grant, in_session, put
+from raftkv.kvstore.commands import EXISTS, compact, delete_range, grant, in_session, put
 from raftkv.kvstore.snapshot_memory import memory_bytes, most_memory_bytes
 from tests.unit.kvstore.helpers import apply
 
@@ -36,6 +36,11 @@ class MemoryTests(SynchronousTestCase):
             restorer.feed(chunk)
         _, created, modified, _, _ = restorer.finish().get(b"key/00001000")
         self.assertIs(created, modified)
+
+    def test_kept_values(self):
+        """Versions that have kept their value share it, so their number does not multiply the memory of a start."""
+        size_bytes, _ = self.measure(put(b"key", bytes(100_000)), *[put(b"key", None, EXISTS)] * 100)
+        self.assertLess(size_bytes, 300_000)
 
     def test_deleted_records(self):
         """So has a deleted one. Else a node that was full before a large delete could not start after it."""
