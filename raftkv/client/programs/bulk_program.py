@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 OnProgress: TypeAlias = Callable[[int, int | None], object]  #: given the finished keys, and all keys if that is known
 
-_PUTS_PER_PART: Final = 128  # the default of limits.maxTransactionOperations up to 0.9.0
+_PUTS_PER_PART: Final = 128
 _BYTES_PER_PART: Final = 512 * 1024
 _READS_PER_PART: Final = 500
 _PARTS_IN_FLIGHT: Final = 16

@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
+from raftkv.client.fencing import SCOPES, call_within
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, WireStream
 from raftkv.client.process import refuse_if_uwsgi_will_fork, this_process
@@ -129,7 +130,8 @@ class BlockingRuntime:
         task: Task[T] = Task()
         task.cancel = lambda: task.end(Stopped()) if job.is_abandoned else None
         if job.has_caller or job.is_abandoned:
-            job.call_in_caller(lambda: _run_work(work, task))
+            # The job removes its fence itself, unless the exception of a signal handler interrupts just that.
+            job.call_in_caller(lambda: call_within(SCOPES.get(), _run_work, work, task))
             return task
         try:
             # A daemon, since Python waits for other threads before it runs the exit handler that stops this one.

@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 import raftkv.client
 from raftkv import errors
 from raftkv.client import ClientClosed, aio, deferred, sync
+from raftkv.client.fencing import SCOPES
 from raftkv.client.programs import engine, grants, lead_program
 from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore import commands
@@ -449,12 +450,13 @@ class ThreadTests(LeadingTestCase):
         self.assertEqual(len(self.terms), 2)
 
     def test_interrupted(self) -> None:
-        """``lead`` resigns at whichever moment a signal handler raises."""
+        """``lead`` resigns at whichever moment a signal handler raises, and leaves no fence behind."""
         for moment in itertools.count():
             try:
                 at_moment(moment, interrupt, lambda: self.election.lead(id, "me", ttl=90))
             except Interrupt:
                 self.cluster.wait_for(lambda: not self.is_held())
+                self.assertEqual(SCOPES.get(), ())
             else:
                 break
         self.assertGreater(moment, 10)
