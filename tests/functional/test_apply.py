@@ -73,7 +73,7 @@ class AccountTests(CommandTestCase, ClosedNodeTestCase):
         self.grant_as_advised(line, "--grant read,write:mail/settings/ --namespace eu")
         self.grant_as_advised(line, "--grant-key read,write:mail/settings.applied --namespace eu")
         self.assertIn("\n1,000 changes, ", self.call(line, data=flags("on")))
-        self.call(line, data="a: 1")
+        self.call(f"{line} --prune", data="a: 1")
         self.assertEqual(self.as_admin("ls", "-r", "--namespace", "eu"), "mail/settings.applied\nmail/settings/a\n")
         self.assertEqual(self.as_admin("ls", "-r"), "")
         self.call("set mail/settings/a 2 --namespace eu")

@@ -33,7 +33,7 @@ class RouteTableTests(ServedClusterTestCase):
             for verb, method in route.methods.items():
                 if (route.template, verb) == ("/v1/kv/", b"PUT"):
                     continue  # has no valid request
-                names = method.required or method.query & {"prefix"}
+                names = method.required or method.query & {"prefix", "token" if verb == b"DELETE" else ""}
                 path = route.template.format(key="k", name="n", id="1") + "?" + "&".join(f"{n}=1" for n in names)
                 body = None if method.body == "none" else BODIES.get(method.document, {})
                 for each in (verb.decode(), "HEAD")[: 1 + (verb == b"GET")]:
@@ -123,7 +123,7 @@ class KeyRightTests(ServedClusterTestCase):
         """B68: a range that begins at a permitted key and leaves the grant is refused as a whole."""
         for header in (self.user("one", key="app/a"), self.user("many")):
             self.expect(200, "PUT /v1/kv/app/a", header, body=b"v")
-            for span in ("start=app/a", "start=app/a&end=b", "prefix=app", "prefix="):
+            for span in ("start=app/a", "start=app/a&end=b", "prefix=app", "start=%00"):
                 for line in (
                     "GET /v1/kv?",
                     "GET /v1/kv?count_only=true&",

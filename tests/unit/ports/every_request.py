@@ -138,7 +138,7 @@ class EveryRequest:
             for verb, method in route.methods.items():
                 if method.right == "etcd":
                     continue
-                needed = method.required or method.query & {"prefix"}
+                needed = method.required or method.query & ({"all_keys"} if verb == b"DELETE" else {"prefix"})
                 for more in ((), *([name] for name in self.parameters if name in method.query - needed)):
                     query = "&".join(f"{name}={self.parameters.get(name, 'true')}" for name in (*needed, *more))
                     target = f"{path}?{query}".rstrip("?")

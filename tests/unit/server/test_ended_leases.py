@@ -28,7 +28,7 @@ class RepeatTests(ServedClusterTestCase):
         first = self.send(200, 1, line, ttl=1, wait=30)
         self.assertEqual(self.send(200, 1, line, ttl=1, wait=30), first)
         second = self.send(200, 2, line, ttl=1, wait=30)
-        self.assertEqual(self.send(409, 1, line, ttl=1, wait=30)["token"], second["token"])
+        self.assertEqual(self.send(409, 1, line, ttl=1, wait=30)["holder"], second["token"])
         self.advance(2)
         self.assertEqual(self.send(409, 1, line, ttl=1, wait=30)["token"], 0)
 
