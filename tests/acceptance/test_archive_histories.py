@@ -350,8 +350,8 @@ class RestoredClusterTests(ArchiveTestCase):
         self.stop(self.cluster)
         *restored, missed = self.cluster
         self.restore_in_place(restored)
-        missed.start()
         self.start(restored)
+        missed.start()
         self.assertEqual([restored[0].get(key) for key in ("key5", "key6")], ["value", None])
         self.wait_until(lambda: "other_history" in (missed.status() or {}).get("alarms", ()), "the alarm")
 

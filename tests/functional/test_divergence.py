@@ -24,8 +24,8 @@ name = sys.orig_argv[-1].removesuffix(".yaml")
 apply = store.Store.begin
 
 
-def apply_wrongly(self, index, payload, step_keys):
-    results = apply(self, index, payload, step_keys)
+def apply_wrongly(self, index, payload, step_keys, **options):
+    results = apply(self, index, payload, step_keys, **options)
     if os.path.exists(name + ".corrupt"):
         os.remove(name + ".corrupt")
         put_stray_key(self, b"wrong")

@@ -151,7 +151,7 @@ class EndpointTests(KeyValueTestCase):
         refused.
         """
         token = self.ask(writer, "POST", f"/v1/locks/{name}", {"ttl": 60})["token"]
-        self.assertEqual(self.ask(reader, "POST", f"/v1/locks/{name}", {}, 409)["token"], token)
+        self.assertEqual(self.ask(reader, "POST", f"/v1/locks/{name}", {}, 409)["holder"], token)
         leaves = Waiting(reader, f"/v1/locks/{name}", {"ttl": 60, "wait": 60})
         self.waiting(writer, name, 1)
         stays = Waiting(writer, f"/v1/locks/{name}", {"ttl": 60, "wait": 60})

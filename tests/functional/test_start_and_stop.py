@@ -237,22 +237,21 @@ class ForegroundTests(FunctionalTestCase):
         self.assertEqual(node.stop(), 0)
         self.assertEqual(node.log(), "")
 
-    def test_warning_about_authentication(self) -> None:
-        """Listeners on public interfaces cause warnings about accounts and TLS; those on the loopback none."""
-        closed = self.make_node()
+    def test_other_machines_in_the_log(self) -> None:
+        """A node on public interfaces says that it refuses other machines, and warns of each waiver."""
+        local = self.make_node()
         port = free_port()
-        opened = self.make_node("n2", rpcAddr=f":{free_port()}", httpAddr=f":{port}")
-        opened.http_port = port
-        for node, count in ((closed, 0), (opened, 1)):
+        public = self.make_node("n2", rpcAddr=f":{free_port()}", httpAddr=f":{port}")
+        public.http_port = port
+        for node, count in ((local, 0), (public, 1)):
             node.start()
             self.wait_ready(node)
             self.wait_logged(node, "has caught up")
-            self.assertEqual(node.log().count("not encrypted"), count)
-        self.wait_until(lambda: "no authentication" in opened.log(), "the warning")
-        self.assertEqual([node.log().count("no authentication") for node in self.nodes], [0, 1])
-        opened.configure(tls={"mode": "plaintext"})
-        self.assertEqual(opened.request("POST", "/v1/reload").json["applied"], ["tls.mode"])
-        self.assertEqual(opened.log().count("not encrypted"), 1)
+            self.assertEqual(node.log().count("serves only its own machine"), count)
+        public.configure(tls={"mode": "plaintext"}, auth={"anonymous": True})
+        self.assertCountEqual(public.request("POST", "/v1/reload").json["applied"], ["tls.mode", "auth.anonymous"])
+        self.wait_logged(public, "with tls.mode: plaintext, connections are not encrypted")
+        self.wait_logged(public, "with auth.anonymous: true")
 
     def test_every_interface(self) -> None:
         """A node that listens on all interfaces responds over IPv4 and, if available, over IPv6."""

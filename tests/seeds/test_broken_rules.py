@@ -264,8 +264,8 @@ class BrokenRuleTests(BrokenRuleTestCase):
         """A state machine that depends on anything but the log is detected (B38, B40)."""
         honest = Store.begin
 
-        def begin(store: Store, index: int, payload: bytes, step_keys: int) -> list[Result] | None:
-            results = honest(store, index, payload, step_keys)
+        def begin(store: Store, index: int, payload: bytes, step_keys: int, **options: bool) -> list[Result] | None:
+            results = honest(store, index, payload, step_keys, **options)
             if index % 50 == 7 and results is not None:
                 store._records.put((1, 0, b"only here", b"%d" % id(store)))
             return results

@@ -45,7 +45,7 @@ class DrawTests(SynchronousTestCase):
 class RunTests(SynchronousTestCase):
     def test_combined(self) -> None:
         """Accounts, encryption, backups and ports work in one run, which can be repeated."""
-        first, second = (run_seed(1, features=["accounts", "encryption", "backups", "ports"]) for _ in range(2))
+        first, second = (run_seed(2, features=["accounts", "encryption", "backups", "ports"]) for _ in range(2))
         self.assertEqual((first.details, first.digest), ("", second.digest))
         counts = Counter({**first.operations, **first.faults})
         for what in ("writes_authorized", "rotations completed", "clusters restored", "results_through_http"):
