@@ -92,7 +92,7 @@ class ViewTests(DashboardTestCase):
         self.confirm("Revoke")
         self.see("was revoked")
         self.click("Watches")
-        self.see("all keys")
+        self.see("Waiting for changes", "all keys")
         node.set("news", "<i>fresh</i>")
         self.see("<i>fresh</i>")
         self.inspect("watches")
