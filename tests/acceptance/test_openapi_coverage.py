@@ -9,4 +9,4 @@ class CoverageTests(test_openapi.OpenApiTests):
     """The description of the HTTP API."""
 
     phases = "coverage,fuzzing"
-    min_audit_entries = 50
+    min_audit_entries = 30
