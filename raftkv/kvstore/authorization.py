@@ -13,9 +13,10 @@ from typing import Final
 from raftkv.kvstore import commands
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import Caller
-from raftkv.kvstore.command_table import ROWS
+from raftkv.kvstore.command_table import ROWS, leases_of
 from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, UNAUTHENTICATED, Command, Result
 from raftkv.kvstore.lease_rights import refusal_for_leases, refusal_to_use
+from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, LOCK, RANGE_RIGHTS, READ, WRITE, Permissions
 from raftkv.kvstore.store import Store
 
@@ -94,9 +95,10 @@ def refusal_of(store: Store, caller: Caller, command: Command) -> Result | None:
 
 
 def allows_together(store: Store, caller: Caller, permissions: Permissions, run: Sequence[Command]) -> bool:
-    """Return true if one check shows that :func:`refusal_of` refuses none of several puts, or of several keepalives.
+    """Return true if one check shows that :func:`refusal_of` refuses none of several commands of one kind.
 
     Puts without a lease are allowed if the rights that the longest one needs cover the range of all their keys.
+    Transactions without a lease are allowed with all keys in ``default``, where results need no translation.
 
     :param permissions: those of the caller, whose namespace must exist.
     :return: false if each command must be checked.
@@ -107,6 +109,8 @@ def allows_together(store: Store, caller: Caller, permissions: Permissions, run:
         return not (_missing(permissions, caller, run[0]) or refusal_to_use(store, caller, leases, revokes=False))
     if codes == {commands.SESSION}:
         return allows_together(store, caller, permissions, [*map(_WITHOUT_SESSION, run)])
+    if codes == {commands.TXN}:
+        return permissions.has_every_key and caller.namespace == DEFAULT.name and not any(map(leases_of, run))
     if codes != {commands.PUT} or len(longest := max(run, key=len)) > _LENGTH_WITHOUT_LEASE:
         return False
     if permissions.has_every_key:

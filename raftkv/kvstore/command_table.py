@@ -315,12 +315,14 @@ def returns_records(command: Command) -> bool:
 
 def leases_of(command: Command) -> list[int]:
     """Return the existing leases that a command may renew, revoke or attach something to."""
-    command = innermost(command)
-    if command[0] == TXN:
-        return [lease for operation in (*command[3], *command[4]) for lease in leases_of(operation)]
-    row = ROWS[command[0]]
-    lease = row.lease and row.field(command, row.lease)
-    return [lease] if lease and lease > NO_LEASE else []
+    leases, operations = [], [innermost(command)]
+    while operations:  # without recursion, which would double the time for each transaction on each node
+        operation = operations.pop()
+        if operation[0] == TXN:
+            operations += operation[4][::-1] + operation[3][::-1]
+        elif (row := ROWS[operation[0]]).lease and (lease := row.field(operation, row.lease)) and lease > NO_LEASE:
+            leases.append(lease)
+    return leases
 
 
 _PASSING_CODES: Final = ROWS.codes(lambda row: row.cluster_right) | {KEEPALIVE, commands.REVOKE, commands.UNLOCK}

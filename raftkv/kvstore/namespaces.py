@@ -149,7 +149,9 @@ def stored_command(namespace: Namespace, user: int, command: Command) -> Command
 
 def stored_commands(namespace: Namespace, user: int, run: Sequence[Command]) -> Sequence[Command]:
     """Return the :func:`stored_command` of each command, without visiting each one if none of them changes."""
-    return run if _stay(namespace, user, run) else [stored_command(namespace, user, each) for each in run]
+    if len(run) > 1 and _stay(namespace, user, run):
+        return run
+    return [stored_command(namespace, user, each) for each in run]
 
 
 def _stay(namespace: Namespace, user: int, run: Sequence[Command]) -> bool:

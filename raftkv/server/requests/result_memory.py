@@ -45,6 +45,7 @@ class ResultMemory:
 
     :param responses: the share of the account in which the results will be.
     :ivar waiting_sessions: the number of waiting writes of each client id.
+    :ivar needs_turn: whether :meth:`take_fitting` is due: writes wait, or the last measurement is from this turn.
     """
 
     def __init__(self, responses: Share, limits: Limits, store: Callable[[], Store]) -> None:
@@ -53,7 +54,9 @@ class ResultMemory:
         self._limits = limits
         self._waiting: deque[tuple[PendingWrite, set[bytes]]] = deque()  # with the ids of its sessions
         self.waiting_sessions: Counter[bytes] = Counter()
+        self.needs_turn = False
         self._expected_bytes = 0  # of the writes that have passed
+        self._used_bytes: int | None = None  # of the share, measured once for the writes of a turn
 
     def expected_bytes(self, commands: Sequence[Command]) -> int:
         """Return the largest size of the results.
@@ -120,6 +123,7 @@ class ResultMemory:
 
         :param commands: as they arrived, with all sessions.
         """
+        self.needs_turn = True
         if not self._waiting and self._fits(self._expected_bytes + write.result_bytes):
             self._expected_bytes += write.result_bytes
             return False
@@ -132,7 +136,9 @@ class ResultMemory:
         return True
 
     def _fits(self, size_bytes: int) -> bool:
-        return self._responses.used_bytes() + size_bytes <= self._responses.size_bytes
+        if self._used_bytes is None:
+            self._used_bytes = self._responses.used_bytes()
+        return self._used_bytes + size_bytes <= self._responses.size_bytes
 
     def _take_first(self) -> PendingWrite:
         write, sessions = self._waiting.popleft()
@@ -143,8 +149,8 @@ class ResultMemory:
         return write
 
     def take_fitting(self, now_seconds: float) -> list[PendingWrite]:
-        """Remove the writes that may be proposed, in order. Their results count until :meth:`answered`."""
-        responses, fitting = self._responses, []
+        """Remove the writes that may be proposed, in order; for each turn. Results count until :meth:`answered`."""
+        responses, fitting, self._used_bytes = self._responses, [], None
         while self._waiting:
             write, _ = self._waiting[0]
             expected_bytes = self._expected_bytes + write.result_bytes
@@ -159,6 +165,8 @@ class ResultMemory:
             fitting.append(self._take_first())
             if not fits:
                 responses.make_room(needed_bytes)
+                self._used_bytes = None
+        self._used_bytes, self.needs_turn = None, bool(self._waiting)
         return fitting
 
     def _patience_seconds(self) -> float:
@@ -175,3 +183,4 @@ class ResultMemory:
     def answered(self, write: PendingWrite) -> None:
         """Stop counting the results of a write, since its port has them."""
         self._expected_bytes -= write.result_bytes
+        self._used_bytes = None

@@ -222,7 +222,7 @@ MUTANTS = (
         name="results-beyond-the-account",
         rule="Writes wait until their results fit into the account.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit(PROPOSALS, "and self._results.delays(write, commands):", "and False:"),),
+        edits=(Edit(PROPOSALS, "and self._results.delays(write, commands)):", "and False):"),),
         hints=FULL_NODE,
     ),
     Mutant(

@@ -20,6 +20,7 @@ from raftkv.kvstore.commands import (
     in_session,
     keepalive,
     put,
+    transaction,
 )
 from raftkv.kvstore.namespaces import DEFAULT, OWNED_SESSION, stored_command, stored_commands
 from tests.unit.kvstore.accounts_test_case import CONTROL, KEYS, AccountsTestCase, draw_command, on_prefix
@@ -34,6 +35,7 @@ def _draw_run(rng):
         lambda: put(rng.choice(keys), b"v", rng.choice((ANY, ANY, EXISTS, 1))),
         lambda: put(rng.choice(keys), b"v", rng.choice((ANY, EXISTS)), lease=rng.choice((0, KEEP_LEASE, *_LEASES))),
         lambda: keepalive(rng.choice(_LEASES)),
+        lambda: transaction([], [], [transaction([], [kinds[1]()])]),
         lambda: draw_command(rng),
     )
     usual = rng.choice(kinds)
@@ -81,6 +83,19 @@ class RunTests(AccountsTestCase):
         """The lease of a put is checked, also if the keys of its run are allowed."""
         run = put(b"a", b""), put(b"a", b"", lease=_FOREIGN)
         self.assertEqual(self.statuses(self.ann, *run), [OK, FOREIGN_LEASE])
+
+    def test_transactions(self):
+        """They pass together only for a caller with all keys, without a lease, and outside of other namespaces."""
+        plain, leased = (transaction([], [], [put(b"a", b"", lease=lease)]) for lease in (0, _FOREIGN))
+        for caller, run, expected in (
+            (CONTROL, [plain] * 2, True),
+            (CONTROL, [plain, leased], False),
+            (CONTROL._replace(namespace=self.tenant.namespace), [plain], False),
+            (self.ann, [plain], False),
+        ):
+            self.assertIs(
+                allows_together(self.store, caller, self.store.accounts.permissions_of(caller), run), expected
+            )
 
     def test_keepalives(self):
         """Each lease of a run is checked for its owner and its key."""
