@@ -134,7 +134,7 @@ conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd a
 	@$(BIN)/python -m tests.tools.conformance $(FLAGS)
 
 simulate: $(VENV)/.installed ## Simulate SEEDS=20000 clusters on all cores, and reduce failures (FLAGS="--start 20000 --json")
-	@$(BIN)/python -m raftkv.testing --seeds $(SEEDS) --jobs 0 $(FLAGS)
+	@$(BIN)/python -m tests.simulator --seeds $(SEEDS) --jobs 0 $(FLAGS)
 
 rehearsal: $(VENV)/.installed ## Operate three real nodes for five minutes under checks (SEED=1-10 FLAGS="--jobs 3")
 	@$(BIN)/python -m tests.tools.rehearsal --seed $(SEED) $(FLAGS)

@@ -29,7 +29,7 @@ from benchmarks.peers.etcd import PROGRAM, Etcd, EtcdCluster
 from benchmarks.peers.raftkv import Baseline, RaftKV, RaftKVCluster
 from benchmarks.processes import http_get, settle
 from benchmarks.runs import generate
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 from raftkv.client.sync import KVClient
 from raftkv.etcd.etcd_messages import METHODS
 

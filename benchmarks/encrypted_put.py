@@ -23,9 +23,9 @@ from statistics import median
 from benchmarks.load.sized_node import take_snapshot
 from benchmarks.peers.cluster import Cluster, running
 from benchmarks.peers.raftkv import RaftKVCluster
-from raftkv.bench.generator_process import LocalMonitor
-from raftkv.bench.load import Load
-from raftkv.bench.socket_load import run_closed_loop
+from raftkv.cli.bench.generator_process import LocalMonitor
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.socket_load import run_closed_loop
 from raftkv.persistence.key_file import KEY_BYTES, key_line
 
 #: Protocol, connections, outstanding requests, bytes of a value, and requests in a round.

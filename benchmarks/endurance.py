@@ -20,7 +20,7 @@ from benchmarks.peers.cluster import Cluster, running
 from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.runs import MIB, Figures, Lengths, mix_load
 from benchmarks.workloads import chosen
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 from raftkv.cli.printing import json_line, print_table
 
 _STEP_SECONDS: Final = 5.0

@@ -30,7 +30,7 @@ from benchmarks.peers.etcd import PROGRAM, EtcdCluster
 from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.python_programs import Program
 from benchmarks.runs import failover_seconds
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 CALLS: Final = Path(__file__).with_name("load") / "failing_calls.py"
 _PUTS_PER_SECOND: Final = 50

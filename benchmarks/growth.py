@@ -29,7 +29,7 @@ from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.processes import http_get, wait_until
 from benchmarks.runs import MIB
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 _PUTS: Final = Load(
     generator="closed", protocol="rpc", addresses=(), outstanding=1000, value_bytes=100, warmup_seconds=0.5, seconds=2.0

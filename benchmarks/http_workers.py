@@ -22,9 +22,9 @@ from typing import Any, Final
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import Baseline, RaftKV, RaftKVCluster
 from benchmarks.processes import wait_until
-from raftkv.bench.generator_process import LocalMonitor
-from raftkv.bench.load import Load
-from raftkv.bench.socket_load import run_closed_loop
+from raftkv.cli.bench.generator_process import LocalMonitor
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.socket_load import run_closed_loop
 
 COLUMNS: Final = {
     "per_second": "requests/s",

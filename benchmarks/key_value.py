@@ -28,12 +28,12 @@ from twisted.internet.task import deferLater
 
 from benchmarks.pauses import Probe
 from benchmarks.reactor_pause import STATUS, Writer, build, key_of, resident_bytes, run, settle
-from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import delete_range, grant, in_session, lock, pack_batch, prefix_range, put
+from raftkv.server.client_ports import PortEnvironment, client_ports
 
 VALUE_BYTES: Final = 100
 PUTS_PER_SECOND: Final = 2000

@@ -27,7 +27,7 @@ from rich.table import Table
 from benchmarks.peers.cluster import Cluster, running
 from benchmarks.peers.etcd import PROGRAM, EtcdCluster
 from benchmarks.peers.raftkv import RaftKVCluster
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 from raftkv.etcd.etcd_messages import METHODS
 
 Result = tuple[float, str]  # a figure, and the folder of the package that was measured

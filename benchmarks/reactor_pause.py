@@ -64,7 +64,7 @@ LIMITS: Final = Limits(max_batch_commands=COMMANDS_PER_ENTRY, request_timeout_se
 
 
 def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica, LocalDisk]:
-    """Create a node in a folder, as :mod:`raftkv.composition` does, and read its data."""
+    """Create a node in a folder, as :mod:`raftkv.daemon.composition` does, and read its data."""
     config = NodeConfig(
         node_id="alone",
         data_dir=str(folder),

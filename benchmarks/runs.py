@@ -26,7 +26,7 @@ from benchmarks.peers.etcd import Etcd
 from benchmarks.peers.raftkv import RaftKV
 from benchmarks.processes import Server, wait_until
 from benchmarks.workloads import Workload
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 from raftkv.client.sync import KVClient
 
 MIB: Final = 1024 * 1024

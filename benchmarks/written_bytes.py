@@ -13,7 +13,7 @@ import click
 from benchmarks.load.mix import Mix
 from benchmarks.peers.cluster import Cluster
 from benchmarks.peers.raftkv import RaftKVCluster
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 _STEP_SECONDS: Final = 2.0
 _LIMIT_SECONDS: Final = 3600.0

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import raftkv.web.http_api  # noqa: F401  # declares all routes
-from raftkv.alarms import ALARMS, Alarm
 from raftkv.cli import COMMANDS
 from raftkv.config import SETTINGS, Limits, Setting
 from raftkv.config.value_text import number_text
 from raftkv.errors import BY_CODE
+from raftkv.monitoring.alarms import ALARMS, Alarm
 from raftkv.web.api_schemas import document_schemas, parameter_schemas
 from raftkv.web.cluster_routes import NotReady
 from raftkv.web.http.error_responses import STATUS_CODES

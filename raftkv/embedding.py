@@ -16,12 +16,12 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger, globalLogPublisher
 
-from raftkv.composition import compose_node
+from raftkv.common.free_ports import reserve_port
 from raftkv.config import NodeConfig, load_config, parse_config
 from raftkv.config.live_config import LiveConfig
+from raftkv.daemon.composition import compose_node
 from raftkv.daemon.node_process import FatalErrorObserver
 from raftkv.daemon.process_memory import ProcessMemory
-from raftkv.free_ports import reserve_port
 from raftkv.persistence.disk import LocalDisk
 from raftkv.server.bootstrap import OrderedServices
 

@@ -15,9 +15,10 @@ from twisted.application.service import IService
 from twisted.logger import LogLevel
 from twisted.python import usage
 
-from raftkv.quick_imports import quick_imports
+from raftkv.daemon.quick_imports import quick_imports
 
 with quick_imports():
+    from raftkv.common.file_kinds import NOT_CONTENT, is_content
     from raftkv.config import Address, NodeConfig, load_config
     from raftkv.config.live_config import LiveConfig
     from raftkv.daemon.garbage_collector import freeze_long_lived
@@ -31,8 +32,7 @@ with quick_imports():
     )
     from raftkv.daemon.service_user import ServiceUser
     from raftkv.errors import ConfigurationError, StorageError
-    from raftkv.file_kinds import NOT_CONTENT, is_content
-    from raftkv.log_lines.hidden_keys import without_keys
+    from raftkv.monitoring.hidden_keys import without_keys
     from raftkv.persistence.data_directory import load_joined, load_meta
     from raftkv.persistence.disk import LocalDisk
 
@@ -148,7 +148,7 @@ def makeService(options: Options) -> IService:
     with quick_imports():
         from twisted.internet import reactor
 
-        from raftkv.composition import compose
+        from raftkv.daemon.composition import compose
 
     is_confined = options.user.uid is not None or (options.parent is not None and options.parent.get("chroot"))
     if is_confined:  # Python's files may become unreadable

@@ -60,12 +60,12 @@ SWEEPS = (
     "tests.unit.ports.test_freed_requests.FollowerTests.test_revoked",
     "tests.unit.ports.test_freed_requests.FollowerTests.test_too_many_connections",
     "tests.unit.ports.test_freed_requests.FollowerTests.test_unauthenticated",
-    "tests.unit.server.test_delete_memory.SmallFollowerTests.test_returns_without_engine",
-    "tests.unit.server.test_delete_memory.WaysTests.test_expired_leases",
-    "tests.unit.server.test_delete_memory.WaysTests.test_ranges_at_once",
-    "tests.unit.server.test_delete_memory.WaysTests.test_revoked_leases",
-    "tests.unit.server.test_delete_memory.WaysTests.test_single_keys_and_transactions",
-    "tests.unit.server.test_delete_memory.WaysTests.test_unlike_first_keys",
+    "tests.unit.server.memory.test_delete_memory.SmallFollowerTests.test_returns_without_engine",
+    "tests.unit.server.memory.test_delete_memory.WaysTests.test_expired_leases",
+    "tests.unit.server.memory.test_delete_memory.WaysTests.test_ranges_at_once",
+    "tests.unit.server.memory.test_delete_memory.WaysTests.test_revoked_leases",
+    "tests.unit.server.memory.test_delete_memory.WaysTests.test_single_keys_and_transactions",
+    "tests.unit.server.memory.test_delete_memory.WaysTests.test_unlike_first_keys",
     "tests.unit.starts.test_whole_sets.WholeSetTests.test_given_up_at_any_moment",
 )
 

@@ -12,8 +12,8 @@ from functools import cache
 from typing import Final
 
 from benchmarks.load.grpc import PATHS, GrpcCodec, GrpcStream, swap_body
-from raftkv.bench.codecs import Codec
-from raftkv.bench.load import Load
+from raftkv.cli.bench.codecs import Codec
+from raftkv.cli.bench.load import Load
 from raftkv.etcd.etcd_messages import METHODS
 
 OPERATIONS: Final = ("cas", "grant", "keepalive")

@@ -1,4 +1,4 @@
-"""The closed loop of :mod:`raftkv.bench.socket_load` for all systems, with a codec for other HTTP interfaces."""
+"""The closed loop of :mod:`raftkv.cli.bench.socket_load` for all systems, with a codec for other HTTP interfaces."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Any
 from benchmarks.load.checked_calls import OPERATIONS, make_checked_codec
 from benchmarks.load.grpc import GrpcCodec
 from benchmarks.load.interfaces import OWN_INTERFACES, request
-from raftkv.bench.codecs import Codec, HttpResponseParser
-from raftkv.bench.codecs import make_codec as make_raftkv_codec
-from raftkv.bench.generator_process import LocalMonitor
-from raftkv.bench.load import Load
-from raftkv.bench.socket_load import ClosedLoop, FixedRateLoop
+from raftkv.cli.bench.codecs import Codec, HttpResponseParser
+from raftkv.cli.bench.codecs import make_codec as make_raftkv_codec
+from raftkv.cli.bench.generator_process import LocalMonitor
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.socket_load import ClosedLoop, FixedRateLoop
 
 
 class PeerHttpCodec(HttpResponseParser):

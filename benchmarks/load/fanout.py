@@ -17,9 +17,9 @@ from typing import Any, Final
 
 from benchmarks.load.closed import make_codec
 from benchmarks.load.grpc import GrpcStream, field
-from raftkv.bench.load import Load
-from raftkv.bench.measurements import figures
-from raftkv.bench.socket_load import LoadConnection, connect
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.measurements import figures
+from raftkv.cli.bench.socket_load import LoadConnection, connect
 
 WATCHERS: Final = 1000
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from multiprocessing.connection import Connection
 from typing import Any, Final
 
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 LIMIT_SECONDS: Final = 60.0  #: after which a generator hangs, beside the time that its load needs
 

@@ -18,8 +18,8 @@ from typing import Final
 
 import hpack
 
-from raftkv.bench.codecs import put_encoder
-from raftkv.bench.load import Load
+from raftkv.cli.bench.codecs import put_encoder
+from raftkv.cli.bench.load import Load
 from raftkv.etcd.protobuf_schema import varint
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8

@@ -6,9 +6,9 @@ import base64
 from dataclasses import dataclass, replace
 from typing import Final
 
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
-#: Those that :mod:`raftkv.bench.codecs` has by itself.
+#: Those that :mod:`raftkv.cli.bench.codecs` has by itself.
 OWN_INTERFACES: Final = ("PUT /v1/kv/", "GET /v1/kv/")
 
 

@@ -8,7 +8,7 @@ from contextlib import closing
 from typing import Any
 
 from benchmarks.load.mix import Mix
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 
 def run(load: Load, begun: Callable[[], None]) -> dict[str, Any]:

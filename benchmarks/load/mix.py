@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from benchmarks.load.channel import Channel, exchange
 from benchmarks.load.grpc import PATHS, field, swap_body
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 from raftkv.etcd.etcd_messages import METHODS
 
 PREFIX: Final = b"/mix/"

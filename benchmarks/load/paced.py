@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from benchmarks.load.closed import make_codec
-from raftkv.bench.load import Load
-from raftkv.bench.socket_load import LoadConnection
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.socket_load import LoadConnection
 
 PER_SECOND: Final = 100  #: unless the load has a rate
 _SETTLED_SECONDS: Final = 1.0  # a write that is sent this long after the warm-up, and succeeds, ends the run

@@ -8,7 +8,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from benchmarks.load.mix import ALL_KEYS, Mix
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 PAGE_KEYS: Final = 500
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from benchmarks.load.mix import ALL_KEYS, Mix
 from benchmarks.processes import Server, settle
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 _VERSIONS: Final = 50
 _READS: Final = 40

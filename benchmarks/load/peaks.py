@@ -19,7 +19,7 @@ from benchmarks.load.channel import Channel, exchange
 from benchmarks.load.grpc import PATHS, field
 from benchmarks.load.mix import ALL_KEYS, Mix
 from benchmarks.processes import Server
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 _PROCESSES: Final = multiprocessing.get_context("forkserver")
 _PATIENCE_SECONDS: Final = 60.0

@@ -18,7 +18,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from benchmarks.load.grpc import PATHS
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 from raftkv.etcd.etcd_messages import METHODS
 
 Lock = Callable[[], AbstractContextManager[object]]

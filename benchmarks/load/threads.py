@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.load.grpc import body
-from raftkv.bench.client_load import ResponseRecorder
-from raftkv.bench.generator_process import LocalMonitor
-from raftkv.bench.load import Load
+from raftkv.cli.bench.client_load import ResponseRecorder
+from raftkv.cli.bench.generator_process import LocalMonitor
+from raftkv.cli.bench.load import Load
 
 Call = Callable[[bytes], object]
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from benchmarks.load.channel import Channel, exchange
 from benchmarks.load.grpc import PATHS
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 from raftkv.client.sync import KVClient
 from raftkv.errors import RaftKVError
 from raftkv.etcd.etcd_messages import METHODS

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.load.interfaces import request
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 _MAX_PREPARED: Final = 10_000  # requests that the script holds
 

@@ -15,13 +15,10 @@ from setuptools.command.sdist import sdist
 
 COPIED_SETTINGS = Path("raftkv.cfg")  # raftkv's setup.cfg in the source archive; under its own name it would apply
 ROOT, SETTINGS = (Path(), COPIED_SETTINGS) if COPIED_SETTINGS.exists() else (Path("../.."), Path("../../setup.cfg"))
-PACKAGES = ["raftkv", "raftkv.client*", "raftkv.dialing", "raftkv.discovery", "raftkv.testing"]
+PACKAGES = ["raftkv", "raftkv.client*", "raftkv.common*", "raftkv.testing"]
 #: The client's modules in the packages that it shares with the server.
 MODULES = {
-    "raftkv": {
-        *("__init__", "errors", "file_kinds", "free_ports", "host_port"),
-        *("json_library", "key_text", "node_urls", "tls"),
-    },
+    "raftkv": {"__init__", "errors"},
     "raftkv.testing": {
         "__init__",
         "process_cluster",

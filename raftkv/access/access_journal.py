@@ -1,6 +1,6 @@
 """What one node records about its clients: the recent callers, warnings about refusals, and the audit file.
 
-The audit trail of writes, which all nodes share, is the log itself (:mod:`raftkv.reading.audit_trail`). All
+The audit trail of writes, which all nodes share, is the log itself (:mod:`raftkv.access.reads.audit_trail`). All
 records are bounded, and at each bound the user with the most records loses some, not the others.
 """
 
@@ -16,10 +16,10 @@ from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
+from raftkv.common.json_library import orjson
 from raftkv.errors import RaftKVError
-from raftkv.json_library import orjson
-from raftkv.log_lines.hidden_keys import hiding_keys
-from raftkv.log_lines.line_backlog import LineBacklog
+from raftkv.monitoring.hidden_keys import hiding_keys
+from raftkv.monitoring.line_backlog import LineBacklog
 
 MAX_LISTED_CALLERS: Final = 1_000
 

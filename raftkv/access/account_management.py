@@ -18,6 +18,8 @@ from raftkv.access.credentials import new_token
 from raftkv.access.default_access import may_be_open
 from raftkv.access.local_accounts import LocalAccounts
 from raftkv.access.passwords import PasswordChecks
+from raftkv.access.reads.audit_trail import AuditQuery, audit_page
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.access.token_renewals import end_of_etcd_login
 from raftkv.errors import (
     BadRequest,
@@ -36,8 +38,6 @@ from raftkv.kvstore.accounts import ETCD_LOGIN_NOTE, OPEN_ANONYMOUS, Accounts, T
 from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller
 from raftkv.kvstore.commands import REFUSALS, error_of_result
 from raftkv.kvstore.rights import ADMIN, ALL_ROLE, CLUSTER_RIGHTS, RANGE_RIGHTS
-from raftkv.reading.audit_trail import AuditQuery, audit_page
-from raftkv.reading.turn_budget import TurnBudget
 
 AccountKind = Literal["user", "role", "namespace"]
 Document = dict[str, Any]

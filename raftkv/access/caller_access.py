@@ -15,6 +15,7 @@ from raftkv.access.permitted_state import PermittedState
 from raftkv.access.request_keys import first_key
 from raftkv.errors import RaftKVError, Unauthenticated, may_concern_one
 from raftkv.interfaces import Command, Consistency, Position, RequestReport, Result
+from raftkv.interfaces.watches import IWatch, WatchReceiver, WatchRequest
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_table import only_renews, returns_records
 from raftkv.kvstore.commands import REFUSALS, UNAUTHENTICATED, scans_of
@@ -22,7 +23,6 @@ from raftkv.kvstore.digest import Record
 from raftkv.kvstore.lock_reports import is_recent_grant
 from raftkv.kvstore.rights import MONITOR, READ, WRITE
 from raftkv.kvstore.store import Store
-from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _Request = TypeVar("_Request")
 _Written = Callable[[Sequence[Result] | RaftKVError], None]

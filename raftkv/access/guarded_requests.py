@@ -10,9 +10,9 @@ from raftkv.access.caller_rights import CallerRights, command_fields
 from raftkv.access.local_accounts import LocalAccounts, WatchGuards
 from raftkv.errors import NotFound, RaftKVError
 from raftkv.interfaces import Command, Result
+from raftkv.interfaces.watches import NO_RECEIVER, IWatch, WatchEvent, WatchReceiver, WatchRequest
 from raftkv.kvstore.commands import range_fields
 from raftkv.kvstore.rights import LOCK, READ
-from raftkv.watches import NO_RECEIVER, IWatch, WatchEvent, WatchReceiver, WatchRequest
 
 
 def recorded_refusal(rights: CallerRights, command: Command) -> RaftKVError | None:
@@ -28,7 +28,7 @@ def _basis_of(rights: CallerRights) -> object:
 
 
 class GuardedWatch:
-    """Stands between a watch (:class:`~raftkv.watches.IWatch`) and its receiver, and has the methods of both.
+    """Stands between an :class:`~raftkv.interfaces.watches.IWatch` and its receiver, and has the methods of both.
 
     Watches of an open cluster are guarded too, since it can be closed while they last.
 

@@ -11,13 +11,13 @@ from twisted.logger import Logger
 
 from raftkv.access.access_journal import AccessJournal
 from raftkv.access.overload import OverloadControl
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.access.token_renewals import TokenRenewals
 from raftkv.config import NodeConfig
 from raftkv.errors import NoLeader, RaftKVError
 from raftkv.interfaces import IKeyValue, INode
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.rate_limits import RateLimits
-from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.reactor_calls import reactor_calls
 
 _PATIENCE_SECONDS: Final = 0.5

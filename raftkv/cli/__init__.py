@@ -6,7 +6,7 @@ starts quickly. ``client_calls`` has the options and the client that commands sh
 
 from __future__ import annotations
 
-from raftkv.quick_imports import quick_imports
+from raftkv.daemon.quick_imports import quick_imports
 
 with quick_imports():
     import atexit
@@ -24,8 +24,8 @@ with quick_imports():
     from raftkv import __version__
     from raftkv.cli.failures import AS_JSON, Failure, JSONFailure, failure_of, refuse_on_windows
     from raftkv.cli.printing import STANDARD_OUTPUT, cleanup_at_sigterm, with_complete_writes
-    from raftkv.file_kinds import NOT_CONTENT
-    from raftkv.node_urls import variables_for_tests
+    from raftkv.common.file_kinds import NOT_CONTENT
+    from raftkv.common.node_urls import variables_for_tests
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem

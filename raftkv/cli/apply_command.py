@@ -31,9 +31,9 @@ from raftkv.cli.printing import counted, fields_of_key, one_line
 from raftkv.client import Compare, Delete, Fence, Put, Record
 from raftkv.client.operations.operation import value_fields
 from raftkv.client.sync import KVClient
+from raftkv.common.file_kinds import read_input
+from raftkv.common.json_library import orjson
 from raftkv.errors import AnswerNotKept, BadRequest, Compacted, MissingRight, RaftKVError, TooLarge
-from raftkv.file_kinds import read_input
-from raftkv.json_library import orjson
 
 _ATTEMPTS: Final = 10
 _LISTED_KEYS: Final = 100  # of those that are not from the file

@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from raftkv.file_kinds import NOT_CONTENT, is_content, read_input
+from raftkv.common.file_kinds import NOT_CONTENT, is_content, read_input
 
 _LONG_OPTION = re.compile(r"--[A-Za-z]")
 
@@ -83,7 +83,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # it is not generic 
         """Return the number of seconds."""
         if isinstance(value, float):
             return value  # the default
-        from raftkv.quantities import TIME_UNITS, quantity  # with decimal, which most commands do not need
+        from raftkv.common.quantities import TIME_UNITS, quantity  # with decimal, which most commands do not need
 
         seconds = math.nan if (exact := quantity(value, TIME_UNITS)) is None else float(exact)
         if not math.isfinite(seconds):

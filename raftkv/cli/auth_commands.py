@@ -195,9 +195,9 @@ def _entries(calls: ClusterCalls, query: dict[str, Any]) -> Iterator[dict[str, A
 def _archived_entries(
     archives: Sequence[str], query: dict[str, Any], keys_path: str | None
 ) -> Iterator[dict[str, Any]]:
+    from raftkv.access.reads.audit_trail import AuditQuery
     from raftkv.offline.archive_audit import archived_entries
     from raftkv.persistence.disk import LocalDisk
-    from raftkv.reading.audit_trail import AuditQuery
 
     disks = [LocalDisk(path, read_only=True) for path in archives]
     selection = AuditQuery(**{**query, "prefix": query.get("prefix", "").encode()})

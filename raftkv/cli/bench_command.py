@@ -8,8 +8,8 @@ from typing import Final, Literal
 import click
 from click.core import ParameterSource
 
-from raftkv.bench.load import Load
-from raftkv.bench.load_target import Via
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.load_target import Via
 from raftkv.cli.bench_output import BenchPlan
 from raftkv.cli.bench_run import BenchRun
 from raftkv.cli.client_calls import ClusterCalls, cluster_command

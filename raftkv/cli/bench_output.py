@@ -16,9 +16,9 @@ import click
 from rich.console import Console
 from rich.text import Text
 
-from raftkv.bench.load import Load
-from raftkv.bench.load_target import LoadTarget, Via
-from raftkv.bench.measurements import Bar, LoadResults
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.load_target import LoadTarget, Via
+from raftkv.cli.bench.measurements import Bar, LoadResults
 
 _BAR_WIDTH = 36  # columns
 _EIGHTHS = " ▏▎▍▌▋▊▉█"

@@ -1,6 +1,6 @@
 """One run of ``raftkv bench``: check for existing keys, run the load, delete the keys, and print the results.
 
-The load runs in its own process (:mod:`raftkv.bench.generator_process`). This process follows leader changes, and
+The load runs in its own process (:mod:`raftkv.cli.bench.generator_process`). This process follows leader changes, and
 deletes the keys also after a signal.
 """
 
@@ -19,11 +19,11 @@ from urllib.parse import urlsplit
 
 import click
 
-from raftkv.bench.generator_process import Begun, GeneratorFailed, GeneratorProcess
-from raftkv.bench.load import Load
-from raftkv.bench.load_target import LeaderPoller, LoadTarget, NoAddress, address_of, delete_load_keys, target_of
-from raftkv.bench.measurements import LeaderChange, LoadResults
-from raftkv.bench.socket_load import history_at
+from raftkv.cli.bench.generator_process import Begun, GeneratorFailed, GeneratorProcess
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.load_target import LeaderPoller, LoadTarget, NoAddress, address_of, delete_load_keys, target_of
+from raftkv.cli.bench.measurements import LeaderChange, LoadResults
+from raftkv.cli.bench.socket_load import history_at
 from raftkv.cli.bench_output import BenchOutput, BenchPlan, size
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.cli.node_probes import node_at

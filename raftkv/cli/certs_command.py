@@ -16,13 +16,13 @@ from raftkv.cli.argument_parsing import GivenPath, input_path
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, print_table
+from raftkv.common.dialing.host_names import Dialing
+from raftkv.common.dialing.socket_race import connect_socket
+from raftkv.common.file_kinds import is_content
+from raftkv.common.tls import is_plain_server, server_name, ssl_problem, unverified_context
 from raftkv.config import Address, load_config
 from raftkv.config.node_config import DEFAULT_NODE_NAME
-from raftkv.dialing.host_names import Dialing
-from raftkv.dialing.socket_race import connect_socket
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import is_content
-from raftkv.tls import is_plain_server, server_name, ssl_problem, unverified_context
 from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
 from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
 

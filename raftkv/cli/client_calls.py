@@ -29,7 +29,7 @@ from raftkv.cli.argument_parsing import Duration
 from raftkv.cli.connection_settings import ConnectionSettings, connection_options, stored_token, take_settings
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.node_urls import DEFAULT_ADDRESSES, describe_clusters, node_url, split_addresses, without_secrets
+from raftkv.common.node_urls import DEFAULT_ADDRESSES, describe_clusters, node_url, split_addresses, without_secrets
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
@@ -53,7 +53,7 @@ def node_urls(addresses: Sequence[str], *, has_tls: bool = False, has_secret: bo
     """Return the URLs of addresses as people type them.
 
     :param addresses: each has one or more addresses, separated by commas: ``host[:port]``, a URL or ``unix:PATH``.
-    :param has_tls: as for :func:`raftkv.node_urls.node_url`; likewise ``has_secret``.
+    :param has_tls: as for :func:`raftkv.common.node_urls.node_url`; likewise ``has_secret``.
     :raises click.UsageError: an address is invalid.
     """
     try:
@@ -385,7 +385,7 @@ def _discover(
 ) -> tuple[ClientSource, list[str]]:
     """Return a source, and at least one URL from it."""
     from raftkv.client.discovered_route import Discovery, client_source
-    from raftkv.discovery.source_model import SourceFailed
+    from raftkv.common.discovery.source_model import SourceFailed
 
     try:
         given = Discovery.with_variables(name, os.environ)

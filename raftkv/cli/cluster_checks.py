@@ -7,7 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from raftkv.alarms import (
+from raftkv.config.node_config import WAIVERS
+from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
+from raftkv.monitoring.alarms import (
     ALARMS,
     DISK_ADVICE,
     HISTORY_ADVICE,
@@ -17,9 +19,7 @@ from raftkv.alarms import (
     SLOW_ADVICE,
     THRESHOLD_ADVICE,
 )
-from raftkv.config.node_config import WAIVERS
-from raftkv.errors import LOST_MAJORITY_ADVICE, OTHER_HISTORY, PROCESS_SILENT, TO_DO
-from raftkv.fault_tolerance import STUCK_ADVICE, TOLERANT_VOTERS, FaultTolerance
+from raftkv.monitoring.fault_tolerance import STUCK_ADVICE, TOLERANT_VOTERS, FaultTolerance
 from raftkv.persistence.key_file import NO_KEY, needs_keys
 
 Statuses = Mapping[str, Mapping[str, Any]]

@@ -30,9 +30,9 @@ from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.local_configs import local_configs, with_tls
 from raftkv.cli.printing import json_line
+from raftkv.common.node_urls import DEFAULT_ADDRESSES
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, StorageError
-from raftkv.node_urls import DEFAULT_ADDRESSES
 from raftkv.offline.local_founding import ensure_one_cluster, peers_advice
 from raftkv.persistence.data_directory import REMOVED_FILE
 

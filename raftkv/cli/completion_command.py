@@ -10,7 +10,7 @@ import click
 
 from raftkv.cli.client_calls import ClusterCalls, json_option, take_calls
 from raftkv.cli.printing import json_line, one_line, value_of
-from raftkv.key_text import decode_key, encode_key
+from raftkv.common.key_text import decode_key, encode_key
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node

@@ -16,11 +16,11 @@ import click
 from raftkv.cli.argument_parsing import SECRET_FILE, InputFile, check_text
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, replacing_file
-from raftkv.file_kinds import read_secret
-from raftkv.key_text import encode_key
+from raftkv.common.file_kinds import read_secret
+from raftkv.common.key_text import encode_key
 
 if TYPE_CHECKING:
-    from raftkv.tls import ClientTls
+    from raftkv.common.tls import ClientTls
 
 TOKEN_VARIABLE = "RAFTKV_TOKEN"
 
@@ -69,7 +69,7 @@ class ConnectionSettings(NamedTuple):
 
     def tls(self) -> ClientTls:
         """Return the TLS for connections to nodes."""
-        from raftkv.tls import ClientTls
+        from raftkv.common.tls import ClientTls
 
         try:
             return ClientTls(ca=self.ca, cert=self.cert, key=self.key)

@@ -30,7 +30,7 @@ from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.given_nodes import compare_given_nodes
 from raftkv.errors import RaftKVError
-from raftkv.fault_tolerance import PAUSE_SECONDS, ToleranceCheck
+from raftkv.monitoring.fault_tolerance import PAUSE_SECONDS, ToleranceCheck
 
 if TYPE_CHECKING:
     from raftkv.config import NodeConfig

@@ -18,8 +18,8 @@ from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.import_dumps import has_lease, opened_dump
 from raftkv.cli.printing import counted, json_line, progress_bar, replacing_file
 from raftkv.client import Fence
+from raftkv.common.key_text import encode_key, key_fields
 from raftkv.errors import BadRequest, RaftKVError
-from raftkv.key_text import encode_key, key_fields
 
 _MIN_ATTEMPT_SECONDS = 4.0  # the default of the clients
 _ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults

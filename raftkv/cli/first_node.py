@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.failures import refuse_on_windows
-from raftkv.dialing.host_names import NO_HANDSHAKE, PATIENCE_SECONDS, Dialing
-from raftkv.dialing.socket_race import SocketRace, first_writable, wait_for_lookup
+from raftkv.common.dialing.host_names import NO_HANDSHAKE, PATIENCE_SECONDS, Dialing
+from raftkv.common.dialing.socket_race import SocketRace, first_writable, wait_for_lookup
 
 if TYPE_CHECKING:
     from http.client import HTTPConnection
@@ -53,8 +53,8 @@ class Node:
     def _complete(self) -> str:
         """Finish connecting, with the handshake of TLS; return why that failed, or nothing."""
         if self.url.startswith("https:"):
-            from raftkv.discovery.certificate_names import certificate_name
-            from raftkv.tls import ssl_problem
+            from raftkv.common.discovery.certificate_names import certificate_name
+            from raftkv.common.tls import ssl_problem
 
             tls, name = self._settings.tls(), certificate_name(*_host_and_port(self.url))
             self._connected.settimeout(_CONNECT_SECONDS)
@@ -100,7 +100,7 @@ class Node:
         """
         import h11
 
-        from raftkv.dialing.blocking_http import exchange
+        from raftkv.common.dialing.blocking_http import exchange
 
         fields = {"Host": _authority(self.url), **self._settings.headers, **headers}
         if body or method != "GET":

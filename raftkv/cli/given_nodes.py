@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from http.client import HTTPException
 from typing import Any, Final
 
-from raftkv.alarms import HISTORY_ADVICE
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.cli.cluster_checks import Finding, problem, waiting_node
 from raftkv.cli.first_node import NoNodeAnswers, connect
+from raftkv.monitoring.alarms import HISTORY_ADVICE
 
 _ANSWER_SECONDS: Final = 3.0
 _SINGLE_NODES_ADVICE: Final = (

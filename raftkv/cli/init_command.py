@@ -22,9 +22,9 @@ from raftkv.cli.argument_parsing import GivenPath
 from raftkv.cli.certs_command import INIT_FOLDER
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.printing import json_line, print_table
+from raftkv.common.private_files import private_file
 from raftkv.config import Address
 from raftkv.errors import ConfigurationError
-from raftkv.private_files import private_file
 from raftkv.transport.certificate_authority import CertificateFolder, host_name
 from raftkv.transport.certificate_files import names_of, read_certificates, read_key
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from raftkv.file_kinds import MAX_TEXT_BYTES, TOO_LARGE
+from raftkv.common.file_kinds import MAX_TEXT_BYTES, TOO_LARGE
 
 _DECODER: Final = json.JSONDecoder()
 _NOT_SPACE: Final = re.compile(r"[^ \t\r\n]")

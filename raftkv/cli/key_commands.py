@@ -15,7 +15,7 @@ from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.completion_command import complete_key
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, fields_of_key, json_line, one_line, progress_bar, record_fields
-from raftkv.key_text import encode_key
+from raftkv.common.key_text import encode_key
 
 if TYPE_CHECKING:
     from raftkv.client import AnyRevision, Deleted, DeletedRange, Fence, Page, Record
@@ -98,7 +98,7 @@ def _value(value: str | None, file: str | None) -> bytes:
     if value is not None:
         return os.fsencode(value)  # the bytes that the shell passed
     if file is not None and file != "-":
-        from raftkv.file_kinds import read_file
+        from raftkv.common.file_kinds import read_file
 
         try:
             return read_file(file)

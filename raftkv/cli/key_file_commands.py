@@ -98,8 +98,8 @@ def _report(found: MasterKeys, key_id: str, text: str, as_json: bool) -> None:
 
 def _write(file: str, lines: list[str], *, is_new: bool = False) -> MasterKeys:
     """Write a key file atomically and durably. An existing one keeps the owner and mode that the node needs."""
+    from raftkv.common.private_files import private_file
     from raftkv.persistence.file_access import storage_errors
-    from raftkv.private_files import private_file
 
     found = parse_keys(lines, file)
     if file == "-":

@@ -23,8 +23,8 @@ from raftkv.client.environment import lock_variables
 from raftkv.client.handles import LockHandle
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL
 from raftkv.client.programs.semaphore_program import semaphore_of
+from raftkv.common.key_text import encode_key, key_list_fields
 from raftkv.errors import Forbidden, RaftKVError, RequestTimeout
-from raftkv.key_text import encode_key, key_list_fields
 
 if TYPE_CHECKING:
     from raftkv.client.sync import KVClient

@@ -13,10 +13,10 @@ from typing import Final
 
 from raftkv.cli.cluster_checks import Finding, disk_space, ok, problem, warning
 from raftkv.cli.file_checks import all_warnings
+from raftkv.common.dialing.host_names import Dialing
+from raftkv.common.dialing.socket_race import connect_socket
+from raftkv.common.private_files import sync_file
 from raftkv.config import Address, NodeConfig
-from raftkv.dialing.host_names import Dialing
-from raftkv.dialing.socket_race import connect_socket
-from raftkv.private_files import sync_file
 from raftkv.transport.descriptors import descriptors_for
 
 _SYNCS: Final = 20

@@ -20,7 +20,7 @@ from raftkv.cli.member_statuses import NodeStatus, member_statuses
 from raftkv.cli.printing import counted, print_table
 from raftkv.client import Cluster, Member
 from raftkv.errors import Forbidden
-from raftkv.fault_tolerance import PAUSE_SECONDS, TOLERANT_VOTERS, Statuses, ToleranceCheck, Voter
+from raftkv.monitoring.fault_tolerance import PAUSE_SECONDS, TOLERANT_VOTERS, Statuses, ToleranceCheck, Voter
 
 _yes = click.option("--yes", is_flag=True, help="Do not ask at a terminal if fewer than three voters are left.")
 

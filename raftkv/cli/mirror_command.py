@@ -1,4 +1,4 @@
-"""``raftkv mirror``: its options and its output. The work is done by :mod:`raftkv.mirror`."""
+"""``raftkv mirror``: its options and its output. The work is done by :mod:`raftkv.cli.mirror`."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ import click
 from raftkv.cli.argument_parsing import SECRET_FILE, InputFile
 from raftkv.cli.client_calls import json_option, node_urls
 from raftkv.cli.failures import Failure
+from raftkv.cli.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
+from raftkv.cli.mirror.key_mirror import Mirror
+from raftkv.cli.mirror.mirrored_range import MAX_DIFFERENCES, MirroredRange, MirrorError, prefix_bounds, quoted_key
 from raftkv.cli.printing import counted, json_line, one_line
-from raftkv.file_kinds import NotUtf8, decode_text, read_file
-from raftkv.key_text import key_fields
-from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
-from raftkv.mirror.key_mirror import Mirror
-from raftkv.mirror.mirrored_range import MAX_DIFFERENCES, MirroredRange, MirrorError, prefix_bounds, quoted_key
-from raftkv.tls import REFUSED, ClientTls
+from raftkv.common.file_kinds import NotUtf8, decode_text, read_file
+from raftkv.common.key_text import key_fields
+from raftkv.common.tls import REFUSED, ClientTls
 
 _FILE = InputFile(exists=True, dir_okay=False, path_type=Path)
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.first_node import NoNodeAnswers, connect
-from raftkv.node_urls import COMPARISON_SECONDS
+from raftkv.common.node_urls import COMPARISON_SECONDS
 
 _TIMEOUT_SECONDS: Final = 3.0
 _RESPONSE_TIMES: Final = 4  # of the first node of a larger cluster, after which the comparison ends

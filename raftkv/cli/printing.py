@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Any, TextIO
 
 import click
 
-from raftkv.key_text import encode_key, escaped_key, key_fields
+from raftkv.common.key_text import encode_key, escaped_key, key_fields
 
 if TYPE_CHECKING:
     from raftkv.client import Record
@@ -192,8 +192,8 @@ def cleanup_at_sigterm(names: Collection[str] = ("SIGTERM", "SIGHUP")) -> Iterat
 
 @contextmanager
 def replacing_file(path: str) -> Iterator[IO[bytes]]:
-    """Yield the output of a command: a :func:`~raftkv.private_files.private_file`, or an existing pipe or device."""
-    from raftkv.private_files import private_file
+    """Yield a command's output: a :func:`~raftkv.common.private_files.private_file`, or an existing pipe or device."""
+    from raftkv.common.private_files import private_file
 
     if os.path.exists(path) and not os.path.isfile(path):
         with open(path, "wb") as stream:

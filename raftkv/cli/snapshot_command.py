@@ -22,9 +22,9 @@ from raftkv.cli.failures import Failure
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.precautions import AFTER_START, BEFORE_START, BEFORE_START_OF_ETCD, authentication
 from raftkv.cli.printing import cell_text, cleanup_at_sigterm, counted, progress_stages
+from raftkv.common.file_kinds import BEGINNING_BYTES, other_kind
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, CorruptData, StorageError
-from raftkv.file_kinds import BEGINNING_BYTES, other_kind
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, iso_time, rebuild_state
 from raftkv.offline.backup_file import BackupFile, backup_facts, backup_file
 from raftkv.offline.backup_folder import MIN_KEPT, BackupFolder, other_backups

@@ -19,7 +19,7 @@ from raftkv.client.answers import fields_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers, fence_name
 from raftkv.client.sync.runtime import run
 from raftkv.client.validation import checked_fence
-from raftkv.file_kinds import NotUtf8, decode_text, read_input
+from raftkv.common.file_kinds import NotUtf8, decode_text, read_input
 
 _QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
 _WORD = rf"""(?:{_QUOTED}|[^\s"']\S*)"""

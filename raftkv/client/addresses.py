@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-from raftkv.host_port import join_address, split_address
-from raftkv.node_urls import split_addresses, without_secrets
+from raftkv.common.host_port import join_address, split_address
+from raftkv.common.node_urls import split_addresses, without_secrets
 
 _SCHEMES: Final = ("http", "https")
 _NAMESPACE_PATH: Final = re.compile(r"(/ns/[^/]+)?")

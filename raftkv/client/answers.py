@@ -12,8 +12,8 @@ from functools import partial
 from typing import Any, Final
 
 from raftkv.client.results import UnexpectedAnswer
+from raftkv.common.json_library import orjson
 from raftkv.errors import BY_CODE, Forbidden, LockHeld, MissingRight, Outcome, RaftKVError
-from raftkv.json_library import orjson
 
 MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024  #: of a response or an event; many times the largest value in JSON
 _SHOWN_BYTES: Final = 200  # of a malformed response, in messages

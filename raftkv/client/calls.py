@@ -27,7 +27,7 @@ from raftkv.client.programs.bulk_program import (
     parts_of_pairs,
 )
 from raftkv.client.programs.cache_program import CacheProgram
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram

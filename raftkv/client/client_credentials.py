@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
+from raftkv.common.file_kinds import NOT_CONTENT, read_secret
 from raftkv.errors import Unauthenticated
-from raftkv.file_kinds import NOT_CONTENT, read_secret
 
 SecretSource: TypeAlias = str | Callable[[], str]  #: a password or token, or a function that returns the current one
 

@@ -11,11 +11,11 @@ from threading import Thread
 from typing import Final, Literal
 
 from raftkv.client.retry import Route
-from raftkv.discovery import open_source
-from raftkv.discovery.certificate_names import use_names
-from raftkv.discovery.source_model import SourceAccess, SourceFailed, SourceName
-from raftkv.node_urls import needs_tls
-from raftkv.tls import FilePath, refuse_content
+from raftkv.common.discovery import open_source
+from raftkv.common.discovery.certificate_names import use_names
+from raftkv.common.discovery.source_model import SourceAccess, SourceFailed, SourceName
+from raftkv.common.node_urls import needs_tls
+from raftkv.common.tls import FilePath, refuse_content
 
 #: How often a client without any address checks for the result of the lookup. The thread calls nothing in the client,
 #: whose event loop may have ended.

@@ -12,7 +12,7 @@ from raftkv.client.addresses import parse_addresses, split_namespace
 from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import Fence
-from raftkv.node_urls import DEFAULT_ADDRESSES, node_url, split_addresses, variables_for_tests
+from raftkv.common.node_urls import DEFAULT_ADDRESSES, node_url, split_addresses, variables_for_tests
 
 _FILES = ("ca", "cert", "key")
 # Where RAFTKV_LOCK is held. A program under "raftkv lock" may change the other variables, as by loading a .env file.

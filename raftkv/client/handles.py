@@ -30,7 +30,7 @@ from raftkv.client.http_call import Core
 from raftkv.client.model import Fence, FenceLike
 from raftkv.client.process import is_importing
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseKeeper, LeaseProgram
 from raftkv.client.programs.lock_program import CampaignProgram, ElectionProgram, LockProgram, ObserveProgram
@@ -43,7 +43,7 @@ from raftkv.client.results import Record
 from raftkv.client.retry import RetryPolicy, time_limit
 from raftkv.client.runtime import Runtime
 from raftkv.client.unstarted import warn_unless_started
-from raftkv.tls import ClientTls, FilePath
+from raftkv.common.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
 T = TypeVar("T")

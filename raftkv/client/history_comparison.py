@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from raftkv.node_urls import describe_clusters
+from raftkv.common.node_urls import describe_clusters
 
 
 class HistoryComparison:

@@ -21,6 +21,7 @@ from raftkv.client.operations import Operation
 from raftkv.client.results import CertificateRefused, ClientClosed, DifferentClusters, NotReached, UnexpectedAnswer
 from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route, worth_retrying
 from raftkv.client.session import ClientSession, session_owner
+from raftkv.common.tls import ClientTls
 from raftkv.errors import (
     KeyNotFound,
     NodeAlone,
@@ -31,7 +32,6 @@ from raftkv.errors import (
     SequenceTooOld,
     Unauthenticated,
 )
-from raftkv.tls import ClientTls
 
 T = TypeVar("T")
 

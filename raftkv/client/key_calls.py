@@ -72,8 +72,8 @@ from raftkv.client.validation import (
     range_edges,
     seconds_number,
 )
+from raftkv.common.key_text import decode_key
 from raftkv.errors import BadRequest, LeaseNotFound, PreconditionFailed, RequestTimeout
-from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from raftkv.client.results import Record
-from raftkv.key_text import decode_key, encode_key
+from raftkv.common.key_text import decode_key, encode_key
 
 
 def text_key(key: str | bytes) -> str:

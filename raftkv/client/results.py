@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from raftkv.common.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, encode_key
 from raftkv.errors import BadRequest, LockHeld, LockNotHeld, Outcome, OutcomeUnknown, RaftKVError
-from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, encode_key
 
 Consistency = Literal["linearizable", "lease", "stale"]
 MAX_STALE_SECONDS = 31_536_000  #: the longest ``max_stale`` that a node takes: a year

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from raftkv.client.history_comparison import HistoryComparison
 from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
-from raftkv.dialing.host_names import LOOKUP_PENDING, NO_HANDSHAKE
+from raftkv.common.dialing.host_names import LOOKUP_PENDING, NO_HANDSHAKE
 from raftkv.errors import (
     AnswerNotKept,
     BadRequest,

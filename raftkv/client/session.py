@@ -24,7 +24,7 @@ from weakref import WeakMethod, ref
 
 from raftkv.client.client_credentials import ClientCredentials
 from raftkv.client.process import this_process
-from raftkv.tls import ClientTls
+from raftkv.common.tls import ClientTls
 
 SESSION_WINDOW: Final = 1024  # responses that servers record for each client: part of the protocol
 _ID_BYTES: Final = 16

@@ -34,8 +34,8 @@ from raftkv.client.results import (
     name_bytes,
     value_bytes,
 )
+from raftkv.common.host_port import split_address
 from raftkv.errors import BadRequest
-from raftkv.host_port import split_address
 
 T = TypeVar("T")
 

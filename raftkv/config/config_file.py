@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from raftkv.common.file_kinds import NOT_CONTENT, NotUtf8, decode_text, is_content, may_quote, read_yaml_file
 from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
 from raftkv.config.yaml_document import FileMistake, YamlDocument, expand_variables
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import NOT_CONTENT, NotUtf8, decode_text, is_content, may_quote, read_yaml_file
 
 _TYPOGRAPHIC_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
 #: Settings that :func:`resolve_directory` expands.

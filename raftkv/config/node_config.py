@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final, Literal
 
-from raftkv.host_port import is_loopback, join_address, split_address
+from raftkv.common.host_port import is_loopback, join_address, split_address
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB

@@ -16,11 +16,11 @@ from typing import Final, Protocol
 
 import yaml
 
+from raftkv.common.discovery.source_model import SOURCE_FORMS, SourceName
+from raftkv.common.file_kinds import is_content
+from raftkv.common.node_urls import split_addresses, without_secrets
+from raftkv.common.quantities import TIME_UNITS, quantity
 from raftkv.config.node_config import NODE_ID_PATTERN, Address
-from raftkv.discovery.source_model import SOURCE_FORMS, SourceName
-from raftkv.file_kinds import is_content
-from raftkv.node_urls import split_addresses, without_secrets
-from raftkv.quantities import TIME_UNITS, quantity
 
 HIDDEN: Final = "text that may be a secret"  #: describes a value without quoting it
 

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import yaml
 
+from raftkv.common.file_kinds import NOT_CONTENT, is_content
 from raftkv.config.setting_kinds import HIDDEN, InvalidValue, describe, is_empty
 from raftkv.config.settings_table import SETTINGS
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import NOT_CONTENT, is_content
 
 #: ``user:password``, but no drive; a token, also Consul's; a key without its id or its ``=``.
 _LIKELY_SECRET: Final = r"[^/\\:]{2,}:|(rkv_[\w-]+|[0-9a-fA-F-]{36}|[0-9a-fA-F]{64}|[\w+/-]{43}=|[\w.-]+ [\w+/-]{43})$"

@@ -1,4 +1,5 @@
 """The process of a node under ``twistd``: reactor, clock, signals, log output, pid file and listening sockets.
 
-Nothing here depends on Raft; :mod:`raftkv.composition` connects the parts.
+:mod:`raftkv.daemon.composition` builds a node on them, and :mod:`raftkv.daemon.workers` are its optional processes for
+HTTP. The other modules do not depend on Raft.
 """

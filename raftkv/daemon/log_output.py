@@ -36,7 +36,7 @@ from zope.interface import provider
 
 from raftkv.daemon.log_writer import LogWriter
 from raftkv.daemon.service_user import ServiceUser, open_for_service
-from raftkv.log_lines.hidden_keys import KeyHidingObserver
+from raftkv.monitoring.hidden_keys import KeyHidingObserver
 
 _ROTATE_BYTES = 16 * 1024 * 1024
 _KEPT_FILES = 10

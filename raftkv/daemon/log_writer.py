@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from twisted.logger import Logger
 
-from raftkv.log_lines.line_backlog import LineBacklog
+from raftkv.monitoring.line_backlog import LineBacklog
 
 _MAX_UNWRITTEN_BYTES: Final = 4 * 1024 * 1024
 _WAIT_SECONDS: Final = 0.02  # in each second, for all lines together

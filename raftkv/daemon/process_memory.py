@@ -1,6 +1,6 @@
 """Measures the memory of this process and its children on Linux, and finds the limits that the kernel enforces.
 
-:mod:`raftkv.server.memory_monitor` judges the figures.
+:mod:`raftkv.server.memory.memory_monitor` judges the figures.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ _LARGE_BLOCK_BYTES: Final = 4 * 1024 * 1024 + 4096  # above the largest value: a
 
 
 class ProcessMemory:
-    """The :class:`~raftkv.server.memory_monitor.MemoryGauge` of a real process. Without ``/proc``, all figures are 0.
+    """The :class:`~raftkv.server.memory.memory_monitor.MemoryGauge` of a real process.
+
+    Without ``/proc``, all figures are 0.
 
     :param proc: where that file system is mounted.
     :param shared_by: number of nodes that share the limits equally.

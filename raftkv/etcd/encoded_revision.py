@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.common.json_library import orjson
 from raftkv.etcd.etcd_calls import Response
 from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
-from raftkv.json_library import orjson
 
 _RESPONSE: Final = MESSAGES["WatchResponse"]
 _EVENT: Final = MESSAGES["Event"]

@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 from raftkv.access.authorizer import Authorizer
 from raftkv.access.caller_access import Access
 from raftkv.access.default_access import LoginRequired
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.config import Limits
 from raftkv.errors import InvariantViolation, NoLeader, RaftKVError, RequestTimeout, StorageError, Unauthenticated
 from raftkv.etcd.etcd_errors import CANCELLED, INTERNAL, INVALID_ARGUMENT, EtcdError, etcd_error, server_error
@@ -30,7 +31,6 @@ from raftkv.etcd.shared_poll import SharedPoll
 from raftkv.interfaces import Command, Consistency, IBackups, INode, Result
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import error_of_result
-from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from raftkv.access.permitted_state import PermittedState
+from raftkv.access.reads.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 from raftkv.errors import BadRequest, Compacted, Conflict, FutureRevision, LeaseNotFound, Overloaded
 from raftkv.etcd import client_compaction, kv_translation
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
@@ -17,7 +18,6 @@ from raftkv.etcd.sorted_ranges import RevisionReader, is_in_key_order
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Operation
-from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 from raftkv.transport.memory_account import SHORTAGE
 
 _KEY_BYTES: Final = 48  # memory of a key in a list, besides its length

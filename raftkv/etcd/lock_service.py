@@ -22,10 +22,10 @@ from raftkv.etcd.kv_service import grant_lease, possible_lease
 from raftkv.etcd.kv_translation import key_range, key_value
 from raftkv.etcd.sorted_ranges import RevisionReader
 from raftkv.interfaces import Result
+from raftkv.interfaces.watches import WatchEvent, WatchRequest
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import TARGET_CREATE_REVISION
 from raftkv.kvstore.rights import READ
-from raftkv.watches import WatchEvent, WatchRequest
 
 _DEFAULT_TTL_SECONDS: Final = 60  # for a request without a lease
 _log: Final = Logger()
@@ -190,7 +190,7 @@ def _with_value(call: EtcdCall, contender: Response, revision: int) -> Response:
 
 
 class _NextChange:
-    """Waits for one change in a range. Implements :class:`raftkv.watches.WatchReceiver`."""
+    """Waits for one change in a range. Implements :class:`raftkv.interfaces.watches.WatchReceiver`."""
 
     def __init__(
         self, call: EtcdCall, keys: tuple[bytes, bytes], *, after: int, for_write: commands.Command | None = None

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import Overloaded
 from raftkv.kvstore.page_cache import PageCache
-from raftkv.transport.limit_log import LimitLog
+from raftkv.monitoring.limit_log import LimitLog
 from raftkv.transport.memory_account import SHORTAGE, MemoryAccount
 
 FREE_BYTES: Final = 2048  #: a smaller response never waits; this is also about the memory of a waiting call

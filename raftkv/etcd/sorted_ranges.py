@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from twisted.internet.task import LoopingCall
 
+from raftkv.access.reads.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
 from raftkv.errors import NotFound
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Response, callback, successful
 from raftkv.etcd.etcd_errors import RESOURCE_EXHAUSTED, EtcdError, server_error
@@ -35,7 +36,6 @@ from raftkv.kvstore.commands import (
 from raftkv.kvstore.page_cache import PAGE_BYTES, Encoding
 from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS, Item, RecordSorter, Selection
 from raftkv.kvstore.work_steps import Pauses
-from raftkv.reading.range_reads import STEP_RECORDS, RangePosition, RangeRequest, RangeSteps
 from raftkv.transport.memory_account import SHORTAGE
 
 _T = TypeVar("_T")

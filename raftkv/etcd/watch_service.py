@@ -17,8 +17,8 @@ from raftkv.etcd.etcd_messages import METHODS, EventType, FilterType
 from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_translation import key_value, watched_range
 from raftkv.etcd.response_memory import LARGE_SHARE
+from raftkv.interfaces.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
 from raftkv.transport.memory_account import SHORTAGE
-from raftkv.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
 
 _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
 _DAY_SECONDS: Final = 86_400.0  # between two checks of a watch without notifications, so that idle ones cost no time
@@ -148,7 +148,7 @@ class _StreamWatches:
 
 
 class _Watcher:
-    """One watch. Implements :class:`raftkv.watches.WatchReceiver`."""
+    """One watch. Implements :class:`raftkv.interfaces.watches.WatchReceiver`."""
 
     def __init__(self, owner: _StreamWatches, watch_id: int, request: Request, start: bytes, end: bytes) -> None:
         self._owner = owner

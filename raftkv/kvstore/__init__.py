@@ -29,7 +29,7 @@
 ===================== ==============================================================================================
 
 The package imports only the standard library (without clocks, randomness and I/O), msgpack, crc32c,
-``raftkv.errors`` and ``raftkv.key_text``.
+``raftkv.errors`` and ``raftkv.common.key_text``.
 """
 
 from raftkv.kvstore.ordered_keys import prefix_end

@@ -10,8 +10,8 @@ from base64 import b64decode
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from raftkv.common.key_text import escaped_key
 from raftkv.errors import BadRequest
-from raftkv.key_text import escaped_key
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, USER_FIELDS, Account, set_namespace, set_role, set_user
 from raftkv.kvstore.accounts import User
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE

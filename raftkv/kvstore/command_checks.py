@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.common.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, is_text
 from raftkv.errors import BadRequest, TooLarge, brief
-from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_table import READ_CODES, SIMPLE_WRITE_CODES
 from raftkv.kvstore.commands import ANY, DELETE, DELETE_RANGE, EXISTS, INCREMENT, TXN, Command, Operation

@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgpack
 
 from raftkv import errors
-from raftkv.key_text import key_fields
+from raftkv.common.key_text import key_fields
 from raftkv.kvstore.callers import ANONYMOUS_USER, AuthorRuns
 from raftkv.kvstore.ordered_keys import prefix_end
 

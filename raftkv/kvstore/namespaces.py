@@ -12,7 +12,7 @@ from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from raftkv.key_text import NAMESPACE_MARK, is_text
+from raftkv.common.key_text import NAMESPACE_MARK, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE, NODE_USER
 from raftkv.kvstore.command_table import ROWS, SINGLE_KEY_CODES

@@ -20,7 +20,7 @@ from typing import Any, cast
 
 from crc32c import crc32c
 
-from raftkv.key_text import NAMESPACE_MARK
+from raftkv.common.key_text import NAMESPACE_MARK
 from raftkv.kvstore import digest
 from raftkv.kvstore.commands import (
     ABSENT,

@@ -18,7 +18,7 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.discovery.source_model import NodeEntry, NodeRegistry, SourceFailed
+from raftkv.common.discovery.source_model import NodeEntry, NodeRegistry, SourceFailed
 from raftkv.interfaces import IPeerTransport, Standing
 from raftkv.membership.founding import ask_all
 

@@ -21,9 +21,9 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
-from raftkv.alarms import HISTORY_ADVICE
 from raftkv.errors import TO_DO, RaftKVError
 from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
+from raftkv.monitoring.alarms import HISTORY_ADVICE
 from raftkv.protocols.raft_port.state_probe import ProbeRefused
 from raftkv.raft.configuration import Configuration, Member
 

@@ -11,8 +11,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
+from raftkv.common.host_port import split_address
 from raftkv.errors import BadRequest, Conflict, NotFound
-from raftkv.host_port import split_address
 from raftkv.raft.configuration import Configuration, Member
 
 _MEMBER_FIELDS: Final = frozenset(("id", "raft_addr", "rpc_addr", "http_addr", "role"))

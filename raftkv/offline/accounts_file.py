@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import yaml
 
+from raftkv.common.file_kinds import may_quote, read_yaml_file
 from raftkv.config.setting_kinds import Boolean, Fraction, Integer, InvalidValue, Kind, Size
 from raftkv.config.yaml_document import compose_yaml
 from raftkv.errors import BadRequest, ConfigurationError
-from raftkv.file_kinds import may_quote, read_yaml_file
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_commands import NAMESPACE_FIELDS, set_open
 from raftkv.kvstore.account_documents import namespace_command, role_command, user_command

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from raftkv.access.reads.audit_trail import AuditEntry, AuditQuery, entries_from
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Store
 from raftkv.offline.archive_replay import ArchivedLog, Progress, find, find_bases, read_snapshot, sound_copy
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
 from raftkv.raft.messages import EntryKind
-from raftkv.reading.audit_trail import AuditEntry, AuditQuery, entries_from
 from raftkv.snapshot.log_archive import is_archive_name
 
 

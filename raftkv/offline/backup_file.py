@@ -12,6 +12,7 @@ from itertools import compress, pairwise, starmap
 from operator import lt
 from typing import IO, Any, Final
 
+from raftkv.common.private_files import private_file, sync_file
 from raftkv.errors import CorruptData
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Restorer, SnapshotError
@@ -25,7 +26,6 @@ from raftkv.persistence.disk import forget_cached
 from raftkv.persistence.file_access import storage_errors
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.key_file import NO_KEY
-from raftkv.private_files import private_file, sync_file
 from raftkv.snapshot.log_archive import cluster_folder
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_format import TAIL, decode_tail, new_digest

@@ -16,9 +16,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from raftkv.common.private_files import PARTIAL_SUFFIX
 from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.offline.backup_file import stored_checksum
-from raftkv.private_files import PARTIAL_SUFFIX
 from raftkv.snapshot.history_marks import linked_marks
 from raftkv.snapshot.snapshot_format import FIXED_BYTES, HEAD, SnapshotHead, decode_head
 

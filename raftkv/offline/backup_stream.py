@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO
 
+from raftkv.common.file_kinds import pieces_of
 from raftkv.errors import CorruptData, StorageError
-from raftkv.file_kinds import pieces_of
 from raftkv.persistence.file_access import storage_errors
 from raftkv.snapshot.snapshot_format import TAIL, decode_tail, new_digest
 

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Any, Final
 
+from raftkv.common.file_kinds import decode_text, read_file
 from raftkv.errors import ConfigurationError
 from raftkv.etcd.auth_service import ROOT
 from raftkv.etcd.etcd_permissions import permission_of
-from raftkv.file_kinds import decode_text, read_file
 from raftkv.kvstore.accounts import Accounts, User
 from raftkv.kvstore.callers import ANONYMOUS_USER, DEFAULT_NAMESPACE
 from raftkv.kvstore.rights import ADMIN, LOCK, AccessRole

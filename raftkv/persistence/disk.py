@@ -22,10 +22,10 @@ from typing import Final
 
 from zope.interface import implementer
 
+from raftkv.common.private_files import sync_directory, sync_file
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence.hard_state import HARD_STATE_FILE
-from raftkv.private_files import sync_directory, sync_file
 
 LOCK_FILE = "lock"
 _ZEROS = bytes(1024 * 1024)

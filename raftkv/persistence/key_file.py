@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from raftkv.common.file_kinds import decode_text
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import decode_text
 
 NO_KEY: Final = "none"  #: in place of the id of a key: not encrypted
 KEY_BYTES: Final = 32

@@ -20,7 +20,7 @@ from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource
 from raftkv.raft.messages import SnapshotMeta
-from raftkv.server.memory_monitor import MemoryGauge
+from raftkv.server.memory.memory_monitor import MemoryGauge
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.state.quarantine import DIGEST_INTERVAL

@@ -11,15 +11,15 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from raftkv.common.discovery import open_source
+from raftkv.common.discovery.source_model import NodeEntry, NodeRegistry, SourceAccess, SourceFailed, SourceName
+from raftkv.common.tls import ClientTls
 from raftkv.config import Address, NodeConfig
 from raftkv.config.live_config import LiveConfig
-from raftkv.discovery import open_source
-from raftkv.discovery.source_model import NodeEntry, NodeRegistry, SourceAccess, SourceFailed, SourceName
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import Identity, IPeerTransport
 from raftkv.membership.discovery_services import MemberSearch, NodeFinder, SourceRegistration, Surveyed
 from raftkv.server.peer_network import PeerNetwork
-from raftkv.tls import ClientTls
 
 
 def _access_of(config: NodeConfig, name: SourceName) -> SourceAccess:
@@ -27,7 +27,7 @@ def _access_of(config: NodeConfig, name: SourceName) -> SourceAccess:
 
     :raises ConfigurationError: one of them cannot be used.
     """
-    from raftkv.discovery.source_requests import read_credentials  # with h11, which other nodes do not need
+    from raftkv.common.discovery.source_requests import read_credentials  # with h11, which other nodes do not need
 
     try:
         read_credentials(config.discovery_token_file, name.kind)

@@ -9,7 +9,6 @@ from collections.abc import Callable
 
 from twisted.logger import Logger
 
-from raftkv.alarms import ALARMS
 from raftkv.config import NodeConfig, cluster_id_of_peers
 from raftkv.config.file_warnings import more_nodes_advice
 from raftkv.errors import ConfigurationError, CorruptData
@@ -17,6 +16,7 @@ from raftkv.interfaces import Identity, IDisk, Joined, Recovered
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.membership.history_identity import HistoryIdentity
+from raftkv.monitoring.alarms import ALARMS
 from raftkv.persistence.data_directory import (
     JOINED_FILE,
     JOINING_FILE,

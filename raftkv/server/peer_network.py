@@ -13,9 +13,9 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndpoint
 from twisted.logger import Logger
 
+from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.config import Address, NodeConfig
 from raftkv.config.live_config import LiveConfig
-from raftkv.dialing.host_endpoint import HostEndpoint
 from raftkv.interfaces import Identity, Standing
 from raftkv.protocols.address_check import AddressCheck, AdvertisedAddress
 from raftkv.protocols.framing import FrameLimits

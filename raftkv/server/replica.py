@@ -38,6 +38,7 @@ from raftkv.interfaces import (
     RequestReport,
     Result,
 )
+from raftkv.interfaces.watches import IWatch, WatchReceiver, WatchRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
@@ -52,10 +53,10 @@ from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
-from raftkv.server.delete_room import DeleteRooms
 from raftkv.server.driver import Driver, Participant
 from raftkv.server.limit_alarms import LimitAlarms, Usage
 from raftkv.server.log_repair_service import LogEntriesSource
+from raftkv.server.memory.delete_room import DeleteRooms
 from raftkv.server.process_pauses import ProcessPauses
 from raftkv.server.readiness import CatchUpCheck, Reachability
 from raftkv.server.requests.commit_listeners import CommitListeners
@@ -74,7 +75,6 @@ from raftkv.server.state.state_machine import StateMachine
 from raftkv.server.state.token_cleanup import TokenCleanup
 from raftkv.server.watching import Watches
 from raftkv.transport.memory_account import MemoryAccount
-from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _HEALTH_FIELDS: Final = ("match_index", "healthy", "last_contact", "disk", "leader_priority", "round_trip")
 _STATUS_SECONDS: Final = 1.0  # how long another member may take to report its status
@@ -85,7 +85,7 @@ class HasAlarms(Protocol):
     """A part whose alarms appear in the status."""
 
     def alarms(self) -> list[str]:
-        """Return the names of the active ones, from the table in :mod:`raftkv.alarms`."""
+        """Return the names of the active ones, from the table in :mod:`raftkv.monitoring.alarms`."""
 
 
 @runtime_checkable

@@ -9,7 +9,7 @@ from typing import Any, Final
 from twisted.logger import Logger
 
 from raftkv.interfaces import RequestReport
-from raftkv.log_lines.hidden_keys import hiding_keys
+from raftkv.monitoring.hidden_keys import hiding_keys
 from raftkv.server.wait_history import Cause, WaitHistory
 
 INTERVAL_SECONDS: Final = 10.0

@@ -22,19 +22,19 @@ from raftkv.interfaces import (
     RequestReport,
     Result,
 )
+from raftkv.interfaces.watches import IWatch, WatchReceiver, WatchRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore.callers import NODE, Caller, CallerRuns
 from raftkv.membership.learner_promotion import MAY_STOP
 from raftkv.membership.successor_check import UNREACHED
 from raftkv.protocols.rpc_port.log_entries_call import LOG_ENTRIES
-from raftkv.server.delete_room import REPORT_DELETE_ROOM
+from raftkv.server.memory.delete_room import REPORT_DELETE_ROOM
 from raftkv.server.snapshots.snapshot_backups import NoBackups
 from raftkv.server.state.encryption_check import EXPECT_ENCRYPTION
 from raftkv.server.state.reader_reports import KEEP_REVISION
 from raftkv.server.state.resync import SEND_STATE
 from raftkv.server.state.token_cleanup import TOKEN_USES
 from raftkv.transport.memory_account import MemoryAccount
-from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 _CALLS: Final = (
     "change_members",

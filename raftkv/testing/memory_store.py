@@ -23,8 +23,8 @@ from raftkv.client.handles import CallsHandle
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, monotonic_clock
-from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
+from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
 from raftkv.testing.real_time import real_wall_clock

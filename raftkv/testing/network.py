@@ -3,7 +3,7 @@
 Nodes are notified of broken connections. A blocked link loses everything silently, and nodes notice that only by their
 timeouts. What a node uses of the network is in :mod:`raftkv.testing.transport`.
 
-Rates and silent connections apply to requests, and to the TCP connections of :mod:`raftkv.testing.streams`. Raft's
+Rates and silent connections apply to requests, and to the simulator's TCP connections. Raft's
 messages are subject to them if the nodes run their real protocols over such connections.
 """
 

@@ -24,9 +24,9 @@ import pytest
 
 from raftkv.client.handles import CAMPAIGNS, ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
 from raftkv.client.operations.operation import ELECTIONS
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
+from raftkv.common.node_urls import TEST_CLUSTERS, endpoint, nodes_in
 from raftkv.errors import LockNotHeld
-from raftkv.node_urls import TEST_CLUSTERS, endpoint, nodes_in
 from raftkv.testing.pytest_requests import RequestGuard
 from raftkv.testing.pytest_variables import AddressChanges
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables

@@ -18,8 +18,8 @@ from raftkv.client.addresses import RPC_OBSERVERS
 from raftkv.client.discovered_route import DiscoveredRoute
 from raftkv.client.http_call import HTTPCall, HTTPRequest
 from raftkv.client.retry import GiveUp, Route
+from raftkv.common.node_urls import DEFAULT_ADDRESSES, REAL_CLUSTER, endpoint, nodes_in
 from raftkv.errors import BadRequest
-from raftkv.node_urls import DEFAULT_ADDRESSES, REAL_CLUSTER, endpoint, nodes_in
 from raftkv.testing.temporary_cluster import TEST_NODES
 
 _PROBE_SECONDS: Final = 1.0

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from raftkv.client.process import is_importing
-from raftkv.node_urls import DEFAULT_ADDRESSES, TEST_CLUSTERS, nodes_in
+from raftkv.common.node_urls import DEFAULT_ADDRESSES, TEST_CLUSTERS, nodes_in
 from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster
 
 _INTERMEDIARIES: Final = (__name__, "os", "collections.abc", "_collections_abc", "subprocess")

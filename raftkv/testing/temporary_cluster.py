@@ -15,8 +15,8 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from raftkv.client import sync
 from raftkv.client.runtime import monotonic_clock
-from raftkv.free_ports import reserve_port
-from raftkv.node_urls import TEST_CLUSTERS
+from raftkv.common.free_ports import reserve_port
+from raftkv.common.node_urls import TEST_CLUSTERS
 
 T = TypeVar("T")
 Node = TypeVar("Node", bound="ClusterNode")
@@ -135,7 +135,7 @@ class TemporaryCluster(ABC, Generic[Node]):
 
     @contextmanager
     def _listed(self, *, is_current: bool) -> Iterator[None]:
-        """Add this cluster to :data:`raftkv.node_urls.TEST_CLUSTERS` during a block, if that variable is set."""
+        """Add this cluster to :data:`raftkv.common.node_urls.TEST_CLUSTERS` during a block, if that variable is set."""
         own = ",".join(self.addresses)
         if (others := os.environ.get(TEST_CLUSTERS)) is not None:
             os.environ[TEST_CLUSTERS] = f"{own} {others}" if is_current else f"{others} {own}"

@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from raftkv.common.private_files import private_file
 from raftkv.config.node_config import DEFAULT_NODE_NAME, NODE_ID_PATTERN
 from raftkv.errors import ConfigurationError
-from raftkv.private_files import private_file
 from raftkv.transport.certificate_files import (
     AUTHORITY_FILE,
     NODE_FILE,

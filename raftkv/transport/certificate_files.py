@@ -13,8 +13,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from raftkv.common.file_kinds import read_file
 from raftkv.errors import ConfigurationError
-from raftkv.file_kinds import read_file
 
 AUTHORITY_FILE: Final = "ca.crt"
 NODE_FILE: Final = "tls.crt"  #: the key of each certificate is beside it, with the suffix ``.key``

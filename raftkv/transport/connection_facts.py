@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from raftkv.host_port import is_loopback
+from raftkv.common.host_port import is_loopback
 
 USER_URI: Final = "raftkv:user:"  #: followed by the user's name, in a certificate of ``raftkv certs user``
 OTHER_MACHINES_NEED_TLS: Final = (

@@ -16,7 +16,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.tls import ssl_problem
+from raftkv.common.tls import ssl_problem
 from raftkv.transport.scheduler import Scheduler, place_of
 from raftkv.transport.sending import abort_at_once, send_at_once
 

@@ -13,9 +13,9 @@ from typing import Any, Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from raftkv.common.tls import node_context, ssl_problem
 from raftkv.config.node_config import NODE_ID_PATTERN, NodeConfig
 from raftkv.errors import ConfigurationError
-from raftkv.tls import node_context, ssl_problem
 from raftkv.transport.certificate_files import (
     AUTHORITY_FILE,
     HTTP_FILE,

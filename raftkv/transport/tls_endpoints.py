@@ -25,7 +25,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv.tls import REFUSED
+from raftkv.common.tls import REFUSED
 from raftkv.transport import wrongport
 from raftkv.transport.connection_facts import OTHER_MACHINES_NEED_TLS, ConnectionFacts, socket_facts
 from raftkv.transport.node_tls import NodeTls

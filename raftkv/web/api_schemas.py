@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from typing import Any, Final, get_args
 
+from raftkv.access.reads.lease_listing import LISTED, MAX_LISTED
 from raftkv.config import Limits
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
 from raftkv.errors import BY_CODE
-from raftkv.fault_tolerance import VoterState
 from raftkv.kvstore.account_commands import PLAIN_NAME, USER_OR_ROLE_NAME
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
 from raftkv.kvstore.namespaces import USAGE_FIELDS, WRITE_LIMIT_FIELDS
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
-from raftkv.reading.lease_listing import LISTED, MAX_LISTED
+from raftkv.monitoring.fault_tolerance import VoterState
 from raftkv.web.request_parameters import CONSISTENCIES, LARGEST_INTEGER, MAX_STALE_SECONDS
 
 Schema = dict[str, Any]

@@ -17,11 +17,11 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from raftkv.access.default_access import PUBLIC_REASONS
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.errors import BadRequest, ConfigurationError, NoLeader, RaftKVError
 from raftkv.etcd.cluster_service import as_reached
-from raftkv.fault_tolerance import PAUSE_SECONDS, FaultTolerance, ToleranceCheck
 from raftkv.interfaces import INode
-from raftkv.reading.turn_budget import TurnBudget
+from raftkv.monitoring.fault_tolerance import PAUSE_SECONDS, FaultTolerance, ToleranceCheck
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail, fail_with
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers, HttpResponse, json_response

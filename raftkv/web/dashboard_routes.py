@@ -13,11 +13,11 @@ from hashlib import blake2b
 from importlib.resources import files
 from typing import Final
 
-from raftkv.alarms import ALARMS, DISK_ADVICE, SILENT_ADVICE, SLOW_ADVICE
+from raftkv.common.json_library import orjson
 from raftkv.errors import NotFound
-from raftkv.fault_tolerance import STUCK_ADVICE
 from raftkv.interfaces import INode
-from raftkv.json_library import orjson
+from raftkv.monitoring.alarms import ALARMS, DISK_ADVICE, SILENT_ADVICE, SLOW_ADVICE
+from raftkv.monitoring.fault_tolerance import STUCK_ADVICE
 from raftkv.web.conditional_requests import tag_is_listed
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers, HttpResponse
 from raftkv.web.http.request_parser import shown

@@ -19,6 +19,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.overload import overload_error
+from raftkv.access.reads.range_reads import STEP_RECORDS
+from raftkv.access.reads.turn_budget import TurnBudget
+from raftkv.common.json_library import orjson
 from raftkv.config import Limits
 from raftkv.errors import Overloaded, ShuttingDown, TooLarge
 from raftkv.etcd import etcd_errors
@@ -29,10 +32,7 @@ from raftkv.etcd.etcd_errors import EtcdError, etcd_error
 from raftkv.etcd.etcd_messages import FIELDS_PER_OPERATION, MESSAGES, METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.etcd.etcd_releases import is_release
 from raftkv.etcd.response_memory import DOCUMENT_BYTES, SizedResponse
-from raftkv.json_library import orjson
 from raftkv.kvstore.command_checks import strict_operations
-from raftkv.reading.range_reads import STEP_RECORDS
-from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.memory_account import SHORTAGE, MemoryAccount
 from raftkv.web.http.error_responses import fail

@@ -13,11 +13,11 @@ from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from raftkv.common.json_library import orjson
+from raftkv.common.key_text import key_fields
 from raftkv.errors import Compacted, Forbidden, Overflow, RaftKVError, Unauthenticated
 from raftkv.interfaces import Record
-from raftkv.json_library import orjson
-from raftkv.key_text import key_fields
-from raftkv.watches import IWatch, WatchEvent
+from raftkv.interfaces.watches import IWatch, WatchEvent
 from raftkv.web.http.error_responses import fail, status_code
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers
 from raftkv.web.http.response_body import BodySource, ResponseBody, StreamedResponse
@@ -49,7 +49,7 @@ def gives_up_on_errors(headers: Mapping[bytes, bytes], *, progress: bool) -> boo
 
 
 class EventStream(BodySource):
-    """Receives the events of a watch (:class:`raftkv.watches.WatchReceiver`) and sends them.
+    """Receives the events of a watch (:class:`raftkv.interfaces.watches.WatchReceiver`) and sends them.
 
     :ivar watch: ``None`` while the stream waits for its next attempt to begin.
     """

@@ -18,13 +18,13 @@ from raftkv.access.authorizer import MAX_PUBLIC_BODY_BYTES, Authorizer
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import NO_CREDENTIALS, Credentials
 from raftkv.access.overload import overload_error
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import MethodNotAllowed, NodeAlone, NoLeader, NotFound, RaftKVError, TooLarge, Unauthenticated
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.interfaces import IBackups, INode
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls

@@ -12,11 +12,11 @@ from codecs import BOM_UTF8
 from collections.abc import Collection
 from typing import Any, Final
 
+from raftkv.common.json_library import orjson
+from raftkv.common.key_text import key_fields
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Record
-from raftkv.json_library import orjson
-from raftkv.key_text import key_fields
 from raftkv.kvstore.command_checks import checked_key, checked_ttl_ms, checked_value, ttl_error
 from raftkv.web.request_parameters import LARGEST_INTEGER
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.common.json_library import orjson
+from raftkv.common.key_text import key_fields
 from raftkv.errors import BadRequest, KeyNotFound, PreconditionFailed
 from raftkv.interfaces import Command, Record, Result
-from raftkv.json_library import orjson
-from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import checked_key, checked_value
 from raftkv.web.conditional_requests import (

@@ -8,12 +8,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
+from raftkv.common.key_text import key_list_fields
 from raftkv.interfaces import Result
-from raftkv.key_text import key_list_fields
 from raftkv.kvstore import commands
 from raftkv.kvstore.read_results import LeaseView
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import json_object, json_seconds, ttl_ms_field
 from raftkv.web.klein_app import app

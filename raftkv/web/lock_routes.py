@@ -9,14 +9,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.lease_listing import remaining_ms
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import BadRequest, TooLarge
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import check_label, checked_name
 from raftkv.kvstore.read_results import LockView
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.lease_listing import remaining_ms
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import (
     json_object,

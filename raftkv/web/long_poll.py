@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.errors import Compacted, Forbidden, RaftKVError, Unauthenticated
-from raftkv.watches import IWatch, WatchEvent
+from raftkv.interfaces.watches import IWatch, WatchEvent
 from raftkv.web.event_stream import event_json
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, Exchange, HttpResponse
@@ -21,7 +21,7 @@ ENOUGH_BYTES: Final = 1024 * 1024  #: once exceeded, the response ends after the
 
 
 class LongPoll(BodySource):
-    """Receives the events of one watch (:class:`raftkv.watches.WatchReceiver`) until there are enough for a response.
+    """A :class:`~raftkv.interfaces.watches.WatchReceiver` that collects events until there are enough for a response.
 
     :ivar watch: must be set before it begins.
     """

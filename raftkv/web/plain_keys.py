@@ -14,9 +14,9 @@ from typing import Final
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
 from raftkv.access.overload import overload_error
+from raftkv.common.json_library import orjson
 from raftkv.errors import KeyNotFound, RaftKVError
 from raftkv.interfaces import Command, Consistency, Result
-from raftkv.json_library import orjson
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
 from raftkv.kvstore.command_checks import checked_key, checked_value
 from raftkv.kvstore.commands import OK, in_session, plain_put

@@ -18,10 +18,10 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from raftkv.alarms import ALARMS
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.interfaces import INode
 from raftkv.kvstore.namespaces import USAGE_FIELDS
+from raftkv.monitoring.alarms import ALARMS
 from raftkv.web.metric_descriptions import ETCD_NAMES, METRICS
 
 BUCKETS_SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)

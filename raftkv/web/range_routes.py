@@ -13,15 +13,15 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.range_reads import STEP_BYTES, RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
+from raftkv.access.reads.turn_budget import TurnBudget
+from raftkv.common.json_library import orjson
+from raftkv.common.key_text import base64_text, escaped_key, is_text
 from raftkv.errors import BadRequest, RaftKVError
 from raftkv.interfaces import Result
-from raftkv.json_library import orjson
-from raftkv.key_text import base64_text, escaped_key, is_text
 from raftkv.kvstore import commands
 from raftkv.kvstore.read_results import RangePage
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.range_reads import STEP_BYTES, RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
-from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
 from raftkv.web.http.response_body import ChunkedSource, StreamedResponse

@@ -14,10 +14,10 @@ from typing import Final
 from werkzeug.datastructures import MIMEAccept
 from werkzeug.http import parse_accept_header
 
+from raftkv.common.key_text import MARK_IS_RESERVED, NAMESPACE_MARK
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, Forbidden, UnsupportedMediaType
 from raftkv.interfaces import Consistency
-from raftkv.key_text import MARK_IS_RESERVED, NAMESPACE_MARK
 from raftkv.kvstore.command_checks import checked_bound, checked_name, checked_ttl_ms, named_range, ttl_error
 from raftkv.kvstore.commands import ELECTION_PREFIX
 from raftkv.web.http.request_parser import shown

@@ -14,14 +14,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
+from raftkv.access.reads.range_reads import when_history_is_loaded
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, InvariantViolation, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import CommandChecker
 from raftkv.kvstore.commands import OK, error_of_result
-from raftkv.reading.range_reads import when_history_is_loaded
-from raftkv.reading.turn_budget import TurnBudget
 from raftkv.web.combined_puts import AfterEvents, CombinedPuts
 from raftkv.web.conditional_requests import refuse_conditions
 from raftkv.web.http.error_responses import fail

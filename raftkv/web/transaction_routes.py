@@ -11,10 +11,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.range_reads import RangePosition, RangeRequest
+from raftkv.common.json_library import orjson
+from raftkv.common.key_text import key_fields
 from raftkv.errors import BadRequest, RaftKVError, TooLarge
 from raftkv.interfaces import Command, Result
-from raftkv.json_library import orjson
-from raftkv.key_text import key_fields
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import (
     MAX_DEPTH,
@@ -25,8 +27,6 @@ from raftkv.kvstore.command_checks import (
     named_range,
 )
 from raftkv.kvstore.command_table import passes_overload
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.range_reads import RangePosition, RangeRequest
 from raftkv.web.http.exchange import Exchange, HttpResponse, json_response
 from raftkv.web.json_documents import (
     bytes_field,

@@ -14,9 +14,9 @@ from twisted.internet.interfaces import IReactorTime
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
 from raftkv.interfaces import INode
+from raftkv.interfaces.watches import PROGRESS_SECONDS, WatchRequest
 from raftkv.kvstore.command_checks import checked_key
 from raftkv.kvstore.commands import prefix_range
-from raftkv.watches import PROGRESS_SECONDS, WatchRequest
 from raftkv.web.event_stream import COMPACTED_ID, EVENT_STREAM, EventStream, gives_up_on_errors
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import NO_STORE, Exchange, HttpResponse, json_response

@@ -26,7 +26,7 @@ print(asyncio.run(raftkv.client.aio.KVClient.from_env().get("k")))
 TWISTED_PROGRAM = """
 from twisted.internet.task import react
 from raftkv.client import KVClient
-import raftkv.discovery.dns_source
+import raftkv.common.discovery.dns_source
 react(lambda _: KVClient.from_env().get("k").addCallback(print))
 """
 APPLICATION = """

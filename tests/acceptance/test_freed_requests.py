@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports import test_freed_requests
-from tests.unit.workers.memory_worker import ClientSocket, MemoryWorker
 
 
 class WorkerTests(test_freed_requests.FollowerTests):

@@ -7,7 +7,7 @@ import sys
 from itertools import product
 
 from tests.functional.processes import FunctionalTestCase, environment, require_package
-from tests.unit.dialing.hosts import silent_port
+from tests.unit.common.dialing.hosts import silent_port
 
 # The name has a silent address first. The clients are imported late, as the fixtures do it.
 _PROGRAM = """

@@ -20,8 +20,8 @@ from twisted.trial.unittest import SkipTest
 from raftkv.client.sync import KVClient
 from tests.functional.processes import environment
 from tests.functional.worker_test_case import WorkerTestCase, is_alive
-from tests.unit.workers import test_worker_faults
-from tests.unit.workers.repeated_cases import repeat, suite_of
+from tests.unit.daemon.workers import test_worker_faults
+from tests.unit.daemon.workers.repeated_cases import repeat, suite_of
 
 for topic in (
     *("conditional_requests", "spellings", "error_responses", "lease_routes", "lock_routes", "range_routes"),
@@ -167,7 +167,7 @@ class ProcessTests(WorkerTestCase):
         self.assertEqual(self.run_twistd("raftkv", "--config", node.path.name).returncode, 0)
         workers, daemon = self.workers(node), int((node.data_dir / "raftkv.pid").read_text())
         self.assertIn(f"PPid:\t{daemon}\n", Path(f"/proc/{workers[0]}/status").read_text())
-        self.assertRegex(Path(f"/proc/{workers[0]}/cmdline").read_text(), r"raftkv.workers\0\d+\0\d+\0$")
+        self.assertRegex(Path(f"/proc/{workers[0]}/cmdline").read_text(), r"raftkv.daemon.workers\0\d+\0\d+\0$")
         connection = self.connect(node)
         connection.request("GET", "/v1/watch?key=k", headers={"Accept": "text/event-stream"})
         watch = connection.getresponse()

@@ -19,13 +19,13 @@ import dns.message
 import dns.rdatatype
 import dns.rrset
 
+from raftkv.cli.mirror.etcd_endpoint import RemoteEndpoint, _GrpcChannel
 from raftkv.client.native import NativeClient
-from raftkv.mirror.etcd_endpoint import RemoteEndpoint, _GrpcChannel
-from raftkv.tls import ClientTls
+from raftkv.common.tls import ClientTls
 from tests.functional.processes import FunctionalTestCase, environment
 from tests.support.released.programs import released_program
 from tests.unit.client.flavour_drivers import DRIVERS
-from tests.unit.dialing.hosts import silent_port
+from tests.unit.common.dialing.hosts import silent_port
 
 HOSTS = {f"n{number}": f"127.0.0.1{number}" for number in (1, 2, 3)}
 SERVERS = ("127.0.0.51", "127.0.0.52")

@@ -26,4 +26,4 @@ class TypeTests(SynchronousTestCase):
 
     def test_windows(self) -> None:
         """The clients pass for Windows."""
-        self.check("win32", "raftkv/client", "raftkv/discovery")
+        self.check("win32", "raftkv/client", "raftkv/common/discovery")

@@ -25,7 +25,7 @@ SUITE = (
     "tests.unit.access.test_logins",
     "tests.unit.web.test_etcd_gateway",
     "tests.unit.etcd.test_etcd_services",
-    "tests.unit.discovery",
+    "tests.unit.common.discovery",
     "tests.unit.web.test_cluster_routes",
     "tests.unit.web.test_http_connection",
     "tests.functional.test_start_and_stop.StopTests.test_signals",

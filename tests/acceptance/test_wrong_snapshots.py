@@ -7,8 +7,8 @@ import subprocess
 from raftkv.cli.key_file_commands import keyring_of
 from raftkv.kvstore.snapshot_chunks import HISTORY, RECORDS
 from raftkv.persistence.disk import LocalDisk
-from raftkv.simulation.features.wrong_snapshots import falsify
 from tests.functional.processes import RAFTKV, STEADY, Node, is_ready
+from tests.simulator.features.wrong_snapshots import falsify
 from tests.support.released.programs import MixedClusterTestCase
 
 

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SkipTest
 from raftkv.client import KVClient, NativeClient, aio, sync
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import ROOT, Node, free_port
-from tests.unit.discovery.source_servers import NameServer
+from tests.unit.common.discovery.source_servers import NameServer
 
 SHARED_FILE = """\
 httpAddr: 127.0.0.1:${HTTP}

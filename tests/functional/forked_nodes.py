@@ -123,7 +123,7 @@ def _import_node() -> None:
     tap = import_module("raftkv.tap")
     tap.exclude_unused_libraries()
     with tap.quick_imports():
-        import_module("raftkv.composition")
+        import_module("raftkv.daemon.composition")
     # The imports have installed a reactor. If the nodes kept it, they would share one epoll descriptor.
     del sys.modules["twisted.internet.reactor"], sys.modules["twisted.internet"].reactor
 

@@ -11,7 +11,7 @@ from raftkv.client import KVClient, NativeClient, RequestTimeout, aio, sync
 from raftkv.client.discovered_route import client_source
 from tests.functional.discovering import DiscoveryTestCase
 from tests.functional.processes import free_port
-from tests.unit.discovery.source_servers import serve_tcp
+from tests.unit.common.discovery.source_servers import serve_tcp
 
 
 class SourceTests(DiscoveryTestCase):

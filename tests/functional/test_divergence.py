@@ -18,7 +18,7 @@ import raftkv.server.state.quarantine
 raftkv.server.state.quarantine.DIGEST_INTERVAL = {INTERVAL}  # before anybody takes it over
 
 from raftkv.kvstore import store
-from raftkv.simulation.corruption import put_stray_key
+from tests.simulator.corruption import put_stray_key
 
 name = sys.orig_argv[-1].removesuffix(".yaml")
 apply = store.Store.begin

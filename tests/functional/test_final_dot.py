@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import ssl
 
-from raftkv.bench.socket_load import connect
+from raftkv.cli.bench.socket_load import connect
+from raftkv.cli.mirror.etcd_endpoint import RemoteEndpoint, _GatewayChannel, _GrpcChannel
 from raftkv.client import RaftKVError
 from raftkv.client.native import NativeClient
-from raftkv.discovery.source_model import SourceAccess, SourceName
-from raftkv.discovery.source_requests import request_json
-from raftkv.mirror.etcd_endpoint import RemoteEndpoint, _GatewayChannel, _GrpcChannel
-from raftkv.tls import ClientTls
+from raftkv.common.discovery.source_model import SourceAccess, SourceName
+from raftkv.common.discovery.source_requests import request_json
+from raftkv.common.tls import ClientTls
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import free_port, require_package
 from tests.support.tlsproxy import Authority, Proxy
 from tests.unit.client.flavour_drivers import DRIVERS, DeferredDriver
-from tests.unit.dialing.hosts import FakeDns
+from tests.unit.common.dialing.hosts import FakeDns
 
 _LOOPBACK_RESOLVER = """
 import socket

@@ -10,14 +10,14 @@ import threading
 from typing import Any
 from unittest import skipUnless
 
+from raftkv.cli.mirror.etcd_endpoint import EndpointError, RemoteEndpoint, _GatewayChannel, _GrpcChannel
 from raftkv.client.discovered_route import Discovery, client_source
-from raftkv.dialing.host_names import SYSTEM_NAMES
-from raftkv.discovery.source_model import SourceFailed
-from raftkv.mirror.etcd_endpoint import EndpointError, RemoteEndpoint, _GatewayChannel, _GrpcChannel
+from raftkv.common.dialing.host_names import SYSTEM_NAMES
+from raftkv.common.discovery.source_model import SourceFailed
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import RAFTKV, Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
-from tests.unit.dialing.hosts import FakeDns
+from tests.unit.common.dialing.hosts import FakeDns
 
 
 class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):

@@ -9,7 +9,7 @@ from raftkv.client.native import NativeClient
 from raftkv.errors import RequestTimeout
 from tests.functional.processes import FunctionalTestCase
 from tests.unit.client.flavour_drivers import DeferredDriver
-from tests.unit.dialing.hosts import FakeDns
+from tests.unit.common.dialing.hosts import FakeDns
 
 
 class NativeNameTests(FunctionalTestCase):

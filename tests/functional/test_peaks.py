@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from benchmarks.load import peaks
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 
 class PeakTests(SynchronousTestCase):

@@ -200,7 +200,7 @@ def test_not_chosen(raftkv_env, monkeypatch, is_plugin):
 """
 _LOADER = """
 import atexit, contextlib, os, socket, subprocess
-from raftkv.free_ports import reserve_port
+from raftkv.common.free_ports import reserve_port
 
 ports = contextlib.ExitStack()
 atexit.register(ports.close)
@@ -244,9 +244,9 @@ import pytest
 import loader
 from raftkv.client.sync import KVClient
 from raftkv.errors import RaftKVError
-from raftkv.node_urls import variables_for_tests
+from raftkv.common.node_urls import variables_for_tests
 
-SHOW = "import os, raftkv.node_urls as urls; print(urls.variables_for_tests(os.environ)['RAFTKV_ADDRESSES'])"
+SHOW = "import os, raftkv.common.node_urls as urls; print(urls.variables_for_tests(os.environ)['RAFTKV_ADDRESSES'])"
 COMMAND = sys.executable, "-c", SHOW
 loader.load(OF_IMPORT := loader.dead_address())
 

@@ -8,12 +8,12 @@ import sys
 import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.reads.audit_trail import AuditQuery, audit_page
 from raftkv.kvstore import Store, commands
 from raftkv.kvstore.account_changes import KEPT_CHANGES
 from raftkv.kvstore.account_commands import add_token, remove_role, revoke_token, set_role, set_user
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import NODE_AUTHOR
-from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.functional.processes import environment
 from tests.support.released.catalogue import NEWEST_RELEASE, releases_from
 from tests.support.released.programs import released_program

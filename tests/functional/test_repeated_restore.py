@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from urllib.request import Request, urlopen
 
+from raftkv.cli.mirror.etcd_endpoint import RemoteEndpoint
 from raftkv.client import SemaphoreFull, sync
-from raftkv.mirror.etcd_endpoint import RemoteEndpoint
 from tests.functional.backup_test_case import BackupTestCase
 from tests.functional.processes import RAFTKV, Node, environment
 from tests.support.released.programs import released_program

@@ -121,7 +121,7 @@ class RunTests(FunctionalTestCase):
             "import sys\n"
             "class Pause:\n"
             "    def find_spec(self, name, path=None, target=None):\n"
-            "        if name == 'raftkv.composition':\n"
+            "        if name == 'raftkv.daemon.composition':\n"
             "            import time; open('importing', 'w').close(); time.sleep(60)\n"
             "sys.meta_path.insert(0, Pause())\n"
         )

@@ -22,9 +22,9 @@ from raftkv.cli.client_calls import take_calls
 from raftkv.cli.connection_settings import store_token
 from raftkv.client import RaftKVError, discovered_route, native, sync
 from raftkv.client.environment import client_keywords
+from raftkv.common.discovery.source_model import SourceFailed
 from raftkv.config import parse_config
 from raftkv.config.settings_table import SETTINGS
-from raftkv.discovery.source_model import SourceFailed
 from raftkv.errors import ConfigurationError
 
 SECRET = "hunter2"

@@ -17,7 +17,7 @@ from benchmarks.load.mix import Mix
 from benchmarks.peers.cluster import running
 from benchmarks.peers.raftkv import RaftKVCluster
 from benchmarks.workloads import chosen
-from raftkv.bench.load import Load
+from raftkv.cli.bench.load import Load
 
 
 class GeneratorTests(SynchronousTestCase):

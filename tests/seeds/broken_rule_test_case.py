@@ -7,13 +7,13 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.server.node import assemble
-from raftkv.simulation import simulation
-from raftkv.simulation.churn import ChurnSettings
-from raftkv.simulation.faults import FaultSettings
-from raftkv.simulation.simulation import run_seed
-from raftkv.simulation.watchers import WatcherSettings
 from raftkv.testing.cluster import Composition
 from tests.seeds.seed_search import assert_caught
+from tests.simulator import simulation
+from tests.simulator.churn import ChurnSettings
+from tests.simulator.faults import FaultSettings
+from tests.simulator.simulation import run_seed
+from tests.simulator.watchers import WatcherSettings
 
 
 class BrokenRuleTestCase(SynchronousTestCase):

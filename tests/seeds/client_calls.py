@@ -30,8 +30,8 @@ from twisted.logger import globalLogPublisher
 from raftkv.client import Get, Put
 from raftkv.client.deferred import KVClient
 from raftkv.errors import LockHeld, RaftKVError
-from raftkv.simulation.final_checks import LoggedFailures, describe_event
-from raftkv.simulation.outcome import paused_collector
+from tests.simulator.final_checks import LoggedFailures, describe_event
+from tests.simulator.outcome import paused_collector
 from tests.support.client_network import ADDRESSES, FAULTS, ClientReactor, ListeningCluster
 
 KINDS = ("get", "stale get", "set", "increment", "transaction", "free lock", "shared lock", "lease", "watch")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.election import ElectionState
-from raftkv.simulation.simulation import run_seed
+from tests.simulator.simulation import run_seed
 
 SEEDS_EACH = 10
 
@@ -15,7 +15,7 @@ SEEDS_EACH = 10
 def _make_test(seeds: range) -> Callable[[SynchronousTestCase], None]:
     def test(self: SynchronousTestCase) -> None:
         failures = [
-            f"{failure} (python -m raftkv.testing --start {seed} --seeds 1)"
+            f"{failure} (python -m tests.simulator --start {seed} --seeds 1)"
             for seed in seeds
             if (failure := run_seed(seed).failure)
         ]

@@ -14,7 +14,7 @@ from typing import Final
 
 import raftkv
 
-PACKAGES: Final = ("access", "etcd", "http2", "kvstore", "protocols", "reading", "server", "web")
+PACKAGES: Final = ("access", "etcd", "kvstore", "protocols", "server", "web")
 _ROOT: Final = Path(raftkv.__file__).parent
 
 
@@ -51,9 +51,9 @@ def functions_of(node: ast.AST, scope: str = "") -> Iterator[str]:
 def _simulate(*, mixed: int, kubernetes: int) -> int:
     """Run the first seeds of each kind, and return how many have failed."""
     # Imported while recording, since some functions only run then.
-    from raftkv.simulation.features import FIRST_MIXED_SEED
-    from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
-    from raftkv.simulation.simulation import run_seed
+    from tests.simulator.features import FIRST_MIXED_SEED
+    from tests.simulator.kubernetes.kubernetes_simulation import run_kubernetes_seed
+    from tests.simulator.simulation import run_seed
 
     runs = [(run_seed, FIRST_MIXED_SEED + number) for number in range(mixed)]
     runs += [(run_kubernetes_seed, number) for number in range(kubernetes)]

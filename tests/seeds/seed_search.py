@@ -13,7 +13,7 @@ from typing import Final
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation.outcome import Outcome
+from tests.simulator.outcome import Outcome
 
 MAX_SEEDS: Final = 300
 MAX_OTHER_FAILURES: Final = 30

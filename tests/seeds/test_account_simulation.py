@@ -10,8 +10,8 @@ from raftkv.access.caller_rights import CallerRights
 from raftkv.kvstore import lease_rights
 from raftkv.kvstore.accounts import Accounts
 from raftkv.server.requests.write_authorization import WriteAuthorization
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.simulation import run_seed
 
 WRITES = ("account_changes", "writes_authorized", "writes_refused")
 SHARES = ("writes_over_quota", "writes_over_share", "writes_over_limit", "writes_in_reserve")

@@ -6,8 +6,8 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.fixed_seeds import use_random_failovers
+from tests.simulator.simulation import run_seed
 
 
 class AddressChangeTests(SynchronousTestCase):

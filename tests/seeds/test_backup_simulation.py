@@ -15,9 +15,9 @@ from raftkv.raft.messages import Entry
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
-from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.snapshot.log_archive import ArchiveHead, ArchiveWriter
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.simulation import Simulation, run_seed
 
 
 class BackupSimulationTests(SynchronousTestCase):

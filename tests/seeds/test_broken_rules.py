@@ -31,9 +31,9 @@ from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.server.requests.proposals import Proposals
 from raftkv.server.state.state_machine import StateMachine
-from raftkv.simulation import simulation
 from raftkv.testing.cluster import Composition
 from tests.seeds.broken_rule_test_case import BrokenRuleTestCase
+from tests.simulator import simulation
 
 
 @implementer(IStorage)

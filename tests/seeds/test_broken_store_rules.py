@@ -15,13 +15,13 @@ from raftkv.kvstore.store import Store
 from raftkv.kvstore.work_steps import Steps
 from raftkv.server.requests.proposals import ClusterClock
 from raftkv.server.state import leader_tasks as housekeeping
-from raftkv.simulation import simulation
-from raftkv.simulation.client_operations import MIXES
-from raftkv.simulation.reference_store import ReferenceStore
-from raftkv.simulation.simulation import Simulation, run_seed
-from raftkv.simulation.workload import WorkloadSettings
 from tests.seeds.broken_rule_test_case import BrokenRuleTestCase
 from tests.seeds.seed_search import assert_caught
+from tests.simulator import simulation
+from tests.simulator.client_operations import MIXES
+from tests.simulator.reference_store import ReferenceStore
+from tests.simulator.simulation import Simulation, run_seed
+from tests.simulator.workload import WorkloadSettings
 
 
 class BrokenStoreRuleTests(BrokenRuleTestCase):

@@ -12,10 +12,10 @@ from raftkv.config import NodeConfig
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.simulation.churn import draw_churn
-from raftkv.simulation.corruption import draw_corruption
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.churn import draw_churn
+from tests.simulator.corruption import draw_corruption
+from tests.simulator.simulation import run_seed
 
 
 def has_corruption(seed: int) -> bool:

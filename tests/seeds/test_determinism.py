@@ -8,7 +8,7 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation.simulation import run_seed
+from tests.simulator.simulation import run_seed
 
 
 class DeterminismTests(SynchronousTestCase):
@@ -30,7 +30,7 @@ class DeterminismTests(SynchronousTestCase):
 
     def test_hash_seed(self) -> None:
         """A run does not depend on the order in which Python hashes strings (B40)."""
-        script = "from raftkv.simulation.simulation import run_seed; print([run_seed(seed).digest for seed in (3, 5)])"
+        script = "from tests.simulator.simulation import run_seed; print([run_seed(seed).digest for seed in (3, 5)])"
         path = os.pathsep.join(entry for entry in sys.path if entry)
         stories = {
             subprocess.run(

@@ -10,10 +10,10 @@ from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.membership.vote_return import VoteReturn
-from raftkv.simulation.discovery_simulation import run_discovery_seed
-from raftkv.simulation.rollout_simulation import run_rollout_seed
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.discovery_simulation import run_discovery_seed
+from tests.simulator.rollout_simulation import run_rollout_seed
+from tests.simulator.simulation import run_seed
 
 
 class DiscoverySimulationTests(SynchronousTestCase):

@@ -8,8 +8,8 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.persistence import file_cipher
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.simulation import run_seed
 
 
 class EncryptionSimulationTests(SynchronousTestCase):

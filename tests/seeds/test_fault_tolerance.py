@@ -13,24 +13,24 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import NodeConfig
 from raftkv.errors import Conflict
-from raftkv.fault_tolerance import FaultTolerance
 from raftkv.kvstore.commands import put
+from raftkv.monitoring.fault_tolerance import FaultTolerance
 from raftkv.raft import node as raft_node
 from raftkv.raft.follower import accept_heartbeat, shows_loss
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.snapshot_transfers import SnapshotSink
-from raftkv.simulation.checked_cluster import CheckedCluster
-from raftkv.simulation.corruption import put_stray_key
-from raftkv.simulation.faults import Faults, FaultSettings
-from raftkv.simulation.features.address_changes import with_real_transport
-from raftkv.simulation.features.link_faults import LinkFaults
-from raftkv.simulation.features.memory_limits import SimulatedMemory
-from raftkv.simulation.program_changes import run_in
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
 from raftkv.web.cluster_routes import fault_tolerance_of
+from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.corruption import put_stray_key
+from tests.simulator.faults import Faults, FaultSettings
+from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.features.link_faults import LinkFaults
+from tests.simulator.features.memory_limits import SimulatedMemory
+from tests.simulator.program_changes import run_in
 
 _MEMORY_BYTES = 1 << 30
 

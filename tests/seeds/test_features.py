@@ -14,10 +14,10 @@ from raftkv.persistence.segmented_log import SegmentedLog
 from raftkv.server.requests import keepalive_batching
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.lock_waiters import LockWaiters, _Request
-from raftkv.simulation.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.fixed_seeds import use_random_failovers
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
+from tests.simulator.simulation import run_seed
 
 MIXED = range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 200)
 

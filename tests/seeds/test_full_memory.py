@@ -9,12 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import commands, digest
 from raftkv.kvstore.sessions import Sessions
 from raftkv.raft import follower
-from raftkv.server.requests.delete_memory import DeleteMemory
+from raftkv.server.memory import due_leases
+from raftkv.server.memory.delete_memory import DeleteMemory
 from raftkv.server.requests.proposals import Proposals
-from raftkv.server.state import due_leases
-from raftkv.simulation.simulation import run_seed
 from raftkv.transport.memory_account import SHORTAGE
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.simulation import run_seed
 
 
 class EarlyCompactionTests(SynchronousTestCase):

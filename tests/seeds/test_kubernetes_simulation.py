@@ -11,9 +11,9 @@ from raftkv.etcd.etcd_calls import EtcdCall
 from raftkv.kvstore import commands
 from raftkv.server.watching import event_delivery
 from raftkv.server.watching.watch_hub import Watches
-from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
 from raftkv.web.http.grpc_call import GrpcCall
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.kubernetes.kubernetes_simulation import run_kubernetes_seed
 
 
 class SeedTests(SynchronousTestCase):

@@ -10,9 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.server.requests import forwarding
 from raftkv.server.requests.forwarding import Forwarding
 from raftkv.server.requests.proposals import Proposals
-from raftkv.simulation.shrinking import Reduction
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.shrinking import Reduction
+from tests.simulator.simulation import run_seed
 
 run = partial(run_seed, features=["late-writes", "ports"], reduction=Reduction(seconds=15.0))
 

@@ -11,13 +11,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.raft import replication
 from raftkv.raft.leadership import LeaderState
 from raftkv.server.requests.read_barriers import Reads, StateAge
-from raftkv.simulation import simulation
-from raftkv.simulation.faults import FaultSettings
-from raftkv.simulation.simulation import run_seed
-from raftkv.simulation.watchers import WatcherSettings
-from raftkv.simulation.workload import WorkloadSettings
 from raftkv.testing.cluster import ClusterSettings
 from tests.seeds.seed_search import assert_caught
+from tests.simulator import simulation
+from tests.simulator.faults import FaultSettings
+from tests.simulator.simulation import run_seed
+from tests.simulator.watchers import WatcherSettings
+from tests.simulator.workload import WorkloadSettings
 
 DRIFT = 0.7  # far beyond what any clock does, so that few stories suffice
 

@@ -8,9 +8,9 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.protocols.silence import Silence
-from raftkv.simulation.shrinking import Reduction
-from raftkv.simulation.simulation import Simulation, run_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.shrinking import Reduction
+from tests.simulator.simulation import Simulation, run_seed
 
 
 class LinkTests(SynchronousTestCase):

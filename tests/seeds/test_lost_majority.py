@@ -13,10 +13,10 @@ from raftkv.kvstore.commands import put
 from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun
 from raftkv.server.replica import Replica
-from raftkv.simulation.features.address_changes import with_real_transport
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
-from raftkv.testing.streams import StreamNetwork
+from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.streams import StreamNetwork
 
 SEEDS = range(4)
 

@@ -11,15 +11,15 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.election import ElectionState
-from raftkv.simulation import __main__ as command_line
-from raftkv.simulation.__main__ import main
-from raftkv.simulation.features import FEATURES, Backups, features_of
-from raftkv.simulation.shrinking import Reduction
 from tests.functional.processes import ROOT
+from tests.simulator import __main__ as command_line
+from tests.simulator.__main__ import main
+from tests.simulator.features import FEATURES, Backups, features_of
+from tests.simulator.shrinking import Reduction
 
 
 class CommandLineTests(SynchronousTestCase):
-    """``python -m raftkv.testing``."""
+    """``python -m tests.simulator``."""
 
     def run_main(self, *arguments: str) -> tuple[int, str, str]:
         """Run it; return its exit status and what it printed."""
@@ -50,7 +50,7 @@ class CommandLineTests(SynchronousTestCase):
         self.patch(ElectionState, "tick", lambda election: False)
         _, out, _ = self.run_main("--seeds", "1", "--start", "7")
         self.assertIn("reduced run with 0 faults and changes of members", out)
-        (command,) = (line for line in out.splitlines() if "python -m raftkv.testing" in line)
+        (command,) = (line for line in out.splitlines() if "python -m tests.simulator" in line)
         status, out, _ = self.run_main(*command.split()[3:])
         self.assertEqual(1, status)
         self.assertIn("Violation: liveness", out)

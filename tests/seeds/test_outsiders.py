@@ -7,9 +7,9 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.access import caller_rights
-from raftkv.simulation.shrinking import Reduction
-from raftkv.simulation.simulation import run_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.shrinking import Reduction
+from tests.simulator.simulation import run_seed
 
 run = partial(run_seed, features=["outsiders"], reduction=Reduction(seconds=10.0))
 

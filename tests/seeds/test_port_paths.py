@@ -6,17 +6,17 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.reads.range_reads import RangeReads
 from raftkv.etcd import call_batches
 from raftkv.kvstore.ordered_keys import OrderedKeys
 from raftkv.kvstore.record_tables import ShardedRecordTable
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
-from raftkv.reading.range_reads import RangeReads
-from raftkv.simulation.features import port_clients
-from raftkv.simulation.shrinking import Reduction
-from raftkv.simulation.simulation import Simulation, run_seed
 from raftkv.web import event_stream, plain_keys
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.features import port_clients
+from tests.simulator.shrinking import Reduction
+from tests.simulator.simulation import Simulation, run_seed
 
 run_with_ports = partial(run_seed, features=["ports"], reduction=Reduction(seconds=8.0))
 

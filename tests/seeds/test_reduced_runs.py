@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation import simulation
-from raftkv.simulation.churn import Churn
-from raftkv.simulation.shrinking import COMPLETE, Reduction
-from raftkv.simulation.simulation import run_seed
+from tests.simulator import simulation
+from tests.simulator.churn import Churn
+from tests.simulator.shrinking import COMPLETE, Reduction
+from tests.simulator.simulation import run_seed
 
 CHURNING = 5  #: a seed whose members change
 

@@ -9,13 +9,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.election import ElectionState
 from raftkv.raft.reads import Promise
-from raftkv.simulation import simulation
-from raftkv.simulation.churn import ChurnSettings
-from raftkv.simulation.faults import FaultSettings
-from raftkv.simulation.simulation import run_seed
-from raftkv.simulation.workload import WorkloadSettings
 from raftkv.testing.cluster import ClusterSettings
 from tests.seeds.seed_search import assert_caught
+from tests.simulator import simulation
+from tests.simulator.churn import ChurnSettings
+from tests.simulator.faults import FaultSettings
+from tests.simulator.simulation import run_seed
+from tests.simulator.workload import WorkloadSettings
 
 
 class LeaseTests(SynchronousTestCase):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation.features import FIRST_MIXED_SEED
 from tests.seeds.fixed_seeds import add_tests
+from tests.simulator.features import FIRST_MIXED_SEED
 
 
 class SeedTests(SynchronousTestCase):

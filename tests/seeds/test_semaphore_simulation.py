@@ -12,8 +12,8 @@ from raftkv.client import Delete, SemaphoreFull
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.semaphore_program import SemaphoreProgram
-from raftkv.simulation.semaphore_simulation import SemaphoreSimulation, run_semaphore_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.semaphore_simulation import SemaphoreSimulation, run_semaphore_seed
 
 
 class SeedTests(SynchronousTestCase):

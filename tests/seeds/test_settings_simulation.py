@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.programs import cache_program
 from raftkv.client.programs.settings_program import SettingsProgram
-from raftkv.simulation.settings_simulation import run_settings_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.settings_simulation import run_settings_seed
 
 
 class SeedTests(SynchronousTestCase):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.simulation.kubernetes.kubernetes_simulation import run_kubernetes_seed
-from raftkv.simulation.shrinking import Reduction
-from raftkv.simulation.simulation import run_seed
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Scheduler
 from raftkv.web.http import grpc_call, grpc_connection
+from tests.simulator.kubernetes.kubernetes_simulation import run_kubernetes_seed
+from tests.simulator.shrinking import Reduction
+from tests.simulator.simulation import run_seed
 
 
 class ShortTurnTests(SynchronousTestCase):

@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.calls import Calls
 from raftkv.client.fencing import Scope
-from raftkv.simulation.transfer_simulation import run_transfer_seed
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.transfer_simulation import run_transfer_seed
 
 
 class SeedTests(SynchronousTestCase):

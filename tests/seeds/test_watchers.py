@@ -11,13 +11,13 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import NodeConfig
+from raftkv.interfaces.watches import WatchEvent, WatchReceiver
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.server.watching import Watches
-from raftkv.simulation.simulation import Simulation, run_seed
-from raftkv.watches import WatchEvent, WatchReceiver
 from tests.seeds.seed_search import assert_caught
+from tests.simulator.simulation import Simulation, run_seed
 
 
 class Lying:

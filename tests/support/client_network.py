@@ -11,8 +11,8 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Factory, Protocol
 
-from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
+from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
@@ -20,7 +20,7 @@ from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster.settings import ClusterSettings
 from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
 from raftkv.testing.network import NetworkSettings
-from raftkv.testing.streams import StreamNetwork
+from tests.simulator.streams import StreamNetwork
 
 ADDRESSES = {f"n{number}": f"192.0.2.{number}:8080" for number in (1, 2, 3)}
 CLIENT_HOST = "clients"

@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from zope.interface import implementer
 
-from raftkv.client_ports import ClientPorts, PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import (
@@ -28,14 +27,15 @@ from raftkv.interfaces import (
     Record,
     Result,
 )
+from raftkv.interfaces.watches import IWatch, WatchReceiver, WatchRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_documents import namespace_document
 from raftkv.kvstore.commands import OK, expire, innermost, pack_batch
 from raftkv.raft.messages import Entry, EntryKind
+from raftkv.server.client_ports import ClientPorts, PortEnvironment, client_ports
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.watches import IWatch, WatchReceiver, WatchRequest
 
 #: The peers of transports in memory count as other machines.
 FOR_ALL_MACHINES = NodeConfig(node_id="node1", data_dir="node1", tls_mode="plaintext", auth_anonymous=True)

@@ -14,12 +14,12 @@ from argon2 import PasswordHasher
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port.rpc_calls import StoreCalls, node_calls
 from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
 from raftkv.protocols.rpc_port.rpc_messages import CALL
+from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica

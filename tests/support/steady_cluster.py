@@ -5,11 +5,11 @@ from __future__ import annotations
 from math import floor
 
 from raftkv.kvstore.callers import ANONYMOUS
-from raftkv.simulation.features.address_changes import with_real_transport
 from raftkv.testing.cluster.settings import ClusterSettings
 from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
 from raftkv.testing.network import NetworkSettings
-from raftkv.testing.streams import StreamNetwork
+from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.streams import StreamNetwork
 from tests.support.served_cluster import ServedClusterTestCase
 
 TICK_SECONDS = 1.0  #: long, so that many requests fit between two ticks

@@ -12,8 +12,8 @@ from types import ModuleType
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.alarms import ALARMS
 from raftkv.config import SETTINGS, Limits, load_config
+from raftkv.monitoring.alarms import ALARMS
 from raftkv.web.metric_descriptions import METRICS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -133,7 +133,7 @@ class ManualTests(SynchronousTestCase):
             titles += [(name, title) for title in re.findall(r"'([^'\n]+)' in the manual", text)]
         self.assertIn(("conf/node1.yaml", "configuration.md"), links)
         self.assertIn(("raftkv/offline/local_founding.py", "Two histories"), titles)
-        remedy = "correct the page or heading that each of these files, or alarms of raftkv/alarms.py, names"
+        remedy = "correct the page or heading that each of these files, or alarms of raftkv/monitoring/alarms.py, names"
         self.assertEqual([(name, link) for name, link in links if not leads_to_page(link)], [], remedy)
         self.assertEqual([(name, title) for name, title in titles if title not in headings], [], remedy)
 

@@ -30,7 +30,7 @@ class InvariantTests(SynchronousTestCase):
 
     def test_checkers_exist(self) -> None:
         """The page has exactly the rules that the simulator checks."""
-        sources = "".join(path.read_text() for path in (ROOT / "raftkv" / "simulation").rglob("*.py"))
+        sources = "".join(path.read_text() for path in (TESTS / "simulator").rglob("*.py"))
         known = set(_RULES.findall(sources))
         named = {rule for row in self.rows() for rule in re.findall(r"`([^`]+)`", row[2])}
         self.assertEqual(set(), named - known, "no such checker; correct docs/invariants.md")

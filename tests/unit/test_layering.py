@@ -19,6 +19,7 @@ PACKAGE = Path(raftkv.__file__).parent
 
 def modules(folder: Path) -> Iterator[Path]:
     """Yield the source files below a folder."""
+    assert folder.is_dir(), f"{folder} has moved; correct tests/unit/test_layering.py"
     return iter(sorted(folder.rglob("*.py")))
 
 
@@ -70,129 +71,46 @@ class LayeringTests(SynchronousTestCase):
     PARTS: ClassVar[dict[str, set[str]]] = {
         "__init__": set(),
         "errors": set(),
-        "alarms": set(),
-        "fault_tolerance": set(),
-        "file_kinds": set(),
-        "host_port": {"node_urls"},
-        "json_library": set(),
-        "key_text": set(),
-        "node_urls": set(),
-        "free_ports": set(),
-        "quantities": set(),
-        "quick_imports": set(),
-        "tls": {"file_kinds"},
-        "private_files": set(),
-        "dialing": set(),
-        "discovery": {"host_port", "tls", "dialing", "file_kinds"},
-        "config": {"node_urls", "quantities", "host_port", "errors", "discovery", "file_kinds"},
-        "transport": {"host_port", "file_kinds", "errors", "config", "tls", "private_files"},
+        "common": set(),
+        "monitoring": {"errors"},
+        "config": {"common", "errors"},
+        "transport": {"common", "errors", "config"},
         "raft": {"errors"},
-        "kvstore": {"key_text", "errors"},
+        "kvstore": {"common", "errors"},
         "interfaces": {"errors", "raft"},
-        "persistence": {"errors", "interfaces", "config", "raft", "private_files", "file_kinds"},
-        "snapshot": {"errors", "interfaces", "raft", "persistence"},
-        "engine": {"errors", "interfaces", "raft", "kvstore", "persistence", "snapshot"},
-        "reading": {"key_text", "errors", "interfaces", "kvstore"},
-        "access": {
-            "json_library",
-            "log_lines",
-            "errors",
-            "interfaces",
-            "config",
-            "transport",
-            "kvstore",
-            "reading",
-            "watches",
-        },
-        "protocols": {
-            "key_text",
-            *("errors", "interfaces", "config", "raft", "kvstore", "reading"),
-            *("transport", "access"),
-        },
-        "membership": {"host_port", "alarms", "discovery", "errors", "interfaces", "raft", "protocols", "config"},
+        "persistence": {"common", "errors", "config", "raft", "interfaces"},
+        "snapshot": {"errors", "raft", "interfaces", "persistence"},
+        "engine": {"errors", "raft", "kvstore", "interfaces", "persistence", "snapshot"},
+        "access": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces"},
+        "protocols": {"errors", "config", "transport", "raft", "kvstore", "interfaces", "access"},
+        "etcd": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces", "access"},
+        "web": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces", "access", "etcd"},
+        "membership": {"common", "errors", "monitoring", "config", "raft", "interfaces", "protocols"},
         "offline": {
-            "file_kinds",
-            "private_files",
-            "engine",
-            "etcd",
-            "errors",
-            "reading",
-            "interfaces",
-            "config",
-            "raft",
-            "kvstore",
-            "persistence",
-            "snapshot",
+            *("common", "errors", "config", "raft", "kvstore", "interfaces"),
+            *("persistence", "snapshot", "engine", "access", "etcd"),
         },
         "server": {
-            "log_lines",
-            "alarms",
-            "key_text",
-            *("dialing", "discovery", "tls"),
-            *("errors", "interfaces", "config", "raft", "kvstore", "persistence", "snapshot", "membership"),
-            *("engine", "etcd", "offline", "protocols", "transport", "watches", "__version__"),
+            *("common", "errors", "monitoring", "config", "transport", "raft", "kvstore", "interfaces"),
+            *("persistence", "snapshot", "engine", "access", "protocols", "etcd", "web", "membership", "offline"),
         },
-        "watches": {"errors"},
-        "log_lines": {"errors"},
-        "http2": set(),
-        "etcd": {
-            "json_library",
-            *("errors", "interfaces", "kvstore", "reading", "watches", "config", "access", "transport"),
+        "daemon": {
+            *("errors", "monitoring", "config", "transport", "kvstore", "interfaces"),
+            *("persistence", "engine", "access", "protocols", "web", "membership", "server"),
         },
-        "web": {
-            "json_library",
-            "key_text",
-            "http2",
-            "etcd",
-            *("errors", "interfaces", "kvstore", "reading", "watches"),
-            *("alarms", "fault_tolerance", "config", "transport", "access", "__version__"),
-        },
-        "client": {
-            "json_library",
-            "dialing",
-            "host_port",
-            "file_kinds",
-            "key_text",
-            "tls",
-            "discovery",
-            "errors",
-            "protocols",
-            "kvstore",
-            "reading",
-            "transport",
-            "node_urls",
-            "__version__",
-        },
-        "bench": {"tls", "errors", "protocols", "kvstore", "client"},
-        "mirror": {"json_library", "host_port", "dialing", "discovery", "tls", "etcd"},
+        "client": {"common", "errors", "transport", "kvstore", "access", "protocols"},
         "cli": {
-            "quick_imports",
-            "json_library",
-            "quantities",
-            "dialing",
-            "fault_tolerance",
-            "file_kinds",
-            "key_text",
-            "kvstore",
-            *("access", "discovery", "tls", "mirror", "node_urls", "reading"),
-            *("errors", "alarms", "bench", "client", "config", "persistence", "offline", "__version__"),
-            "private_files",
-            "transport",
+            *("common", "errors", "monitoring", "config", "transport", "kvstore"),
+            *("persistence", "access", "protocols", "etcd", "offline", "daemon", "client"),
         },
-        "workers": {
-            "reading",
-            *("errors", "interfaces", "config", "kvstore", "transport", "access"),
-            *("protocols", "web", "daemon", "quick_imports", "__version__"),
-        },
-        "daemon": {"log_lines", "transport", "persistence", "errors", "config", "interfaces"},
     }
 
     # The libraries that the parts without I/O may import, besides the standard library without IMPURE.
-    PURE: ClassVar[dict[str, set[str]]] = {"raft": set(), "http2": set(), "kvstore": {"msgpack", "crc32c"}}
+    PURE: ClassVar[dict[str, set[str]]] = {"raft": set(), "web/http2": set(), "kvstore": {"msgpack", "crc32c"}}
     IMPURE: ClassVar[set[str]] = {"time", "random", "os", "socket", "threading", "asyncio", "datetime", "secrets"}
 
     # Top level: they may import every part, and no part imports them.
-    TOP: ClassVar[set[str]] = {"tap", "composition", "client_ports", "embedding", "testing", "simulation"}
+    TOP: ClassVar[set[str]] = {"tap", "embedding", "testing"}
 
     def test_parts(self) -> None:
         """Each part of the package imports only the parts that the table allows."""
@@ -204,7 +122,7 @@ class LayeringTests(SynchronousTestCase):
             self.assertIn(here, self.PARTS, f"add {here} to {table}")
             used = {name.split(".")[1] for name in imported_by(path) if name.startswith("raftkv.")}
             self.assertEqual(
-                used - self.PARTS[here] - {here},
+                used - self.PARTS[here] - {here, "__version__"},
                 set(),
                 f"{path.relative_to(PACKAGE)} must not import these, unless you add them to {table}",
             )
@@ -229,9 +147,7 @@ class LayeringTests(SynchronousTestCase):
             for used in allowed & depth.keys()
             if depth[used] < depth[part]
         }
-        self.assertEqual(
-            upward, {("interfaces", "raft")}, "a part may import only lower layers of docs/architecture.md"
-        )
+        self.assertEqual(upward, set(), "a part may import only lower layers of docs/architecture.md")
 
     def test_commands_are_vocabulary(self) -> None:
         """Clients and servers use the formats of commands and results, and not the state machine."""
@@ -251,7 +167,7 @@ class LayeringTests(SynchronousTestCase):
                 "work_steps",  # reads of ranges run in steps
             )
         }
-        for name in ("reading", "protocols", "client", "web", "workers", "bench", "cli"):
+        for name in ("access/reads", "protocols", "client", "web", "daemon/workers", "cli"):
             for path in modules(PACKAGE / name):
                 for node in ast.walk(parsed(path)):
                     if isinstance(node, ast.ImportFrom) and node.module == "raftkv.kvstore":
@@ -262,7 +178,7 @@ class LayeringTests(SynchronousTestCase):
 
     def test_one_authorization_point(self) -> None:
         """The ports get the store from the authorizer: none of them accepts the unchecked one."""
-        for name in ("protocols", "etcd", "web", "workers"):
+        for name in ("protocols", "etcd", "web", "daemon/workers"):
             for path in modules(PACKAGE / name):
                 names = {node.name for node in ast.walk(parsed(path)) if isinstance(node, ast.alias)}
                 self.assertEqual(names & {"IKeyValue", "Replica", "LocalAccounts"}, set(), str(path))
@@ -270,16 +186,23 @@ class LayeringTests(SynchronousTestCase):
     def test_generator_is_lean(self) -> None:
         """The load generator for raw sockets imports only the standard library, and no client."""
         for name in ("socket_load", "codecs", "generator_process", "measurements", "load"):
-            path = PACKAGE / "bench" / f"{name}.py"
+            path = PACKAGE / "cli" / "bench" / f"{name}.py"
             used = imported_by(path)
             foreign = {module.partition(".")[0] for module in used} - set(sys.stdlib_module_names)
             self.assertEqual(foreign - {"raftkv"}, set(), str(path))
             self.assertFalse([module for module in used if module.startswith("raftkv.client")], str(path))
 
-    def test_benchmarks(self) -> None:
-        """The package does not import the benchmarks, which import the load generator from it."""
+    def test_only_installed_code(self) -> None:
+        """The package imports neither the benchmarks nor the tests with their simulator, which are not installed."""
         for path in modules(PACKAGE):
-            self.assertFalse([name for name in imported_by(path) if name.startswith("benchmarks")], str(path))
+            self.assertFalse([name for name in imported_by(path) if name.startswith(("benchmarks", "tests"))], path)
+
+    def test_ports_in_front(self) -> None:
+        """Of ``server``, only ``client_ports`` knows the authorizer and HTTP."""
+        for path in modules(PACKAGE / "server"):
+            if path.name != "client_ports.py":
+                used = [name for name in imported_by(path) if name.startswith(("raftkv.access", "raftkv.web"))]
+                self.assertEqual(used, [], str(path))
 
     def test_no_cycles_of_parts(self) -> None:
         """The table has no cycle."""
@@ -329,7 +252,7 @@ class LayeringTests(SynchronousTestCase):
                     self.assertNotIn("reactor", names, f"{path.relative_to(PACKAGE)} imports the reactor at the top")
 
     def test_top_level(self) -> None:
-        """No part imports the composition of all parts, or the fakes."""
+        """No part imports the entry points, or the fakes."""
         for path in modules(PACKAGE):
             if part_of(path) not in self.TOP:
                 used = {name.split(".")[1] for name in imported_by(path) if name.startswith("raftkv.")}
@@ -337,22 +260,15 @@ class LayeringTests(SynchronousTestCase):
 
     def test_node_without_client(self) -> None:
         """No part of a node can import the client, so a patch of the client needs none of a node's release steps."""
-        unread = {"daemon", "workers"}
-        for name in self.TOP - {"testing", "simulation"}:
+        unread = {"daemon"}
+        for name in self.TOP - {"testing"}:
             unread |= {each.split(".")[1] for each in imported_by(PACKAGE / f"{name}.py") if each.startswith("raftkv.")}
         reached: set[str] = set()
         while unread:
             reached.add(part := unread.pop())
             unread |= self.PARTS.get(part, set()) - reached
         self.assertIn("raft", reached)
-        self.assertEqual(reached & {"client", "testing", "simulation"}, set())
-
-    def test_fakes(self) -> None:
-        """The fakes for tests do not import the simulator, which uses them."""
-        for path in modules(PACKAGE / "testing"):
-            if path.name != "__main__.py":
-                used = {name for name in imported_by(path) if name.startswith("raftkv.simulation")}
-                self.assertEqual(used, set(), str(path))
+        self.assertEqual(reached & {"client", "cli", "testing"}, set())
 
     def test_short_functions(self) -> None:
         """No function has more than 100 lines: a longer one has stages that can be named."""

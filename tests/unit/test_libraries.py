@@ -24,7 +24,7 @@ class Interrupt:
             raise KeyboardInterrupt
 
 sys.meta_path.insert(0, Interrupt())
-import raftkv.json_library
+import raftkv.common.json_library
 """
 ROUTED_KEY = """
 from twisted.internet.task import Clock

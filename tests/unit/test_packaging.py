@@ -22,7 +22,7 @@ class ClientDistributionTests(SynchronousTestCase):
     def test_shared_modules(self) -> None:
         """raftkv-client has each module of the top level that its packages import."""
         shipped = re.search(r'"raftkv": \{([^}]*)\}', (ROOT / "deploy/raftkv-client/setup.py").read_text())[1]
-        paths = [path for name in ("client", "dialing", "discovery") for path in ROOT.glob(f"raftkv/{name}/**/*.py")]
+        paths = [path for name in ("client", "common") for path in ROOT.glob(f"raftkv/{name}/**/*.py")]
         source = "".join(path.read_text() for path in paths if "native" not in path.parts)
         imported = set(re.findall(r"from raftkv\.(\w+) import", source))
         modules = {name for name in imported if (ROOT / "raftkv" / f"{name}.py").exists()}

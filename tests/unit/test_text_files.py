@@ -14,9 +14,9 @@ from raftkv.cli.connection_settings import take_settings
 from raftkv.cli.import_dumps import Dump
 from raftkv.cli.txn_command import parse_transaction
 from raftkv.client.client_credentials import token_in_file
+from raftkv.common.discovery.source_model import SourceFailed
+from raftkv.common.discovery.source_requests import read_credentials
 from raftkv.config import load_config
-from raftkv.discovery.source_model import SourceFailed
-from raftkv.discovery.source_requests import read_credentials
 from raftkv.errors import ConfigurationError, RaftKVError
 from raftkv.offline.accounts_file import read_accounts_file
 from raftkv.offline.etcd_accounts import read_passwords

@@ -18,10 +18,10 @@ from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.process import this_process
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
-from raftkv.dialing.asyncio_race import race
-from raftkv.dialing.host_names import Dialing
-from raftkv.discovery.certificate_names import certificate_name
-from raftkv.tls import ClientTls
+from raftkv.common.dialing.asyncio_race import race
+from raftkv.common.dialing.host_names import Dialing
+from raftkv.common.discovery.certificate_names import certificate_name
+from raftkv.common.tls import ClientTls
 
 T = TypeVar("T")
 

@@ -48,7 +48,7 @@ from raftkv.client.programs.watch_program import WatchProgram
 from raftkv.client.reactors import without_global
 from raftkv.client.results import Record
 from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
-from raftkv.tls import ClientTls, FilePath
+from raftkv.common.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
 S = TypeVar("S", bound=Handle[Any])

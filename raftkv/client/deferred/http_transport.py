@@ -24,7 +24,7 @@ from raftkv.client.deferred.reactor_pipes import Dialer
 from raftkv.client.deferred.treq_agent import ParsedResponseDone, PooledTreq
 from raftkv.client.http_connections import Connections
 from raftkv.client.runtime import ExchangeFailed, ResponseTooLarge
-from raftkv.tls import ClientTls
+from raftkv.common.tls import ClientTls
 
 _HELD_BYTES: Final = 256 * 1024  # buffered by a stream before it pauses its connection
 

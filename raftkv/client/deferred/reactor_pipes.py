@@ -17,9 +17,9 @@ from raftkv.client.http_connections import Origin, Pipe, Progress
 from raftkv.client.reactors import expect_running
 from raftkv.client.runtime import set_tcp_options
 from raftkv.client.tls_pipe import TlsPipe
-from raftkv.dialing.host_endpoint import HostEndpoint
-from raftkv.discovery.certificate_names import certificate_name
-from raftkv.tls import ClientTls
+from raftkv.common.dialing.host_endpoint import HostEndpoint
+from raftkv.common.discovery.certificate_names import certificate_name
+from raftkv.common.tls import ClientTls
 
 _HELD_BYTES: Final = 256 * 1024  # unread, before a connection is paused
 

@@ -23,7 +23,7 @@ from raftkv.client.http_call import HTTPRequest
 from raftkv.client.process import this_process
 from raftkv.client.reactors import own_reactor
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, reactor_clock
-from raftkv.tls import ClientTls
+from raftkv.common.tls import ClientTls
 
 T = TypeVar("T")
 _client_log = Logger("raftkv.client")

@@ -51,12 +51,12 @@ from raftkv.client.retry import RetryPolicy, Route, time_limit
 from raftkv.client.runtime import Flag, Runtime, reactor_clock
 from raftkv.client.session import SESSION_WINDOW, ClientSession, session_owner
 from raftkv.client.validation import Pair, Reading, checked_fence
-from raftkv.dialing.host_endpoint import HostEndpoint
-from raftkv.discovery.certificate_names import certificate_name
+from raftkv.common.dialing.host_endpoint import HostEndpoint
+from raftkv.common.discovery.certificate_names import certificate_name
+from raftkv.common.node_urls import needs_tls
+from raftkv.common.tls import ClientTls, FilePath
 from raftkv.errors import RaftKVError
-from raftkv.node_urls import needs_tls
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
-from raftkv.tls import ClientTls, FilePath
 
 P = ParamSpec("P")
 T = TypeVar("T")

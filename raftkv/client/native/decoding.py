@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.range_reads import RangePosition, RangeRequest
 from raftkv.client.model import (
     Counter,
     DeletedRange,
@@ -21,12 +23,10 @@ from raftkv.client.model import (
     TransactionResult,
 )
 from raftkv.client.results import Deleted, Record, UnexpectedAnswer, Written, text_of
+from raftkv.common.key_text import decode_key
 from raftkv.errors import AnswerNotKept, InvariantViolation, RaftKVError
-from raftkv.key_text import decode_key
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import Command, Operation, error_of_result
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.range_reads import RangePosition, RangeRequest
 
 _RECORD: Final = (bytes, int, int, int, int)
 

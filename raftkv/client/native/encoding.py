@@ -28,8 +28,8 @@ from raftkv.client.native.dispatcher import Decode, Dispatcher
 from raftkv.client.requests import Range, Transaction
 from raftkv.client.results import Deleted, Record, Written
 from raftkv.client.validation import EXISTS, CheckedFence, Condition, Edges, Pair, Reading, encode_transaction
+from raftkv.common.key_text import encode_key
 from raftkv.errors import BadRequest, TooLarge
-from raftkv.key_text import encode_key
 from raftkv.kvstore import commands
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS, named_range, size_of
 from raftkv.kvstore.commands import Command, Compare, Operation

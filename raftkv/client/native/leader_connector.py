@@ -20,17 +20,17 @@ from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import CertificateRefused, DifferentClusters, NotReached
 from raftkv.client.retry import NOT_VERIFIED, LateHandshakes, Refusals, RetryPolicy, Route, worth_retrying
-from raftkv.dialing.host_endpoint import HostEndpoint
-from raftkv.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
+from raftkv.common.dialing.host_endpoint import HostEndpoint
+from raftkv.common.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
+from raftkv.common.node_urls import COMPARISON_SECONDS
+from raftkv.common.tls import REFUSED
 from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
-from raftkv.node_urls import COMPARISON_SECONDS
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
 from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 from raftkv.protocols.rpc_port.rpc_messages import RPC_LIMITS
-from raftkv.tls import REFUSED
 
 LEADER_CHECK_SECONDS: Final = 1.0  #: how often the connected node is asked for the leader
 _MAX_HOPS: Final = (

@@ -11,10 +11,10 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.client.runtime import ExchangeFailed, set_tcp_options
-from raftkv.dialing.host_endpoint import HostEndpoint
-from raftkv.dialing.host_names import NO_HANDSHAKE
+from raftkv.common.dialing.host_endpoint import HostEndpoint
+from raftkv.common.dialing.host_names import NO_HANDSHAKE
+from raftkv.common.tls import ClientTls, is_plain_server
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
-from raftkv.tls import ClientTls, is_plain_server
 from raftkv.transport.tls_connection import TlsConnection
 
 

@@ -16,8 +16,8 @@ from urllib.parse import quote, urlencode
 from raftkv.client.answers import Answer, Fields, error_of
 from raftkv.client.results import Record, UnexpectedAnswer
 from raftkv.client.validation import CheckedFence, Edges, Reading
+from raftkv.common.key_text import decode_key
 from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
-from raftkv.key_text import decode_key
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

@@ -24,8 +24,8 @@ from raftkv.client.operations.operation import (
 from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
 from raftkv.client.results import Deleted, Record, Written
 from raftkv.client.validation import CheckedFence, Edges, Pair, Reading, encode_transaction
-from raftkv.json_library import orjson
-from raftkv.key_text import base64_text
+from raftkv.common.json_library import orjson
+from raftkv.common.key_text import base64_text
 
 
 def transaction(whole: Transaction, fence: CheckedFence) -> Operation[TransactionResult]:

@@ -8,7 +8,7 @@ from functools import partial
 
 from raftkv.client.http_call import Core
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
-from raftkv.node_urls import COMPARISON_SECONDS
+from raftkv.common.node_urls import COMPARISON_SECONDS
 
 
 class AddressChecks:

@@ -17,9 +17,9 @@ from raftkv.client.programs.sized_pages import ReadPage, SizedPages
 from raftkv.client.results import Record, key_bytes
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import Pair
+from raftkv.common.json_library import orjson
+from raftkv.common.key_text import escaped_key, key_fields
 from raftkv.errors import BadRequest, RequestTimeout, TooLarge
-from raftkv.json_library import orjson
-from raftkv.key_text import escaped_key, key_fields
 
 T = TypeVar("T")
 

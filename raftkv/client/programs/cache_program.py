@@ -27,7 +27,7 @@ from typing import Final, TypeVar
 from raftkv.client import operations
 from raftkv.client.model import Event, Page
 from raftkv.client.process import Process, this_process
-from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
 from raftkv.client.programs.recovery import Recovery, Start
 from raftkv.client.programs.sized_pages import SizedPages
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
@@ -37,6 +37,7 @@ from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes, 
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, Backoff, check_timeout
 from raftkv.client.runtime import Flag
 from raftkv.client.validation import LATEST, Reading, seconds_number
+from raftkv.common.key_text import decode_key, encode_key
 from raftkv.errors import (
     BadRequest,
     Compacted,
@@ -48,7 +49,6 @@ from raftkv.errors import (
     RequestTimeout,
     Unauthenticated,
 )
-from raftkv.key_text import decode_key, encode_key
 
 T = TypeVar("T")
 OnChange = Callable[[tuple[Event, ...]], object]

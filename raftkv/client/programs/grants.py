@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from raftkv.client.http_call import HTTPCall
 from raftkv.client.operations import Operation
-from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
 from raftkv.client.runtime import Flag
 from raftkv.errors import RaftKVError
 

@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.fencing import SCOPES, Scope
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.client.programs.lock_program import CampaignProgram
 from raftkv.client.programs.recovery import Recovery
 from raftkv.client.remedies import Remedy, remedy_of

@@ -17,7 +17,7 @@ from typing import Final
 from raftkv.client import operations
 from raftkv.client.model import GrantedLease, TransactionResult
 from raftkv.client.process import this_process
-from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
 from raftkv.client.programs.grants import give_back, see_through, take
 from raftkv.client.programs.recovery import Recovery, Start
 from raftkv.client.programs.registered_keys import RegisteredKeys, with_leases
@@ -27,6 +27,7 @@ from raftkv.client.results import NotReached, UnexpectedAnswer, key_bytes, value
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.runtime import Flag
 from raftkv.client.validation import Reading, seconds_number
+from raftkv.common.key_text import decode_key
 from raftkv.errors import (
     Conflict,
     LeaseNotFound,
@@ -38,7 +39,6 @@ from raftkv.errors import (
     SequenceTooOld,
     Unauthenticated,
 )
-from raftkv.key_text import decode_key
 
 # asyncio.timeout() raises the last one.
 _OUTAGES: Final = (NoLeader, NotReached, OutcomeUnknown, RequestTimeout, TimeoutError)

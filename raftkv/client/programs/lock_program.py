@@ -28,7 +28,7 @@ from raftkv.client.model import ElectionInfo, Fence, GrantedLease, HeldLock, Lea
 from raftkv.client.operations import Operation
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.process import this_process
-from raftkv.client.programs.engine import Engine, Tenure
+from raftkv.client.programs.call_runner import Engine, Tenure
 from raftkv.client.programs.grants import give_back, give_back_at_exit, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper

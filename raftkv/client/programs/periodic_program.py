@@ -24,7 +24,7 @@ from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
 from raftkv.client import operations
-from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
 from raftkv.client.programs.lead_program import exit_in
 from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.settings_program import SettingsProgram

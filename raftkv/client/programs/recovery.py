@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.client.remedies import Remedy, remedy_of
 from raftkv.client.results import ClientClosed
 from raftkv.client.retry import Backoff

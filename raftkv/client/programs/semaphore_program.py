@@ -20,7 +20,7 @@ from typing import Final
 
 from raftkv.client import operations
 from raftkv.client.model import LockInfo, Page, SemaphoreInfo, TransactionResult
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.client.programs.grants import see_through
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL, LeaseKeeper

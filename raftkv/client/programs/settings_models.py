@@ -15,7 +15,7 @@ from types import NoneType, UnionType
 from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from raftkv.client.number_text import json_number
-from raftkv.json_library import orjson
+from raftkv.common.json_library import orjson
 
 T = TypeVar("T")
 

@@ -18,7 +18,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from raftkv.client.model import Event
 from raftkv.client.process import Process, this_process
 from raftkv.client.programs.cache_program import CacheProgram, ReadAt
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.results import Record
 from raftkv.errors import BadRequest, Compacted, RaftKVError

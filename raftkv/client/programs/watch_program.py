@@ -27,12 +27,12 @@ from raftkv.client.http_call import HTTPCall
 from raftkv.client.model import Event
 from raftkv.client.operations import Operation
 from raftkv.client.operations.key_operations import read_event
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.results import ClientClosed, UnexpectedAnswer
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Stream
+from raftkv.common.json_library import orjson
 from raftkv.errors import BadRequest, Compacted, RaftKVError, RequestTimeout
-from raftkv.json_library import orjson
 
 # How long a node may be silent. This bounds how long the events can be out of date unnoticed. A watch costs its node
 # three small messages in this time.

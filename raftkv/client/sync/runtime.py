@@ -22,17 +22,17 @@ from raftkv.client.fencing import SCOPES, call_within
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, WireStream
 from raftkv.client.process import refuse_if_uwsgi_will_fork, this_process
-from raftkv.client.programs.engine import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
 from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
 from raftkv.client.sync.worker import SECONDS_TO_END, Cancelled, Job, Timer, Worker, pause
 from raftkv.client.tls_pipe import TlsPipe
-from raftkv.dialing.host_names import Dialing
-from raftkv.dialing.socket_race import SocketRace
-from raftkv.discovery.certificate_names import certificate_name
+from raftkv.common.dialing.host_names import Dialing
+from raftkv.common.dialing.socket_race import SocketRace
+from raftkv.common.discovery.certificate_names import certificate_name
+from raftkv.common.tls import ClientTls
 from raftkv.errors import RaftKVError
-from raftkv.tls import ClientTls
 
 T = TypeVar("T")
 

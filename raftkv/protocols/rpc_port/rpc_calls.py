@@ -1,7 +1,7 @@
 """The calls of the RPC port: questions about the node, and reads of ranges, old revisions and leases.
 
 ``rpc_messages`` describes their names, arguments and responses. Ranges are read by the same code as over HTTP
-(:mod:`raftkv.reading`).
+(:mod:`raftkv.access.reads`).
 """
 
 from __future__ import annotations
@@ -16,6 +16,17 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.caller_access import Access
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
+from raftkv.access.reads.range_reads import (
+    RangePosition,
+    RangeQuery,
+    RangeReads,
+    RangeRequest,
+    RangeSteps,
+    when_history_is_loaded,
+)
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, RaftKVError, TooLarge, brief
 from raftkv.interfaces import Consistency, INode
@@ -28,17 +39,6 @@ from raftkv.protocols.rpc_port.rpc_messages import (
     PackedRange,
     pack_items,
 )
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
-from raftkv.reading.range_reads import (
-    RangePosition,
-    RangeQuery,
-    RangeReads,
-    RangeRequest,
-    RangeSteps,
-    when_history_is_loaded,
-)
-from raftkv.reading.turn_budget import TurnBudget
 
 if TYPE_CHECKING:
     from raftkv.kvstore.store import Store

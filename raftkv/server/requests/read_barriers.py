@@ -22,11 +22,11 @@ from twisted.logger import Logger
 from raftkv.config import Limits
 from raftkv.errors import NoLeader, Overloaded, RaftKVError, RequestTimeout, ShuttingDown, StateBehind
 from raftkv.interfaces import Consistency, Position
+from raftkv.monitoring.limit_log import LimitLog
 from raftkv.raft.disk_condition import Memory
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import ReadState, SoftState
 from raftkv.server.state.state_machine import StateMachine
-from raftkv.transport.limit_log import LimitLog
 from raftkv.transport.scheduler import Scheduler
 
 _KEEP_FRESH_SECONDS: Final = 10.0  # how long the age is kept up to date after a stale read, since more usually follow

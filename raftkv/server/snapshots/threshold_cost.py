@@ -7,7 +7,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from raftkv.alarms import THRESHOLD_ADVICE
+from raftkv.monitoring.alarms import THRESHOLD_ADVICE
 from raftkv.snapshot.snapshot_policy import SnapshotRule, UnsavedLog
 
 _HOUR_SECONDS: Final = 3600

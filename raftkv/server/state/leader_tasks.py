@@ -27,10 +27,10 @@ from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
-from raftkv.server.requests.delete_costs import key_bytes
-from raftkv.server.requests.delete_memory import TIME_MARK, DeleteMemory
+from raftkv.server.memory.delete_costs import key_bytes
+from raftkv.server.memory.delete_memory import TIME_MARK, DeleteMemory
+from raftkv.server.memory.due_leases import ends_out_of_turn, next_portion
 from raftkv.server.requests.write_batches import EMPTY_REVISION
-from raftkv.server.state.due_leases import ends_out_of_turn, next_portion
 
 _ENDED_AT_ONCE = 1_000  # leases and waits for locks: a few milliseconds of work
 _TIME_MARK_MS = 1_000  # while there are leases, the time is written to the log at least this often

@@ -6,7 +6,7 @@
 - :mod:`~raftkv.server.watching.event_delivery`: sends new events, and past ones to watches that lag behind.
 - :mod:`~raftkv.server.watching.watch_timers`: one timer for the progress notifications and time-outs of all watches.
 
-:mod:`raftkv.watches` defines the interface for their clients.
+:mod:`raftkv.interfaces.watches` defines the interface for their clients.
 """
 
 from raftkv.server.watching.watch_hub import Watches

@@ -18,13 +18,13 @@ from itertools import islice
 from math import ceil
 from typing import Final, Protocol
 
+from raftkv.interfaces.watches import MERGED_EVENTS, WatchEvent, by_revision
 from raftkv.kvstore import Store
 from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.read_results import Change
 from raftkv.kvstore.revision_slots import is_on_disk
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import Bounds, Group, WatchIndex
-from raftkv.watches import MERGED_EVENTS, WatchEvent, by_revision
 
 TURN_CALLS: Final = 256  #: calls of receivers in one turn: a few milliseconds of work
 TURN_BYTES: Final = 1024 * 1024  #: size of the values in one turn; a single watch may exceed it

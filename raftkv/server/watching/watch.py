@@ -6,11 +6,11 @@ import enum
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol
 
-from raftkv.key_text import key_fields
+from raftkv.common.key_text import key_fields
+from raftkv.interfaces.watches import NO_RECEIVER, WatchEvent, WatchReceiver, WatchRequest
 from raftkv.kvstore import prefix_end
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.namespaces import DEFAULT, number_of
-from raftkv.watches import NO_RECEIVER, WatchEvent, WatchReceiver, WatchRequest
 
 PUTS: Final = 1
 DELETES: Final = 2
@@ -94,7 +94,7 @@ class DeliveryQueue(Protocol):
 
 
 class ServerWatch:
-    """Implements :class:`raftkv.watches.IWatch`.
+    """Implements :class:`raftkv.interfaces.watches.IWatch`.
 
     :ivar revision: with ``sub_revision`` the position: all earlier events have been sent or do not concern the watch.
         The position of a synced watch is really after all applied entries, and that of one in a pass is the position of

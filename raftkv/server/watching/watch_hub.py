@@ -23,21 +23,21 @@ from twisted.logger import Logger
 from raftkv.config import Limits
 from raftkv.errors import Compacted, FutureRevision, Overflow, RaftKVError, ShuttingDown
 from raftkv.interfaces import Result
+from raftkv.interfaces.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import quota_error
 from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.overlay import BaseUnreadable
+from raftkv.monitoring.limit_log import LimitLog
 from raftkv.raft.messages import Entry
 from raftkv.server.limit_alarms import Usage
 from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, NamespacePasses, NewEvents, read_values
 from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
-from raftkv.transport.limit_log import LimitLog
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.wrongport import SeldomLog
-from raftkv.watches import MERGED_BYTES, WatchEvent, WatchReceiver, WatchRequest
 
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
 MANY_CHANGES: Final = 256  #: changes of one revision; with more, its watches read them from the history

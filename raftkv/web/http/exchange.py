@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 from twisted.logger import Logger
 
 from raftkv.access.caller_access import Access
+from raftkv.common.json_library import orjson
 from raftkv.interfaces import INode, Leadership
-from raftkv.json_library import orjson
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.response_body import StreamedResponse
 

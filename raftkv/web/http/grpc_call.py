@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 from twisted.logger import Logger
 
 from raftkv.access.overload import overload_error
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.etcd import etcd_errors as codes
 from raftkv.etcd.etcd_api import WAITING_METHODS, EtcdApi, passes_overload
@@ -33,14 +34,13 @@ from raftkv.etcd.etcd_messages import (
 )
 from raftkv.etcd.etcd_releases import is_release
 from raftkv.etcd.response_memory import DOCUMENT_BYTES, EncodedResponse, SizedResponse
-from raftkv.http2.header_compression import encode_fields, encode_response_head
-from raftkv.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
-from raftkv.http2.http2_session import PIECE_BYTES, Http2Session, Http2Stream
 from raftkv.kvstore.command_checks import strict_operations
-from raftkv.reading.turn_budget import TurnBudget
 from raftkv.transport.scheduler import LATE_RENEWAL_SECONDS, Lane, Place
 from raftkv.web.etcd_gateway import HTTP_STATUSES
 from raftkv.web.http.exchange import READING_METHODS, Exchange, HttpResponse
+from raftkv.web.http2.header_compression import encode_fields, encode_response_head
+from raftkv.web.http2.http2_frames import FRAME_BYTES, MAX_31_BITS, Http2Code
+from raftkv.web.http2.http2_session import PIECE_BYTES, Http2Session, Http2Stream
 from raftkv.web.http_api import Api
 from raftkv.web.request_observer import LONG_ROUTES
 

@@ -1,7 +1,7 @@
 """gRPC on the HTTP port: a connection that began with the preface of HTTP/2.
 
-:mod:`raftkv.http2` frames the bytes, and :mod:`raftkv.web.http.grpc_call` serves each call. This module adds the limits
-on time and memory, and back-pressure.
+:mod:`raftkv.web.http2` frames the bytes, and :mod:`raftkv.web.http.grpc_call` serves each call. This module adds the
+limits on time and memory, and back-pressure.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from raftkv.access.reads.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.config import LIMIT_KEYS
 from raftkv.etcd import etcd_errors as codes
 from raftkv.etcd.etcd_api import EtcdApi
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_errors import EtcdError, server_error
 from raftkv.etcd.etcd_messages import RANGE_STREAM
-from raftkv.http2.http2_frames import FRAME_BYTES, Http2Code, Http2Error
-from raftkv.http2.http2_session import OUTPUT_BYTES, Http2Session
-from raftkv.reading.turn_budget import TURN_SECONDS, TurnBudget
 from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import SHORTAGE
 from raftkv.transport.scheduler import Lane, place_of
 from raftkv.transport.sending import abort_at_once, limit_silence, send_at_once
 from raftkv.web.http.grpc_call import STEP_BYTES, STOPPED, GrpcCall
 from raftkv.web.http.http_connection import LINGER_SECONDS, NEXT_REQUEST_SECONDS, ConnectionSite
+from raftkv.web.http2.http2_frames import FRAME_BYTES, Http2Code, Http2Error
+from raftkv.web.http2.http2_session import OUTPUT_BYTES, Http2Session
 
 OTHER_STREAMS: Final = 1000  #: that a connection may have, besides as many as ``limits.maxHTTPWatchers``
 WRITES_AT_ONCE: Final = 2  #: of ``OUTPUT_BYTES`` each, before the other connections have their turn

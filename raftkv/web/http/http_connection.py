@@ -26,7 +26,6 @@ from zope.interface import implementer
 from raftkv.config import LIMIT_KEYS
 from raftkv.errors import BadRequest, Overloaded, RaftKVError, TooLarge
 from raftkv.etcd.etcd_errors import etcd_error
-from raftkv.http2.http2_frames import PREFACE
 from raftkv.transport import wrongport
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.connection_facts import ConnectionFacts, facts_of
@@ -55,6 +54,7 @@ from raftkv.web.http.request_parser import (
 )
 from raftkv.web.http.response_body import ResponseBody, StreamedResponse
 from raftkv.web.http.twisted_request import RequestChannel
+from raftkv.web.http2.http2_frames import PREFACE
 from raftkv.web.http_api import Api
 from raftkv.web.key_routes import KEY_ROUTE
 from raftkv.web.klein_app import ApiResource
@@ -760,7 +760,7 @@ class HttpConnection(Protocol):
         self._write_response(response)
         self._finish()
 
-    # -- requests that an HTTP worker has read: see raftkv.workers.key_batches -----------------------------------------
+    # -- requests that an HTTP worker has read: see raftkv.daemon.workers.key_batches ----------------------------------
 
     def awaits_request(self) -> bool:
         """Return whether the next input would be the start of a request, and would be served at once."""

@@ -20,11 +20,11 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.config import LIMIT_KEYS
-from raftkv.reading.turn_budget import TurnBudget
+from raftkv.monitoring.limit_log import LimitLog
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.descriptors import ConnectionQuota
-from raftkv.transport.limit_log import LimitLog
 from raftkv.transport.memory_account import SHORTAGE
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.transport.wrongport import Protocol, SeldomLog

@@ -22,7 +22,7 @@ import yaml
 from argon2 import PasswordHasher
 from twisted.scripts import twistd
 
-from raftkv.quick_imports import quick_imports
+from raftkv.daemon.quick_imports import quick_imports
 from tests.tools.conformance.suites import CONTROL
 
 Spec = dict[str, Any]  #: the fields of ``launch.Spec`` that are not zero
@@ -30,7 +30,7 @@ Spec = dict[str, Any]  #: the fields of ``launch.Spec`` that are not zero
 _REACTOR = "twisted.internet.reactor"
 _PRELOADED = (
     *("raftkv.tap", "raftkv.server.bootstrap", "raftkv.server.node", "raftkv.server.peer_network"),
-    *("raftkv.composition", "raftkv.transport.tls_endpoints", "twisted.internet.endpoints"),
+    *("raftkv.daemon.composition", "raftkv.transport.tls_endpoints", "twisted.internet.endpoints"),
     *("twisted.web.server", "twisted.web.template", "werkzeug.routing", "hyperlink", "google.protobuf.message_factory"),
     *("google.protobuf.descriptor_pb2", "twisted.internet.epollreactor"),
 )

@@ -14,7 +14,7 @@ ETCD_SNAPSHOT = "raftkv/offline/etcd_snapshot.py"
 EXPORT = "raftkv/cli/export_output.py"
 FILES = "raftkv/snapshot/snapshot_directory.py"
 MARKS = "raftkv/snapshot/history_marks.py"
-MIRROR = "raftkv/mirror/key_mirror.py"
+MIRROR = "raftkv/cli/mirror/key_mirror.py"
 ORIGIN = "raftkv/kvstore/origin.py"
 REPLAY = "raftkv/offline/archive_replay.py"
 RESTORATION = "raftkv/offline/backup_restore.py"
@@ -600,20 +600,20 @@ MUTANTS = (
         rule="A mirror that resumes changes no key that a program has written.",
         reference="our design",
         edits=(Edit(MIRROR, "        self._refuse_foreign_keys(header.revision)\n", ""),),
-        hints=("tests.unit.mirror.test_key_mirror",),
+        hints=("tests.unit.cli.mirror.test_key_mirror",),
     ),
     Mutant(
         name="mirror-trusts-its-checkpoint",
         rule="Without a history id, a mirror compares the keys when it resumes.",
         reference="our design",
         edits=(Edit(MIRROR, "self._range.verify(checkpoint, self._compared)", "True"),),
-        hints=("tests.unit.mirror.test_key_mirror",),
+        hints=("tests.unit.cli.mirror.test_key_mirror",),
     ),
     Mutant(
         name="mirror-ignores-the-history",
         rule="A mirror refuses a source with another history.",
         reference="our design",
         edits=(Edit(MIRROR, 'history_id and checkpoint.history_id not in ("", history_id)', "False"),),
-        hints=("tests.unit.mirror.test_key_mirror",),
+        hints=("tests.unit.cli.mirror.test_key_mirror",),
     ),
 )

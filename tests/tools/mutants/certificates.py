@@ -62,7 +62,7 @@ MUTANTS = (
         name="renewed-files-ignored",
         rule="A client uses renewed files for its next connection.",
         reference="our design",
-        edits=(Edit("raftkv/tls.py", "elif versions != loaded:", "elif False:"),),
+        edits=(Edit("raftkv/common/tls.py", "elif versions != loaded:", "elif False:"),),
         hints=VARIANTS,
     ),
     Mutant(

@@ -138,7 +138,7 @@ class Copy:
     def try_seeds(self, seeds: int) -> Catch | None:
         """Simulate seeds until one fails."""
         for start, count in _portions(seeds):
-            command = [sys.executable, "-m", "raftkv.testing", "--start", str(start), "--seeds", str(count)]
+            command = [sys.executable, "-m", "tests.simulator", "--start", str(start), "--seeds", str(count)]
             outcome = self._run(command, PORTION_LIMIT_SECONDS, until=_FAILED_SEED)
             for line in outcome.output.splitlines():
                 if match := _FAILED_SEED.match(line):

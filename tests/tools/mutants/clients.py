@@ -249,7 +249,7 @@ MUTANTS = (
         name="unrepeatable-call-moves",
         rule="A call that cannot be repeated waits for its node.",
         reference="our design",
-        edits=(Edit("raftkv/client/programs/engine.py", "if wait or call.is_repeatable:", "if True:"),),
+        edits=(Edit("raftkv/client/programs/call_runner.py", "if wait or call.is_repeatable:", "if True:"),),
         hints=("tests.unit.client.test_leader_checks",),
     ),
     Mutant(
@@ -381,7 +381,7 @@ MUTANTS = (
         name="secret-in-plain-text",
         rule="With a secret, an address without a scheme means https, except on the loopback.",
         reference="our design",
-        edits=(Edit("raftkv/node_urls.py", " or (has_secret and needs_tls(address))", ""),),
+        edits=(Edit("raftkv/common/node_urls.py", " or (has_secret and needs_tls(address))", ""),),
         hints=("tests.functional.test_secret_addresses",),
     ),
     Mutant(

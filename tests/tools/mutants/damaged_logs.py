@@ -13,7 +13,7 @@ STORAGE = "raftkv/persistence/storage.py"
 
 REPAIRING_TESTS = ("tests.unit.server.test_log_entries_source", "tests.unit.server.test_log_repair_service")
 REPAIR_TESTS = ("tests.unit.persistence.test_log_repair",)
-OLD_COPY_TESTS = ("tests.unit.raft.test_old_copy", "tests.unit.simulation.test_old_copy")
+OLD_COPY_TESTS = ("tests.unit.raft.test_old_copy", "tests.unit.simulator.test_old_copy")
 
 MUTANTS = (
     Mutant(

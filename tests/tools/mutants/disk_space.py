@@ -25,7 +25,7 @@ TRANSFERS = "raftkv/server/snapshots/snapshot_transfers.py"
 CORE = ("tests.unit.raft.test_disk_space",)
 DOOR = ("tests.unit.server.test_full_disk_writes",)
 RESERVES = ("tests.unit.persistence.test_disk_reserve",)
-REMEDY = ("tests.unit.simulation.test_full_disk_remedy",)
+REMEDY = ("tests.unit.simulator.test_full_disk_remedy",)
 WATCH = ("tests.unit.server.test_disk_space_monitor",)
 
 MUTANTS = (
@@ -305,14 +305,14 @@ MUTANTS = (
                 "        if level is not Room.NONE:\n            return None\n",
             ),
         ),
-        hints=(*WATCH, "tests.unit.simulation.test_storage_faults"),
+        hints=(*WATCH, "tests.unit.simulator.test_storage_faults"),
     ),
     Mutant(
         name="no-budget-before-the-first-measurement",
         rule="A node measures its space for the log before it accepts entries.",
         reference="B50",
         edits=(Edit(NODE, "    checks.space.begin()\n", ""),),
-        hints=("tests.unit.simulation.test_storage_faults",),
+        hints=("tests.unit.simulator.test_storage_faults",),
     ),
     Mutant(
         name="snapshots-space-promised-to-the-log",

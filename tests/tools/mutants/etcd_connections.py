@@ -49,7 +49,7 @@ MUTANTS = (
     _mutant(
         "held-ping-keeps-window-small",
         "The ping that measures the bandwidth is answered as soon as data waits.",
-        Edit("raftkv/http2/http2_session.py", "if self._queued_bytes:", "if False:"),
+        Edit("raftkv/web/http2/http2_session.py", "if self._queued_bytes:", "if False:"),
         LIMITS,
     ),
     _mutant(

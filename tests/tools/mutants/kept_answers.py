@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-ROOM = "raftkv/server/requests/session_memory.py"
+ROOM = "raftkv/server/memory/session_memory.py"
 SESSIONS = "raftkv/kvstore/sessions.py"
 TASKS = "raftkv/server/state/leader_tasks.py"
 
-NODE_TESTS = ("tests.unit.server.test_session_memory",)
+NODE_TESTS = ("tests.unit.server.memory.test_session_memory",)
 STORE_TESTS = ("tests.unit.kvstore.test_sessions",)
 
 

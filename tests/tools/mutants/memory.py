@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-DELETE_MEMORY = "raftkv/server/requests/delete_memory.py"
+DELETE_MEMORY = "raftkv/server/memory/delete_memory.py"
 DRIVER = "raftkv/server/driver.py"
 LEADERSHIP = "raftkv/raft/leadership.py"
 LOADING = "raftkv/persistence/log_index.py"
 LOG = "raftkv/raft/log.py"
-MONITOR = "raftkv/server/memory_monitor.py"
+MONITOR = "raftkv/server/memory/memory_monitor.py"
 NODE = "raftkv/raft/node.py"
 PERSISTENT_LOG = "raftkv/persistence/segmented_log.py"
 PROPOSALS = "raftkv/server/requests/proposals.py"
@@ -22,8 +22,10 @@ STATE_MACHINE = "raftkv/server/state/state_machine.py"
 READBACK = ("tests.unit.raft.test_readback",)
 READERS = ("tests.unit.persistence.test_log_index",)
 
-DELETES = ("tests.unit.server.test_delete_memory",)
-DELETE_RULES = tuple(f"tests.unit.server.test_{name}" for name in ("delete_admission", "delete_room", "due_leases"))
+DELETES = ("tests.unit.server.memory.test_delete_memory",)
+DELETE_RULES = tuple(
+    f"tests.unit.server.memory.test_{name}" for name in ("delete_admission", "delete_room", "due_leases")
+)
 FULL_NODE = ("tests.unit.ports.test_full_node",)
 
 MUTANTS = (
@@ -46,14 +48,14 @@ MUTANTS = (
         rule="The responses in the least account do not make a node lag.",
         reference="docs/decisions/full-memory.md",
         edits=(Edit(MONITOR, "resident_bytes - min(passing_bytes, least_bytes)", "resident_bytes"),),
-        hints=("tests.unit.server.test_memory_monitor",),
+        hints=("tests.unit.server.memory.test_memory_monitor",),
     ),
     Mutant(
         name="no-room-for-a-commit",
         rule="A node with an engine keeps memory free for the process of its next commit.",
         reference="docs/decisions/full-memory.md",
         edits=(Edit(MONITOR, "resident_bytes + self._job_bytes - held_bytes", "resident_bytes - held_bytes"),),
-        hints=("tests.unit.server.test_memory_monitor",),
+        hints=("tests.unit.server.memory.test_memory_monitor",),
     ),
     Mutant(
         name="delete-beyond-the-account",
@@ -80,7 +82,11 @@ MUTANTS = (
         name="room-of-followers-ignored",
         rule="The voter with the least room counts.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/delete_room.py", "                rooms.append(room)\n", "                pass\n"),),
+        edits=(
+            Edit(
+                "raftkv/server/memory/delete_room.py", "                rooms.append(room)\n", "                pass\n"
+            ),
+        ),
         hints=DELETES,
     ),
     Mutant(
@@ -117,7 +123,9 @@ MUTANTS = (
         reference="docs/decisions/full-memory.md",
         edits=(
             Edit(
-                "raftkv/server/memory_monitor.py", " and self._seconds() < self._commit_due_seconds + wait_seconds", ""
+                "raftkv/server/memory/memory_monitor.py",
+                " and self._seconds() < self._commit_due_seconds + wait_seconds",
+                "",
             ),
         ),
         hints=DELETES,
@@ -140,14 +148,16 @@ MUTANTS = (
         name="commits-before-trimming",
         rule="A full node returns the memory of compacted records before it begins a commit.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/memory_monitor.py", "self._next_trim = self._seconds()", "self._next_survey"),),
+        edits=(
+            Edit("raftkv/server/memory/memory_monitor.py", "self._next_trim = self._seconds()", "self._next_survey"),
+        ),
         hints=DELETES,
     ),
     Mutant(
         name="large-overlay-takes-no-room",
         rule="Deleted records give way to an overlay beyond its limit.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/memory_monitor.py", "alarm_bytes - passing_bytes", "alarm_bytes"),),
+        edits=(Edit("raftkv/server/memory/memory_monitor.py", "alarm_bytes - passing_bytes", "alarm_bytes"),),
         hints=DELETES,
     ),
     Mutant(
@@ -162,7 +172,9 @@ MUTANTS = (
         rule="Only a lease that has expired in the applied state is ended out of turn.",
         reference="docs/decisions/full-memory.md",
         edits=(
-            Edit("raftkv/server/state/due_leases.py", "if leases.is_alive(lease, store.cluster_time_ms):", "if False:"),
+            Edit(
+                "raftkv/server/memory/due_leases.py", "if leases.is_alive(lease, store.cluster_time_ms):", "if False:"
+            ),
         ),
         hints=DELETES,
     ),
@@ -170,7 +182,7 @@ MUTANTS = (
         name="rewritten-key-ends-with-lease",
         rule="A key that a client has taken off an expired lease is not deleted with it.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/state/due_leases.py", "transaction(unchanged,", "transaction([],"),),
+        edits=(Edit("raftkv/server/memory/due_leases.py", "transaction(unchanged,", "transaction([],"),),
         hints=DELETE_RULES,
     ),
     *(
@@ -178,7 +190,7 @@ MUTANTS = (
             name=f"largest-{figure}-room",
             rule="Each figure of the room is that of the voter with the least.",
             reference="docs/decisions/full-memory.md",
-            edits=(Edit("raftkv/server/delete_room.py", f"{figure}_bytes=min(", f"{figure}_bytes=max("),),
+            edits=(Edit("raftkv/server/memory/delete_room.py", f"{figure}_bytes=min(", f"{figure}_bytes=max("),),
             hints=DELETE_RULES,
         )
         for figure in ("kept", "slack", "most", "lease", "lasting")
@@ -215,8 +227,8 @@ MUTANTS = (
         name="small-records-beyond-the-account",
         rule="The results of a write count with the objects of their records.",
         reference="docs/decisions/full-memory.md",
-        edits=(Edit("raftkv/server/requests/result_memory.py", "room_bytes) + object_bytes", "room_bytes)"),),
-        hints=("tests.unit.server.test_result_memory",),
+        edits=(Edit("raftkv/server/memory/result_memory.py", "room_bytes) + object_bytes", "room_bytes)"),),
+        hints=("tests.unit.server.memory.test_result_memory",),
     ),
     Mutant(
         name="results-beyond-the-account",
@@ -230,14 +242,14 @@ MUTANTS = (
         rule="Writes wait for the memory of their results on a large node too.",
         reference="docs/decisions/full-memory.md",
         edits=(Edit(PROPOSALS, "and self._results.delays(", "and self._account.is_short and self._results.delays("),),
-        hints=("tests.unit.server.test_result_memory",),
+        hints=("tests.unit.server.memory.test_result_memory",),
     ),
     Mutant(
         name="overtakes-waiting-results",
         rule="A write that waits for memory is not overtaken by later writes of its session.",
         reference="docs/decisions/full-memory.md",
         edits=(Edit(PROPOSALS, "(write.result_bytes or self._results.waiting_sessions)", "write.result_bytes"),),
-        hints=("tests.unit.server.test_result_memory",),
+        hints=("tests.unit.server.memory.test_result_memory",),
     ),
     Mutant(
         name="results-of-members-uncounted",
@@ -264,7 +276,7 @@ MUTANTS = (
         rule="A node that is about to be exhausted accepts no further connections beside many others.",
         reference="docs/decisions/full-memory.md",
         edits=(Edit(MONITOR, "is_exhausted = bool(limit) and", "is_exhausted = False and"),),
-        hints=("tests.unit.server.test_memory_monitor",),
+        hints=("tests.unit.server.memory.test_memory_monitor",),
     ),
     Mutant(
         name="previous-values-beyond-the-account",
@@ -278,14 +290,14 @@ MUTANTS = (
         rule="By default, an embedded node refuses nothing for lack of memory.",
         reference="docs/decisions/full-memory.md",
         edits=(Edit(MONITOR, "if is_default and gauge.includes_application:", "if False:"),),
-        hints=("tests.unit.server.test_memory_monitor",),
+        hints=("tests.unit.server.memory.test_memory_monitor",),
     ),
     Mutant(
         name="writes-beyond-memory-high",
         rule="Writes are refused when the use reaches memory.high.",
         reference="docs/decisions/full-memory.md",
         edits=(Edit(MONITOR, "min(self._full_bytes, self._high_bytes or limit)", "self._full_bytes"),),
-        hints=("tests.unit.server.test_memory_monitor",),
+        hints=("tests.unit.server.memory.test_memory_monitor",),
     ),
     Mutant(
         name="memory-freed-before-the-sync",

@@ -6,7 +6,7 @@ from tests.tools.mutants.mutant import Edit, Mutant
 
 ACCESS = "raftkv/access/caller_access.py"
 CALL_BATCHES = "raftkv/etcd/call_batches.py"
-KEY_BATCHES = "raftkv/workers/key_batches.py"
+KEY_BATCHES = "raftkv/daemon/workers/key_batches.py"
 PLAIN_KEYS = "raftkv/web/plain_keys.py"
 PROPOSALS = "raftkv/server/requests/proposals.py"
 RPC = "raftkv/protocols/rpc_port/rpc_connection.py"

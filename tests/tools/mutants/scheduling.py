@@ -155,7 +155,7 @@ MUTANTS = (
     _mutant(
         "relayed-input-overtakes",
         "Input from a worker stays behind that of its connection which waits for a turn.",
-        Edit("raftkv/workers/tunnels.py", 'b"".join(self._input)', 'b"".join(self._input[::-1])'),
+        Edit("raftkv/daemon/workers/tunnels.py", 'b"".join(self._input)', 'b"".join(self._input[::-1])'),
         "tests.unit.ports.test_overload",
     ),
 )

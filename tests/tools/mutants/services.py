@@ -292,7 +292,7 @@ MUTANTS = (
         name="unread-log-fills-the-memory",
         rule="The lines that wait for a blocked log are bounded.",
         reference="our design",
-        edits=(Edit("raftkv/log_lines/line_backlog.py", "        self._size_bytes += size_bytes\n", ""),),
+        edits=(Edit("raftkv/monitoring/line_backlog.py", "        self._size_bytes += size_bytes\n", ""),),
         hints=("tests.unit.daemon.test_log_writer",),
     ),
     Mutant(
@@ -306,7 +306,7 @@ MUTANTS = (
         name="encrypted-node-logs-keys",
         rule="An encrypted node logs no names of keys.",
         reference="our design",
-        edits=(Edit("raftkv/log_lines/hidden_keys.py", "if self._is_encrypted():", "if False:"),),
-        hints=("tests.unit.log_lines.test_hidden_keys",),
+        edits=(Edit("raftkv/monitoring/hidden_keys.py", "if self._is_encrypted():", "if False:"),),
+        hints=("tests.unit.monitoring.test_hidden_keys",),
     ),
 )

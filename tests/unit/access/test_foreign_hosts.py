@@ -9,8 +9,8 @@ from raftkv.config import Limits
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.host_check import HostCheck
 from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, bearer
+from tests.unit.daemon.workers.memory_worker import WorkerServer
 from tests.unit.web.api_test_case import ApiServer, parse_responses, request
-from tests.unit.workers.memory_worker import WorkerServer
 
 LOCAL = ConnectionFacts(host="127.0.0.1")
 BROWSER = "User-Agent: Mozilla/5.0"

@@ -9,9 +9,9 @@ from itertools import pairwise
 from random import Random
 from typing import Any
 
-from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.errors import Fenced
 from raftkv.protocols.handshake import client_identity
+from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.transport import scheduler
 from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash

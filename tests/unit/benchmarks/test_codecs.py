@@ -18,8 +18,8 @@ from benchmarks.load.grpc import LATER_HEADERS, LIKE_GO, body, frame
 from benchmarks.load.interfaces import request
 from benchmarks.peers import Etcd, RaftKV
 from benchmarks.workloads import WORKLOADS
-from raftkv.bench.codecs import Codec
-from raftkv.bench.load import Load
+from raftkv.cli.bench.codecs import Codec
+from raftkv.cli.bench.load import Load
 from raftkv.etcd.etcd_messages import MESSAGES
 
 

@@ -337,7 +337,7 @@ class WorksTests(SynchronousTestCase):
 
     def test_every_key_is_used(self) -> None:
         """Every key is used once before any is repeated, for all numbers of keys."""
-        from raftkv.bench.load import Load
+        from raftkv.cli.bench.load import Load
 
         for count in {min(work.keys, 10_000) for work in (*WORKLOADS, *map(quick, WORKLOADS))}:
             load = Load(generator="closed", protocol="rpc", addresses=(), keys=count)

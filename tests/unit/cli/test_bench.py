@@ -15,10 +15,10 @@ from click.testing import CliRunner, Result
 from rich.console import Console
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.bench.load import Load
-from raftkv.bench.load_target import LeaderChangeDetector, LoadTarget, NoAddress, target_of
-from raftkv.bench.measurements import LeaderChange, LoadResults, Measurements
 from raftkv.cli import bench_output, main
+from raftkv.cli.bench.load import Load
+from raftkv.cli.bench.load_target import LeaderChangeDetector, LoadTarget, NoAddress, target_of
+from raftkv.cli.bench.measurements import LeaderChange, LoadResults, Measurements
 from raftkv.cli.bench_output import BenchPlan, size
 from raftkv.client import Cluster, Member, Status
 from raftkv.errors import NoLeader

@@ -16,8 +16,8 @@ from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.cli.import_dumps import opened_dump
 from raftkv.client import DeleteRange
+from raftkv.common.file_kinds import read_input
 from raftkv.errors import BadRequest
-from raftkv.file_kinds import read_input
 from raftkv.offline.backup_stream import spooled
 from raftkv.testing import MemoryStore
 

@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio
-from raftkv.client.programs.engine import Engine
+from raftkv.client.programs.call_runner import Engine
 from raftkv.errors import RaftKVError
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.fakes import A, B, FakeTreq

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, NativeClient, NotReached
 from raftkv.client.retry import RetryPolicy, RetryState, Route
-from raftkv.dialing.host_names import NO_CONNECTION, NO_HANDSHAKE
+from raftkv.common.dialing.host_names import NO_CONNECTION, NO_HANDSHAKE
 from raftkv.errors import RequestTimeout
 from tests.unit.client.fakes import FixedRandom, Wire
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours

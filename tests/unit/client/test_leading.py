@@ -22,7 +22,7 @@ import raftkv.client
 from raftkv import errors
 from raftkv.client import ClientClosed, aio, deferred, sync
 from raftkv.client.fencing import SCOPES
-from raftkv.client.programs import engine, grants, lead_program
+from raftkv.client.programs import call_runner, grants, lead_program
 from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore import commands
 from tests.unit.client.flavour_drivers import (
@@ -547,7 +547,7 @@ class LoopTests(LeadingTestCase):
                 await asyncio.sleep(0)
             await self.client.close()
 
-        for module in (engine, grants):
+        for module in (call_runner, grants):
             self.patch(module, "SETTLING_SECONDS", 20)
         for turns in range(1, 10):
             self.next_case()

@@ -18,8 +18,8 @@ from raftkv.client.programs.watch_program import MessageParser
 from raftkv.client.runtime import ExchangeFailed
 from raftkv.client.sync import KVClient
 from raftkv.client.sync.runtime import BlockingRuntime
+from raftkv.common.key_text import base64_text, decode_key, is_text, key_fields
 from raftkv.errors import BadRequest, Compacted
-from raftkv.key_text import base64_text, decode_key, is_text, key_fields
 from tests.support.property_tests import seeded
 from tests.unit.client.fake_pipes import FakePipe, get, run
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours

@@ -17,7 +17,7 @@ from raftkv.server.state import state_machine
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Lane
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase
-from tests.unit.workers.memory_worker import ClientSocket
+from tests.unit.daemon.workers.memory_worker import ClientSocket
 
 CLIENTS = {"grpc": GrpcClient, "http": HttpClient, "rpc": RpcClient}
 #: The actions of each sweep, in their order.

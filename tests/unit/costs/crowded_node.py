@@ -23,8 +23,8 @@ from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
 from raftkv.testing.network import NetworkSettings
 from tests.support.executed_lines import LineCounter
 from tests.support.served_cluster import CONTROL, REMOTE, ServedClusterTestCase
+from tests.unit.daemon.workers.memory_worker import ClientSocket
 from tests.unit.ports.every_request import LEASE, OTHER_LEASE, EveryRequest, Sent
-from tests.unit.workers.memory_worker import ClientSocket
 
 _HOUR_MS = 3_600_000
 _JOB = [commands.put(key, b"v") for key in (b"k", *(b"job/%d" % number for number in range(5)))]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client_ports import rpc_settings
 from raftkv.config import parse_config
 from raftkv.config.live_config import LiveConfig
+from raftkv.server.client_ports import rpc_settings
 
 
 class FrameTests(SynchronousTestCase):

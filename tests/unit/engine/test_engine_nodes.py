@@ -14,9 +14,9 @@ from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.commands import delete_range, put
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.snapshots import engine_jobs
-from raftkv.simulation.features import FIRST_ENGINE_SEED
-from raftkv.simulation.simulation import run_seed
 from raftkv.testing.disk import MemoryDisk
+from tests.simulator.features import FIRST_ENGINE_SEED
+from tests.simulator.simulation import run_seed
 from tests.unit.engine.engine_test_case import EngineTestCase
 
 

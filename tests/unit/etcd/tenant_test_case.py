@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from raftkv.simulation.ports.grpc_client import ClientConnection
+from tests.simulator.ports.grpc_client import ClientConnection
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase, bearer
 from tests.unit.etcd.etcd_model import BY_NAME
 

@@ -11,13 +11,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import Limits
 from raftkv.etcd.etcd_messages import METHODS, RANGE_STREAM
 from raftkv.kvstore import commands, page_cache
-from raftkv.simulation.kubernetes.guarantees import merged_parts
-from raftkv.simulation.ports.grpc_client import ClientConnection
 from raftkv.web.http.http_server import FAREWELL_SECONDS, STOP_TIMEOUT_SECONDS
+from tests.simulator.kubernetes.guarantees import merged_parts
+from tests.simulator.ports.grpc_client import ClientConnection
+from tests.unit.daemon.workers.memory_worker import WorkerServer
 from tests.unit.etcd.tenant_test_case import TenantTestCase
 from tests.unit.web.api_test_case import ApiServer
 from tests.unit.web.grpc_test_case import RANGE, H2Client
-from tests.unit.workers.memory_worker import WorkerServer
 
 ALL = {"key": b"k", "range_end": b"l"}
 KEYS = [b"k%02d" % number for number in range(60)]

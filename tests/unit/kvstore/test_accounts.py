@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+from raftkv.access.reads.audit_trail import AuditQuery, audit_page
 from raftkv.errors import BadRequest, Compacted
 from raftkv.kvstore import account_changes, commands
 from raftkv.kvstore.account_commands import (
@@ -42,7 +43,6 @@ from raftkv.kvstore.commands import (
     set_feature_level,
     transaction,
 )
-from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.unit.kvstore.accounts_test_case import (
     CONTROL,
     PASSWORD_HASH,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
+from raftkv.access.reads.audit_trail import AuditQuery, audit_page
 from raftkv.kvstore import account_changes, displaced_changes
 from raftkv.kvstore.account_commands import add_token, revoke_token, set_user
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.commands import put
-from raftkv.reading.audit_trail import AuditQuery, audit_page
 from tests.unit.kvstore.accounts_test_case import AccountsTestCase, on_prefix
 from tests.unit.kvstore.helpers import restore, snapshot
 

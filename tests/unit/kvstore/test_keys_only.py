@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.access.reads.range_reads import RangeRequest, RangeSteps
 from raftkv.kvstore import Store, commands
 from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.kvstore.page_cache import Encoding, PageCache
-from raftkv.reading.range_reads import RangeRequest, RangeSteps
 
 KEYS = [b"%02d" % number for number in range(20)]
 

@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import Restorer, Store, commands, snapshot_chunks
 from raftkv.kvstore import ordered_keys as keys_module
 from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, Command, delete, expire_sessions, in_session, put
-from raftkv.simulation.reference_store import ReferenceStore
-from raftkv.simulation.store_queries import difference
+from tests.simulator.reference_store import ReferenceStore
+from tests.simulator.store_queries import difference
 from tests.support.property_tests import seeded
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 

@@ -38,8 +38,8 @@ from raftkv.kvstore.commands import (
     sorted_range,
     transaction,
 )
-from raftkv.simulation.reference_store import ReferenceStore
-from raftkv.simulation.store_queries import Moment, PageQuery, answer_of, difference
+from tests.simulator.reference_store import ReferenceStore
+from tests.simulator.store_queries import Moment, PageQuery, answer_of, difference
 from tests.support.property_tests import seeded
 from tests.unit.kvstore.command_strategies import (
     ALL_KEYS,

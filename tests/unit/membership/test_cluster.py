@@ -14,9 +14,9 @@ from raftkv.membership import join_request, joined_from
 from raftkv.persistence.data_directory import REMOVED_FILE, refuse_removed, store_joined
 from raftkv.raft.messages import Message
 from raftkv.server.replica import Replica
-from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings, ProcessConnections
+from tests.simulator.checked_cluster import CheckedCluster
 from tests.unit.persistence.sample_keys import keys
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from raftkv.access.reads.audit_trail import AuditQuery
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.offline.archive_audit import archived_entries
 from raftkv.offline.archive_replay import StoredFile
-from raftkv.reading.audit_trail import AuditQuery
 from raftkv.snapshot.log_archive import TAIL, ArchiveFolder
 from raftkv.testing.disk import MemoryDisk, MemoryFile
 from tests.support.executed_lines import executed_lines

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from raftkv.access.reads.audit_trail import AuditQuery
 from raftkv.errors import ConfigurationError
 from raftkv.offline.archive_audit import archived_entries
-from raftkv.reading.audit_trail import AuditQuery
 from raftkv.snapshot.log_archive import ArchiveFolder
 from tests.unit.offline.archive_test_case import OLD, BackupTestCase, quietly
 

@@ -14,7 +14,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
-from raftkv import private_files
+from raftkv.common import private_files
 from raftkv.errors import ConfigurationError
 from raftkv.interfaces import IDisk, IFile
 from raftkv.persistence import disk

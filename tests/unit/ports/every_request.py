@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from raftkv.etcd.etcd_messages import METHODS, SMALL_REQUEST_BYTES, EtcdMethod
-from raftkv.http2.header_compression import encode_fields
-from raftkv.http2.http2_frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES, HEADERS, PREFACE, SETTINGS, frame
 from raftkv.kvstore import commands
 from raftkv.protocols.framing import pack_lines
 from raftkv.protocols.handshake import Hello, Purpose, client_identity, encode_hello
 from raftkv.protocols.rpc_port.rpc_messages import CALL, GET, PING, WRITE
+from raftkv.web.http2.header_compression import encode_fields
+from raftkv.web.http2.http2_frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES, HEADERS, PREFACE, SETTINGS, frame
 from tests.support.served_cluster import PASSWORD, ServedNode, bearer, cheap_hash
 from tests.unit.web.api_test_case import request
 from tests.unit.web.grpc_test_case import request_headers

@@ -6,11 +6,11 @@ import base64
 from dataclasses import replace
 
 from raftkv.kvstore import commands
-from raftkv.simulation.features.memory_limits import SimulatedMemory
+from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase
+from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports.connections import GrpcClient
 from tests.unit.web.grpc_test_case import RANGE
-from tests.unit.workers.memory_worker import ClientSocket, MemoryWorker
 
 MIB = 2**20
 LIMIT_BYTES = 16 * MIB

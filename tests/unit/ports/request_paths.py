@@ -11,9 +11,9 @@ from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import CALL, GET, WRITE
 from raftkv.web.plain_keys import PlainPuts
 from tests.support.served_cluster import REMOTE
+from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports.connections import GrpcClient, RpcClient, connect
 from tests.unit.web.api_test_case import parse_responses, request
-from tests.unit.workers.memory_worker import ClientSocket, MemoryWorker
 
 OK = "ok"
 KV, LEASE = "/etcdserverpb.KV/", "/etcdserverpb.Lease/"

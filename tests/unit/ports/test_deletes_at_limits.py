@@ -7,7 +7,7 @@ import json
 from raftkv import errors
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
-from raftkv.simulation.features.memory_limits import SimulatedMemory
+from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.unit.ports.paths_test_case import PathsTestCase
 from tests.unit.ports.request_paths import KV, OK, Request, delete, put
 

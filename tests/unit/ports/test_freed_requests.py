@@ -9,21 +9,21 @@ from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.http2.http2_frames import RST_STREAM, frame
 from raftkv.kvstore import Store, commands
+from raftkv.web.http2.http2_frames import RST_STREAM, frame
 from raftkv.web.prometheus_metrics import _Durations
 from tests.support.reference_cycles import forget_garbage, freeze, frozen_cycles
 from tests.support.served_cluster import CONTROL, REMOTE, ServedClusterTestCase
+from tests.unit.daemon.workers.memory_worker import ClientSocket
 from tests.unit.ports.every_request import EveryRequest, Sent
 from tests.unit.web.api_test_case import request
-from tests.unit.workers.memory_worker import ClientSocket
 
 #: The modules whose objects belong to one client.
 PER_CLIENT = (
     "raftkv.web.",
-    "raftkv.http2.",
+    "raftkv.web.http2.",
     "raftkv.etcd.",
-    "raftkv.workers.",
+    "raftkv.daemon.workers.",
     "raftkv.access.guarded",
     "twisted.web.",
 )

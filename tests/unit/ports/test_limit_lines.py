@@ -6,10 +6,10 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from raftkv.kvstore import commands
 from tests.support.served_cluster import REMOTE
+from tests.unit.daemon.workers.memory_worker import ClientSocket
 from tests.unit.ports.connections import GrpcClient
 from tests.unit.ports.paths_test_case import PathsTestCase
 from tests.unit.web.api_test_case import request
-from tests.unit.workers.memory_worker import ClientSocket
 
 
 class LimitTests(PathsTestCase):

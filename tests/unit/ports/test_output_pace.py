@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from raftkv.http2.http2_frames import DEFAULT_WINDOW_BYTES, MAX_31_BITS
 from raftkv.kvstore import commands
+from raftkv.web.http2.http2_frames import DEFAULT_WINDOW_BYTES, MAX_31_BITS
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase
+from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports.connections import GrpcClient, connect
 from tests.unit.web.api_test_case import request
 from tests.unit.web.grpc_test_case import message
-from tests.unit.workers.memory_worker import ClientSocket, MemoryWorker
 
 MIB = 2**20
 TURNS = 24

@@ -7,20 +7,20 @@ from functools import partial
 
 from raftkv.access.overload import overload_error
 from raftkv.etcd.etcd_api import EtcdApi
-from raftkv.http2.http2_frames import PING
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Lane, Place
 from raftkv.web.http import grpc_connection
+from raftkv.web.http2.http2_frames import PING
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
+from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports import request_paths
 from tests.unit.ports.connections import GrpcClient, RpcClient, connect
 from tests.unit.ports.paths_test_case import PathsTestCase
 from tests.unit.ports.request_paths import KV, LEASE, OK, Request, delete, get, grant, keepalive, put, revoke, swap
 from tests.unit.web.api_test_case import request
 from tests.unit.web.grpc_test_case import PUT, GrpcTestCase, message
-from tests.unit.workers.memory_worker import ClientSocket, MemoryWorker
 
 
 def resign(key, *, count=1, otherwise=""):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from raftkv.http2.http2_frames import FRAME_BYTES
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import GET
+from raftkv.web.http2.http2_frames import FRAME_BYTES
 from tests.unit.ports.connections import RpcClient
 from tests.unit.ports.full_node_test_case import ALL, DELETE, OK, RESOURCE_EXHAUSTED, TXN, VALUE, FullNodeTestCase
 from tests.unit.web.api_test_case import request

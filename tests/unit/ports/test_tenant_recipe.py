@@ -8,10 +8,10 @@ from dataclasses import replace
 
 import yaml
 
+from raftkv.access.reads import turn_budget
 from raftkv.config import Limits
 from raftkv.kvstore import commands as c
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
-from raftkv.reading import turn_budget
 from tests.functional.manual_commands import blocks, guide
 from tests.functional.processes import ROOT
 from tests.support.served_cluster import CONTROL

@@ -15,9 +15,9 @@ from raftkv.protocols.rpc_port.rpc_messages import CALL
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Place
 from tests.support.served_cluster import PASSWORD, REMOTE, ServedClusterTestCase, basic
+from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports.connections import GrpcClient, RpcClient
 from tests.unit.web.api_test_case import request
-from tests.unit.workers.memory_worker import ClientSocket, MemoryWorker
 
 
 class ReadableFile:

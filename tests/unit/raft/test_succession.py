@@ -1,4 +1,4 @@
-"""When a priority does not count; ``tests.unit.simulation.test_leader_priority`` has whole nodes."""
+"""When a priority does not count; ``tests.unit.simulator.test_leader_priority`` has whole nodes."""
 
 from __future__ import annotations
 

@@ -10,9 +10,9 @@ from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import in_session
 from raftkv.server.node import assemble
 from raftkv.server.state.leader_tasks import AnswerCleanup
-from raftkv.simulation.features.memory_limits import SimulatedMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
+from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 LIMIT_BYTES = 4 * 1024 * 1024

@@ -7,12 +7,12 @@ from random import Random
 
 from twisted.logger import formatEvent
 
-from raftkv.simulation.checked_cluster import CheckedCluster
-from raftkv.simulation.features.backup_faults import BackupFaultSchedule
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.features.backup_faults import BackupFaultSchedule
 from tests.unit.server.logging_test_case import LoggingTestCase
-from tests.unit.simulation.cluster_test_case import ClusterTestCase
+from tests.unit.simulator.cluster_test_case import ClusterTestCase
 
 
 class StopTests(ClusterTestCase, LoggingTestCase):

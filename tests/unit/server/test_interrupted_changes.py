@@ -14,7 +14,7 @@ from raftkv.kvstore.store import StateDiscarded
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.limit_alarms import LimitAlarms
-from raftkv.server.memory_monitor import MemoryMonitor
+from raftkv.server.memory.memory_monitor import MemoryMonitor
 from raftkv.server.node import assemble
 from raftkv.server.process_pauses import ProcessPauses
 from raftkv.server.slow_requests import SlowRequests

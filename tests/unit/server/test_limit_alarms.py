@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.alarms import ALARMS
 from raftkv.config import LIMIT_KEYS
 from raftkv.kvstore import commands as c
+from raftkv.monitoring.alarms import ALARMS
 from raftkv.protocols.rpc_port.rpc_messages import GET
 from raftkv.server.state.leader_tasks import AnswerCleanup
-from raftkv.simulation.features.memory_limits import SimulatedMemory
+from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.support.served_cluster import ServedClusterTestCase
 from tests.unit.ports.connections import GrpcClient, RpcClient
 from tests.unit.server.limited_test_case import READING
@@ -137,7 +137,7 @@ class ListTests(SynchronousTestCase):
         self.assertEqual(
             {limit.alarm for limit in LASTING.values()} - {alarm.name for alarm in ALARMS},
             set(),
-            "add these alarms to raftkv/alarms.py",
+            "add these alarms to raftkv/monitoring/alarms.py",
         )
 
 

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from raftkv.etcd.etcd_messages import METHODS, RANGE_STREAM
 from raftkv.kvstore import commands
-from raftkv.simulation.ports.grpc_client import ClientConnection
+from tests.simulator.ports.grpc_client import ClientConnection
 from tests.support.served_cluster import CONTROL, RpcPeer, ServedClusterTestCase
 
 KEYS = [b"k%d" % number for number in range(8)]

@@ -18,9 +18,9 @@ from raftkv.raft.ready import Role, SoftState
 from raftkv.server.background_work import ProgressLog
 from raftkv.server.readiness import CatchUpCheck
 from raftkv.server.replica import Replica
-from raftkv.simulation.checked_cluster import CheckedCluster
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests.simulator.checked_cluster import CheckedCluster
 from tests.unit.server.logging_test_case import LoggingTestCase
 from tests.unit.server.trio import NAMES, TrioTestCase
 

@@ -6,8 +6,8 @@ from itertools import product
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Position
+from raftkv.interfaces.watches import WatchRequest
 from raftkv.kvstore.commands import lock, put
-from raftkv.watches import WatchRequest
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 KINDS = ("read", "stale_read", "write", "lock", "watch")

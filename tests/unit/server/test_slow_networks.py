@@ -9,18 +9,18 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import Limits, NodeConfig
 from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import OK, Command, in_session, put
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
+from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.simulation.features.address_changes import with_real_transport
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
-from raftkv.testing.streams import StreamNetwork
+from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.streams import StreamNetwork
 
 TEN_MEGABITS = 1_250_000
 

@@ -8,7 +8,7 @@ from raftkv.errors import CorruptData, Fenced
 from raftkv.kvstore.commands import get, put, transaction
 from raftkv.kvstore.snapshot_chunks import HISTORY, RECORDS
 from raftkv.offline.directory_inspection import inspect
-from raftkv.simulation.features.wrong_snapshots import falsify
+from tests.simulator.features.wrong_snapshots import falsify
 from tests.unit.engine.engine_test_case import EngineTestCase
 
 

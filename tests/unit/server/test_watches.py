@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from raftkv.errors import Fenced, NoLeader, RaftKVError, Removed, ShuttingDown
+from raftkv.interfaces.watches import IWatch, WatchEvent, WatchRequest
 from raftkv.kvstore.commands import compact, put
 from raftkv.protocols.handshake import client_identity
 from raftkv.server.unavailable_node import NodeUnavailable, UnavailableNode
 from raftkv.testing.cluster import ClusterSettings
-from raftkv.watches import IWatch, WatchEvent, WatchRequest
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 

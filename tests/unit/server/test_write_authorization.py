@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from raftkv.access.reads.audit_trail import AuditQuery, audit_page
 from raftkv.errors import DiskFull, NoLeader
 from raftkv.kvstore import commands
 from raftkv.kvstore.account_commands import (
@@ -30,7 +31,6 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.offline.archive_audit import archived_entries
 from raftkv.offline.archive_replay import ReplayTarget, rebuild_state
-from raftkv.reading.audit_trail import AuditQuery, audit_page
 from raftkv.server.node import assemble
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.server.state import token_cleanup

@@ -14,10 +14,9 @@ from typing import Any
 from twisted.internet.defer import execute
 
 from raftkv.access.authorizer import Authorizer
-from raftkv.client_ports import rpc_settings
+from raftkv.common.discovery.source_model import usable_addresses
 from raftkv.config import NodeConfig
 from raftkv.config.live_config import LiveConfig
-from raftkv.discovery.source_model import usable_addresses
 from raftkv.interfaces import Identity
 from raftkv.kvstore.commands import put
 from raftkv.membership.discovery_services import MemberSearch, NodeFinder
@@ -29,6 +28,7 @@ from raftkv.protocols.raft_port.state_probe import EmptyNodePort
 from raftkv.protocols.rpc_port.rpc_calls import node_calls
 from raftkv.protocols.rpc_port.rpc_service import RpcService
 from raftkv.server.bootstrap import Bootstrap, OrderedServices, SearchEnvironment
+from raftkv.server.client_ports import rpc_settings
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun, identity_of_new_node
@@ -37,8 +37,8 @@ from raftkv.testing.clock import NodeClock, VirtualClock
 from raftkv.testing.cluster.settings import ClusterSettings, make_config
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.network import NetworkSettings, SimulatedNetwork, Trace
-from raftkv.testing.streams import StreamNetwork
 from raftkv.testing.worker import ClockWorker
+from tests.simulator.streams import StreamNetwork
 
 NAMES = ("n1", "n2", "n3")
 LOG = LogSettings(segment_bytes=8192, max_batch_bytes=4096, zero_ahead_bytes=0)

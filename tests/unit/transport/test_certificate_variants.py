@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from raftkv.common.tls import ClientTls
 from raftkv.errors import ConfigurationError
-from raftkv.tls import ClientTls
 from raftkv.transport.certificate_files import read_certificates, read_key, read_revocation_lists
 from tests.unit.transport.wires import Client, Port, TlsTestCase
 

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
 from raftkv.etcd.etcd_messages import METHODS
-from raftkv.http2.http2_frames import FRAME_BYTES, GOAWAY, Http2Code
+from raftkv.web.http2.http2_frames import FRAME_BYTES, GOAWAY, Http2Code
 from tests.unit.web.api_test_case import ApiServer
 
 PUT, RANGE, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"

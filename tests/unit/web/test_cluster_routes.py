@@ -14,8 +14,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client_ports import PortEnvironment, client_ports
 from raftkv.config import NodeConfig
+from raftkv.server.client_ports import PortEnvironment, client_ports
 from tests.support.fake_node import FakeNode
 from tests.unit.web.api_test_case import GET_STATUS, ApiTestCase
 

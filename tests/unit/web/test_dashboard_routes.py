@@ -5,7 +5,7 @@ from __future__ import annotations
 import gzip
 import re
 
-from raftkv.alarms import ALARMS
+from raftkv.monitoring.alarms import ALARMS
 from tests.unit.web.api_test_case import ApiTestCase, Response
 
 BROWSER = "Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8"

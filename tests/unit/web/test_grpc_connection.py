@@ -9,10 +9,10 @@ from twisted.logger import capturedLogs, formatEvent
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.etcd.response_memory import SizedResponse
-from raftkv.http2.http2_frames import MAX_31_BITS, PREFACE
 from raftkv.kvstore import commands
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.http_server import FAREWELL_SECONDS
+from raftkv.web.http2.http2_frames import MAX_31_BITS, PREFACE
 from tests.unit.web.api_test_case import WatchApiTestCase
 from tests.unit.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, H2Client, message, request_headers
 

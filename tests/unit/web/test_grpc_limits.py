@@ -9,9 +9,9 @@ from google.protobuf.message import DecodeError
 from twisted.logger import capturedLogs
 
 from raftkv.etcd.etcd_messages import METHODS
-from raftkv.http2 import http2_frames as frames
-from raftkv.http2.header_compression import encode_fields
-from raftkv.http2.http2_frames import CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, Http2Code, frame
+from raftkv.web.http2 import http2_frames as frames
+from raftkv.web.http2.header_compression import encode_fields
+from raftkv.web.http2.http2_frames import CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, Http2Code, frame
 from tests.unit.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, RecordedCall, message, request_headers
 
 TXN = "/etcdserverpb.KV/Txn"

@@ -11,8 +11,8 @@ from raftkv.config import Limits
 from raftkv.web import klein_app
 from raftkv.web.routes import Operation
 from tests.support.fake_node import FakeNode, ports_of
+from tests.unit.daemon.workers.memory_worker import WorkerServer
 from tests.unit.web.api_test_case import ApiServer, parse_responses, request
-from tests.unit.workers.memory_worker import WorkerServer
 
 URL = "http://localhost:8080"
 

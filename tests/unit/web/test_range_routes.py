@@ -9,11 +9,11 @@ import tracemalloc
 from typing import Any
 from urllib.parse import quote
 
+from raftkv.access.reads import range_reads as ranges
+from raftkv.access.reads.continue_tokens import ContinueTokens
+from raftkv.access.reads.range_reads import RangeRequest
 from raftkv.errors import Fenced
 from raftkv.kvstore import commands
-from raftkv.reading import range_reads as ranges
-from raftkv.reading.continue_tokens import ContinueTokens
-from raftkv.reading.range_reads import RangeRequest
 from tests.unit.web.api_test_case import ApiServer, ApiTestCase, Response, request
 
 

@@ -9,13 +9,13 @@ from twisted.internet.task import Clock
 
 from raftkv.config import Limits
 from raftkv.errors import Compacted, Overflow, RaftKVError
+from raftkv.interfaces.watches import WatchEvent, WatchRequest, by_revision
 from raftkv.kvstore import Store, prefix_end
 from raftkv.kvstore.commands import COMPACT, pack_batch
 from raftkv.kvstore.read_results import Change
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.watching import Watches
 from raftkv.server.watching.watch import ServerWatch
-from raftkv.watches import WatchEvent, WatchRequest, by_revision
 from tests.unit.kvstore.helpers import restore, snapshot
 
 Revision = tuple[int, list[Change]]  # a revision and its changes
@@ -55,13 +55,13 @@ class Reader:
         self.on_received: Callable[[], object] = lambda: None
 
     def begun(self, revision: int) -> None:
-        """See :class:`raftkv.watches.WatchReceiver`."""
+        """See :class:`raftkv.interfaces.watches.WatchReceiver`."""
         assert self.begun_at is None
         assert self.error is None
         self.begun_at = self.up_to = revision
 
     def changed(self, events: Sequence[WatchEvent], *, is_whole: bool) -> bool:
-        """See :class:`raftkv.watches.WatchReceiver`."""
+        """See :class:`raftkv.interfaces.watches.WatchReceiver`."""
         self._expect()
         assert events
         assert self.room > 0
@@ -86,7 +86,7 @@ class Reader:
         return self.room > 0
 
     def progress(self, revision: int) -> None:
-        """See :class:`raftkv.watches.WatchReceiver`."""
+        """See :class:`raftkv.interfaces.watches.WatchReceiver`."""
         self._expect()
         assert self.part is None, "progress in the middle of a revision"
         assert revision >= self.up_to
@@ -94,7 +94,7 @@ class Reader:
         self.progresses.append(revision)
 
     def ended(self, error: RaftKVError) -> None:
-        """See :class:`raftkv.watches.WatchReceiver`."""
+        """See :class:`raftkv.interfaces.watches.WatchReceiver`."""
         assert self.error is None
         self.error = error
 

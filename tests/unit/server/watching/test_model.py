@@ -9,9 +9,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Compacted, FutureRevision, Overflow
+from raftkv.interfaces.watches import WatchRequest
 from raftkv.kvstore.commands import compact, delete, delete_range, lock, put, transaction
 from raftkv.server.watching import event_delivery, watch_hub, watch_timers
-from raftkv.watches import WatchRequest
 from tests.support.property_tests import seeded
 from tests.unit.kvstore.helpers import snapshot
 from tests.unit.server.watching.support import Reader, World, on_key, on_prefix

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftkv.interfaces.watches import WatchRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import delete_range, put
 from raftkv.kvstore.commit_chunks import OverlayRecords, overlay_of
@@ -9,7 +10,6 @@ from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.watching import event_delivery, watch_hub
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
-from raftkv.watches import WatchRequest
 from tests.unit.engine.engine_stores import Commits
 from tests.unit.server.watching.watch_test_case import WatchTestCase
 

@@ -8,12 +8,12 @@ from typing import Any, ClassVar
 
 from raftkv.config import Limits, parse_config
 from raftkv.errors import Compacted, FutureRevision, NoLeader, Overflow, Overloaded, RaftKVError, ShuttingDown
+from raftkv.interfaces.watches import MERGED_BYTES, MERGED_EVENTS, PROGRESS_SECONDS, WatchRequest
 from raftkv.kvstore.commands import compact, delete, delete_range, grant, lock, put, revoke, transaction
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.server.watching import event_delivery, watch_hub
 from raftkv.server.watching.watch import State
 from raftkv.server.watching.watch_index import WatchIndex
-from raftkv.watches import MERGED_BYTES, MERGED_EVENTS, PROGRESS_SECONDS, WatchRequest
 from tests.support.executed_lines import executed_lines
 from tests.unit.kvstore.helpers import snapshot
 from tests.unit.server.watching.support import World, on_key, on_prefix

@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.interfaces.watches import WatchReceiver, WatchRequest
 from raftkv.server.watching import watch_index as ranges
 from raftkv.server.watching.watch import ServerWatch
 from raftkv.server.watching.watch_index import RangeTable, WatchIndex
-from raftkv.watches import WatchReceiver, WatchRequest
 from tests.support.property_tests import seeded
 from tests.unit.server.watching.support import on_key, on_prefix
 

@@ -1,0 +1,1 @@
+"""What operators are told: alarms, whether the cluster tolerates a failure, and the rules for log lines."""

@@ -1,9 +1,0 @@
-"""Reads of ranges and leases, shared by the HTTP API and the RPC port.
-
-- :mod:`~raftkv.reading.range_reads`: reads a range in small steps at one revision.
-- :mod:`~raftkv.reading.continue_tokens`: the tokens that say where the next page starts.
-- :mod:`~raftkv.reading.lease_listing`: lists leases and their remaining time.
-- :mod:`~raftkv.reading.turn_budget`: divides the steps of many reads among the turns of the reactor.
-
-The encoding of requests and responses is left to :mod:`raftkv.web` and :mod:`raftkv.protocols`.
-"""

@@ -1,0 +1,199 @@
+"""Simulates one seed of workers with settings and caches that restart and are cut off, while an operator makes typos.
+
+The key always exists, so no worker may see its default. At the end, a proxy refuses all workers for over a minute.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import count
+from random import Random
+from typing import Any, Final
+
+from twisted.internet.protocol import Protocol
+from twisted.internet.task import deferLater
+
+from raftkv.client import StaleCache
+from raftkv.errors import OutcomeUnknown, RequestTimeout
+from raftkv.interfaces import Result
+from raftkv.raft.messages import Entry
+from raftkv.testing.clock import NodeClock
+from tests.simulator.checkers import Violation
+from tests.simulator.client_scenario import ClientScenario
+from tests.simulator.outcome import Outcome, paused_collector
+from tests.simulator.ports.python_client import ClientMachine
+from tests.simulator.shrinking import COMPLETE, Reduction
+
+_FAULT_SECONDS: Final = 12.0
+_KEY: Final = "shop/limit"
+_DEFAULT: Final = "default"
+_FALLBACK: Final = "fallback"
+_TYPO: Final = "typo"
+_KINDS: Final = (("settings", False), ("settings", True), ("cache", False), ("cache", True))  # and if with a fallback
+
+
+@dataclass(frozen=True)
+class _Settings:
+    limit: str = _DEFAULT
+
+    def __post_init__(self) -> None:
+        if self.limit == _TYPO:
+            raise ValueError("mistyped")
+
+
+class _RefusingProxy(Protocol):
+    def dataReceived(self, data: bytes) -> None:
+        body = b'{"error": "forbidden", "message": "the role was revoked"}'
+        head = b"HTTP/1.1 403 Forbidden\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
+        self.transport.write(head + body)  # type: ignore[union-attr]  # it is connected
+
+
+class _Worker:
+    """One life of a worker.
+
+    :ivar oldest: the place of the oldest value that it may still read, among the valid ones in the log.
+    """
+
+    def __init__(self, machine: ClientMachine, kind: str, has_fallback: bool, stored: int) -> None:
+        self.machine = machine
+        self.has_fallback = has_fallback
+        self.oldest = stored if kind == "settings" and not has_fallback else 0  # the others take a stale copy
+        self._read: Callable[[], str]
+        self.view: Any
+        if kind == "settings":
+            fallback = _Settings(_FALLBACK) if has_fallback else None
+            self.view = settings = machine.client.settings("shop/", _Settings, start_within=0.5, fallback=fallback)
+            self._read = lambda: settings.current.limit
+        else:
+            values = {"limit": _FALLBACK} if has_fallback else None
+            self.view = cache = machine.client.cache("shop/", start_within=0.5, fallback=values)
+            self._read = lambda: cache.get("limit", _DEFAULT)
+
+    def read(self) -> str | None:
+        """Return the value; ``None`` if the read raises."""
+        try:
+            return self._read()
+        except StaleCache:
+            return None
+
+
+class SettingsSimulation(ClientScenario):
+    """One run."""
+
+    def __init__(self, seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> None:
+        super().__init__(Random(f"raftkv settings {seed}"), keep_trace=keep_trace)
+        self.counts: Counter[str] = Counter()
+        self._reduction = reduction
+        self._values: list[str] = []  # the valid ones, in the order of the log
+        self._first_index = 0  # of the entry that has created the key
+        self._holders: set[str] = set()  # the nodes that have applied it
+        self._is_mistyped = False
+        self._numbers = count()
+        self._last: list[_Worker] = []
+        self._is_over = self._is_refusing = False
+        self._operator = self._machine().client
+        self.faults = self._draw_faults(reduction, self._burst, self._burst)
+
+    def simulate(self) -> None:
+        """Inject faults, then refusals, and require that all workers recover from each without a restart."""
+        cluster = self.cluster
+        cluster.start_all()
+        self._start(self._set_valid())
+        self._require(lambda: len(self._holders) == len(cluster.names), "all nodes have the first value")
+        for kind, has_fallback in _KINDS[: self._reduction.clients or None]:
+            self._start(self._work(kind, has_fallback, Random(self._rng.getrandbits(64))))
+        self._start(self._operate(Random(self._rng.getrandbits(64))))
+        self.faults.start()
+        cluster.clock.advance(min(_FAULT_SECONDS, self._reduction.seconds or _FAULT_SECONDS))
+        self.faults.end_all()
+        self._is_over = True
+        self._require(lambda: not self._running, "all starts end")
+        self._require_new_value()
+        self._refuse()
+        self._require_new_value()
+
+    def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
+        if (record := self.cluster.replay.reference.records.get(_KEY.encode())) is not None:
+            value = record[0].decode()
+            if entry.index >= (first := self._first_index or entry.index):
+                self._first_index = first
+                self._holders.add(name)
+            self._is_mistyped = value == _TYPO
+            if not self._is_mistyped and value not in self._values[-1:]:
+                self._values.append(value)
+
+    def _require_new_value(self) -> None:
+        self._start(self._set_valid())
+        self._require(lambda: not self._running, "the operator corrects the key")
+        self._require(lambda: all(each.read() == self._values[-1] for each in self._last), "all workers catch up")
+
+    def _refuse(self) -> None:
+        clock, self._is_refusing = self.cluster.clock, True
+        for worker in self._last:
+            worker.machine.cut_until = clock.seconds() + 6  # ends its stream
+        for seconds, may_read in ((59, True), (25, False)):
+            clock.advance(seconds)
+            for worker in self._last:
+                if (value := worker.read()) != (self._values[-1] if may_read or worker.has_fallback else None):
+                    raise Violation("refused worker", f"it has read {value!r}; a minute has passed: {not may_read}")
+        self._is_refusing = False
+
+    async def _work(self, kind: str, has_fallback: bool, rng: Random) -> None:
+        clock = self.cluster.clock
+        while True:
+            worker = _Worker(self._machine(), kind, has_fallback, len(self._values) - 1)
+            if rng.random() < 0.3:
+                worker.machine.cut_until = clock.seconds() + rng.uniform(0, 2)
+            is_after_typo = self._is_mistyped
+            await worker.view.start()
+            self.counts["starts_from_history"] += is_after_typo and self._is_mistyped and worker.read() in self._values
+            for _ in range(rng.randint(1, 20)):
+                self._check(worker, kind)
+                await deferLater(clock, 0.1)
+            if self._is_over:
+                self._last.append(worker)
+                return
+            await worker.machine.client.close()
+
+    def _check(self, worker: _Worker, kind: str) -> None:
+        value = worker.read()
+        if value == (_FALLBACK if worker.has_fallback else None):
+            self.counts["fallbacks_read" if worker.has_fallback else "reads_refused"] += 1
+        elif value in self._values[worker.oldest :]:
+            self.counts["values_read"] += 1
+        elif (kind, value) != ("cache", _TYPO):
+            raise Violation("wrong setting", f"{kind}: read {value!r}, expected one of {self._values[worker.oldest :]}")
+
+    async def _operate(self, rng: Random) -> None:
+        while not self._is_over:
+            await self._write(_KEY, _TYPO if rng.random() < 0.5 else f"v{next(self._numbers)}")
+            await deferLater(self.cluster.clock, rng.expovariate(2))
+
+    async def _set_valid(self) -> None:
+        await self._operator.set(_KEY, f"v{next(self._numbers)}", timeout=60)
+
+    async def _write(self, key: str, value: str) -> None:
+        try:
+            await self._operator.set(key, value)
+        except (RequestTimeout, OutcomeUnknown):
+            self.counts["failed_calls"] += 1
+
+    def _burst(self, node: str, calls: int) -> None:
+        for _ in range(min(calls, 4)):
+            self._start(self._write("other", ""))
+
+    def _machine(self) -> ClientMachine:
+        return ClientMachine(self.cluster, self._accept, Random(self._rng.getrandbits(64)), label="c", timeout=2)
+
+    def _accept(self, name: str) -> tuple[Any, NodeClock] | None:
+        accepted = super()._accept(name)
+        return (_RefusingProxy(), accepted[1]) if accepted and self._is_refusing else accepted
+
+
+@paused_collector()
+def run_settings_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
+    """Simulate one seed."""
+    simulation = SettingsSimulation(seed, keep_trace=keep_trace, reduction=reduction)
+    return simulation.run(seed, simulation.counts)
