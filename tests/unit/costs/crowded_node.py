@@ -48,7 +48,7 @@ class SmallJobs(EveryRequest):
         ranges = [{"revision": revision}, job, job | {"revision": revision}, job | {"sort_target": 2}]
         ranges += [page, page | {"revision": revision}]
         self.parameters = {**self.parameters, "prefix": "job/", "revision": revision, "from_revision": revision}
-        self.parameters["limit"] = 5
+        self.parameters |= {"limit": 5, "all_keys": "false"}
         reads = [{"op": "range", "prefix": "job/", "revision": revision}, {"op": "put", "key": "k", "value": ""}]
         self.documents = {**self.documents, "Transaction": [{"success": reads}]}
         self.further_fields = {
