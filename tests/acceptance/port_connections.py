@@ -23,6 +23,7 @@ from tests.functional.raw_connections import frame, hello
 
 WAIT_SECONDS = 300  # for the next byte
 READ_BYTES = 256 * 1024
+SEGMENT_BYTES = 0  # of TCP; 0 for the loopback's own size, with which the sender's kernel buffers megabytes
 GATEWAY_METHODS = {path: method for method in METHODS.values() for path in method.gateway_paths}
 _LARGEST_WINDOW = 2**31 - 1
 
@@ -44,6 +45,7 @@ class Connection:
         self.socket = socket.socket()
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, READ_BYTES)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES)
         self.socket.settimeout(WAIT_SECONDS)
         self.socket.connect(("127.0.0.1", port))
 

@@ -212,16 +212,17 @@ class SmallNodeTests(BurstTestCase):
 
     def test_stalled_readers_of_worker(self) -> None:
         """Responses that wait in a worker stay within the limit."""
-        node, keys = self.start_node(httpWorkers=1), ["a", "b"]
+        node, keys = self.start_node(httpWorkers=2), ["a", "b"]
         for key in keys:
             self.call(node, "PUT", f"/v1/kv/{key}", random.Random(key).randbytes(1_400_000))
-        self.patch(port_connections, "READ_BYTES", 4096)  # so that the kernel buffers little
+        self.patch(port_connections, "READ_BYTES", 4096)
+        self.patch(port_connections, "SEGMENT_BYTES", 1460)  # as on Ethernet
         for _ in range(8):
             with contextlib.ExitStack() as stack:
-                clients = self.connections(stack, node, "POST /v1/get", READERS)
+                clients = self.connections(stack, node, "POST /v1/get", 600)
                 self.settle([node])
                 with suspended(node):
-                    for client in clients * 2:
+                    for client in clients:
                         client.send({"body": {"keys": keys}})
                 self.settle([node], 60)
             self.settle([node], 60)
