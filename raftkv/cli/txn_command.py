@@ -94,7 +94,7 @@ def txn(
         lock=fence_name(fence),
     )
     with calls.client() as client:
-        result = run(client._engine, lambda: client._engine.call(operation))
+        result = run(client._runner, lambda: client._runner.call(operation))
     outcome = "succeeded" if result["succeeded"] else "a condition does not hold"
     calls.show(result, "\n".join([f"{outcome}, revision {result['revision']}", *_values(result)]))
     if not result["succeeded"]:

@@ -61,15 +61,15 @@ def hooked(
     :param handle: a client, or an object that it has returned.
     :param in_caller: given the runtime, runs a function in the caller's thread; ``None`` if that is the current one.
     """
-    if handle._engine.reporter.on_call is None or _IS_IN_HOOK.get():
+    if handle._runner.reporter.on_call is None or _IS_IN_HOOK.get():
         return function  # type: ignore[return-value]  # only the native client has other awaitables, and checks
-    return partial(_measure, handle._engine, handle._operation_prefix + name, in_caller, function)
+    return partial(_measure, handle._runner, handle._operation_prefix + name, in_caller, function)
 
 
 async def _measure(
-    engine: Any, operation: str, in_caller: Any, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
+    runner: Any, operation: str, in_caller: Any, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
 ) -> T:
-    runtime, outer, attempts = engine.runtime, ATTEMPTS.get(), Attempts()
+    runtime, outer, attempts = runner.runtime, ATTEMPTS.get(), Attempts()
     began = runtime.now()
 
     def end(error: BaseException | None) -> None:
@@ -84,9 +84,9 @@ async def _measure(
             error=error,
         )
         if in_caller is None:
-            _call_hook(engine.reporter, report)
+            _call_hook(runner.reporter, report)
         else:
-            in_caller(runtime, partial(_call_hook, engine.reporter, report))
+            in_caller(runtime, partial(_call_hook, runner.reporter, report))
 
     ATTEMPTS.set(attempts)
     try:

@@ -27,7 +27,7 @@ from raftkv.client.programs.bulk_program import (
     parts_of_pairs,
 )
 from raftkv.client.programs.cache_program import CacheProgram
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
 from raftkv.client.programs.lock_program import ElectionProgram, LockProgram
@@ -62,26 +62,26 @@ class Calls(KeyCalls):
 
     _encoder = operations
 
-    def __init__(self, engine: Engine, *, lock: FenceLike | None = None, label: str | None = None) -> None:
+    def __init__(self, runner: CallRunner, *, lock: FenceLike | None = None, label: str | None = None) -> None:
         self._label = label
-        self._engine = self._sender = engine
+        self._runner = self._sender = runner
         self._fence = checked_fence(lock)
         self._registered = RegisteredKeys()
 
     def _update_queues(self) -> UpdateQueues:
-        return self._engine.update_queues
+        return self._runner.update_queues
 
     def _runtime(self) -> Runtime:
-        return self._engine.runtime
+        return self._runner.runtime
 
     def _retrying(self) -> tuple[RetryPolicy, Random]:
-        return self._engine.core.policy, self._engine.core.random
+        return self._runner.core.policy, self._runner.core.random
 
     def _send_until(self, request: Any, timeout: float | None, stop: Flag) -> Awaitable[Any]:
-        return self._engine.call(request, timeout_seconds=timeout, stop=stop)
+        return self._runner.call(request, timeout_seconds=timeout, stop=stop)
 
     async def _get_together(self, keys: Sequence[bytes], timeout: float | None) -> Sequence[Record | None]:
-        return await self._engine.call(operations.get_many(keys, LATEST), timeout_seconds=timeout)  # no log entry
+        return await self._runner.call(operations.get_many(keys, LATEST), timeout_seconds=timeout)  # no log entry
 
     def _get_many(
         self, keys: Iterator[bytes], reading: Reading, progress: OnProgress | None, timeout: float | None
@@ -142,7 +142,7 @@ class Calls(KeyCalls):
             last event; read the range again.
         """
         return WatchProgram(
-            self._engine,
+            self._runner,
             lambda progress: operations.watch(
                 key=key,
                 prefix=prefix,
@@ -189,14 +189,14 @@ class Calls(KeyCalls):
             replaces them all, and ``on_change`` gets the differences. With it, refusals do not make reads fail.
         """
         return CacheProgram(
-            self._engine, prefix, max_stale=max_stale, timeout=timeout, start_within=start_within, fallback=fallback
+            self._runner, prefix, max_stale=max_stale, timeout=timeout, start_within=start_within, fallback=fallback
         )
 
     def settings(
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> SettingsProgram[T]:
         """Make the program of typed settings, which :meth:`raftkv.client.handles.CallsHandle.settings` describes."""
-        return SettingsProgram(self._engine, prefix, model, start_within=start_within, fallback=fallback)
+        return SettingsProgram(self._runner, prefix, model, start_within=start_within, fallback=fallback)
 
     # -- leases that are kept alive ------------------------------------------------------------------------------------
 
@@ -209,7 +209,7 @@ class Calls(KeyCalls):
         :param ttl: seconds after which the lease ends if this program stops.
         :param timeout: seconds for the calls that grant and revoke it; ``None``: the client's.
         """
-        return LeaseProgram(self._engine, ttl, timeout=timeout)
+        return LeaseProgram(self._runner, ttl, timeout=timeout)
 
     def register(
         self,
@@ -241,7 +241,7 @@ class Calls(KeyCalls):
             does not fail. ``None``: both fail like a call.
         """
         return RegistrationProgram(
-            self._engine, self._registered, key, value, ttl=ttl, timeout=timeout, start_within=start_within
+            self._runner, self._registered, key, value, ttl=ttl, timeout=timeout, start_within=start_within
         )
 
     def register_service(
@@ -303,7 +303,7 @@ class Calls(KeyCalls):
         """
         label = self._label if label is None else label
         return LockProgram(
-            self._engine,
+            self._runner,
             ask=lambda seconds: operations.lock(
                 name, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
             ),
@@ -338,7 +338,7 @@ class Calls(KeyCalls):
         """
         label = self._label if label is None else label
         return SemaphoreProgram(
-            self._engine, name, limit, ttl=ttl, wait_seconds=seconds_or_forever(wait), label=label, timeout=timeout
+            self._runner, name, limit, ttl=ttl, wait_seconds=seconds_or_forever(wait), label=label, timeout=timeout
         )
 
     async def lock_info(self, name: str | bytes, *, timeout: float | None = None) -> LockInfo:
@@ -346,14 +346,14 @@ class Calls(KeyCalls):
 
         A semaphore is independent of the lock with the same name; read it with :meth:`semaphore_info`.
         """
-        return await self._engine.call(operations.lock_info(name), timeout_seconds=timeout)
+        return await self._runner.call(operations.lock_info(name), timeout_seconds=timeout)
 
     async def semaphore_info(self, name: str | bytes, *, timeout: float | None = None) -> SemaphoreInfo:
         """Read the limit and the holders of a semaphore, and the number of clients that wait for a slot.
 
         :param timeout: seconds for each request; ``None``: the client's.
         """
-        return await read_semaphore(self._engine, name_bytes(name).decode(), timeout)
+        return await read_semaphore(self._runner, name_bytes(name).decode(), timeout)
 
     def locks(self, *, page_size: int = 500, timeout: float | None = None) -> ItemIteration[LockInfo]:
         """Iterate over all locks that are held.
@@ -361,7 +361,7 @@ class Calls(KeyCalls):
         :param timeout: seconds for each request; ``None``: the client's.
         """
         pages = PageIteration(
-            lambda token: self._engine.call(
+            lambda token: self._runner.call(
                 operations.locks(positive("page_size", page_size), token), timeout_seconds=timeout
             )
         )
@@ -373,35 +373,35 @@ class Calls(KeyCalls):
         :param token: the holder's token; ``None`` releases the lock regardless of its holder.
         :raises raftkv.errors.LockNotHeld: the lock is not held with this token.
         """
-        return await self._engine.call(operations.unlock(name, token=token), timeout_seconds=timeout)
+        return await self._runner.call(operations.unlock(name, token=token), timeout_seconds=timeout)
 
     def election(self, name: str | bytes) -> ElectionProgram:
         """Return an election, to campaign in or to observe. This sends nothing."""
-        return ElectionProgram(self._engine, name, self._label)
+        return ElectionProgram(self._runner, name, self._label)
 
     # -- the cluster -------------------------------------------------------------------------------------------------
 
     async def status(self, *, timeout: float | None = None) -> Status:
         """Read the status of one node: the one that the client currently uses."""
-        return await self._engine.call(operations.status(), timeout_seconds=timeout)
+        return await self._runner.call(operations.status(), timeout_seconds=timeout)
 
     async def cluster(self, *, timeout: float | None = None) -> Cluster:
         """Read the members of the cluster and their health."""
-        return await self._engine.call(operations.cluster(), timeout_seconds=timeout)
+        return await self._runner.call(operations.cluster(), timeout_seconds=timeout)
 
     async def change_members(self, document: Mapping[str, Any], *, timeout: float | None = None) -> Cluster:
         """Change the members; return them once the change is committed.
 
         :param document: the body of ``POST /v1/cluster/members``.
         """
-        return await self._engine.call(operations.change_members(document), timeout_seconds=timeout)
+        return await self._runner.call(operations.change_members(document), timeout_seconds=timeout)
 
     async def transfer_leadership(self, to: str | None = None, *, timeout: float | None = None) -> str:
         """Transfer leadership; return the ID of the new leader.
 
         :param to: the ID of the member that should lead; ``None``: the leader chooses.
         """
-        return await self._engine.call(operations.transfer_leadership(to), timeout_seconds=timeout)
+        return await self._runner.call(operations.transfer_leadership(to), timeout_seconds=timeout)
 
     async def request(
         self,
@@ -419,7 +419,7 @@ class Calls(KeyCalls):
         :param document: the JSON body.
         :param query: the query parameters; those that are ``None`` are omitted.
         """
-        return await self._engine.call(operations.request(method, path, document, query or {}), timeout_seconds=timeout)
+        return await self._runner.call(operations.request(method, path, document, query or {}), timeout_seconds=timeout)
 
     async def close(self) -> None:
         """Cancel pending calls and close all connections. Closing twice is allowed.
@@ -429,4 +429,4 @@ class Calls(KeyCalls):
 
         Waits up to two seconds to give back locks and leases that are being granted at this moment.
         """
-        await self._engine.close()
+        await self._runner.close()

@@ -1,6 +1,6 @@
 """Checks a client's keywords for closed clusters: credentials and the namespace.
 
-The engine and the native client's connector log in with them.
+The runner and the native client's connector log in with them.
 """
 
 from __future__ import annotations

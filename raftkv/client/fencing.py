@@ -45,14 +45,14 @@ class _State(Enum):
 class Scope:
     """The ``with`` block of a lock, or the job of a leader.
 
-    :param engine: of the client whose writes it fences.
+    :param runner: of the client whose writes it fences.
     :param is_shared: whether it is a slot of a semaphore, which excludes fewer writers than a lock.
     :param is_job: whether writes fail after the release too: a task of a former leader must not write.
     :ivar is_closed: whether the block has ended, or will not begin.
     """
 
-    def __init__(self, engine: object, *, is_shared: bool = False, is_job: bool = False) -> None:
-        self.engine = engine
+    def __init__(self, runner: object, *, is_shared: bool = False, is_job: bool = False) -> None:
+        self.runner = runner
         self.is_shared = is_shared
         self.is_closed = False
         self.fence = b"", 0
@@ -115,7 +115,7 @@ class Scope:
         return lease.is_reported if is_sent else lease.is_lost
 
 
-def chosen_fence(lock: FenceLike | None, scopes: tuple[Scope, ...], engine: object, own: CheckedFence) -> CheckedFence:
+def chosen_fence(lock: FenceLike | None, scopes: tuple[Scope, ...], runner: object, own: CheckedFence) -> CheckedFence:
     """Return the fence of a write.
 
     :param lock: the write's keyword.
@@ -126,7 +126,7 @@ def chosen_fence(lock: FenceLike | None, scopes: tuple[Scope, ...], engine: obje
         return checked_fence(lock)
     if not scopes:
         return own
-    fencing = [each for each in scopes if each.engine is engine and each.is_fencing]
+    fencing = [each for each in scopes if each.runner is runner and each.is_fencing]
     candidates = [each for each in fencing if not each.is_shared] or ([] if own else fencing)
     sent = candidates[-1] if candidates else None
     for each in fencing:

@@ -30,7 +30,7 @@ from raftkv.client.http_call import Core
 from raftkv.client.model import Fence, FenceLike
 from raftkv.client.process import is_importing
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.programs.lease_program import LeaseKeeper, LeaseProgram
 from raftkv.client.programs.lock_program import CampaignProgram, ElectionProgram, LockProgram, ObserveProgram
@@ -56,9 +56,9 @@ Closable = TypeVar("Closable", WatchProgram, ObserveProgram)
 CAMPAIGNS: Final[WeakKeyDictionary[object, tuple[bytes, int | None]]] = WeakKeyDictionary()
 #: Of the clients that ``from_env()`` has made. The fixture ``raftkv_env`` does not run a test beside an older one.
 #: The value is whether the addresses are those of the variables.
-ENGINES_FROM_ENV: Final[WeakKeyDictionary[Engine, bool]] = WeakKeyDictionary()
+RUNNERS_FROM_ENV: Final[WeakKeyDictionary[CallRunner, bool]] = WeakKeyDictionary()
 #: For the fixtures: called for each new HTTP client.
-ENGINE_OBSERVERS: Final[list[Callable[[Engine], None]]] = []
+RUNNER_OBSERVERS: Final[list[Callable[[CallRunner], None]]] = []
 
 
 def returns(
@@ -70,7 +70,7 @@ def returns(
     """
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Made:
-        made = kind(self._engine, method(self._program, *args, **kwargs))
+        made = kind(self._runner, method(self._program, *args, **kwargs))
         made._operation_prefix = f"{method.__name__}."
         made._cancel_warning = warn_unless_started(made, method.__name__)
         return made
@@ -94,14 +94,14 @@ def documented(call: Method, method: Callable[..., Any], result: str) -> Method:
 class Handle(Generic[Program]):
     """An object of a client's user.
 
-    :param engine: runs the program in the blocking flavour.
+    :param runner: runs the program in the blocking flavour.
     """
 
     _operation_prefix = ""  # before the names of its methods, for the hook
     _cancel_warning: Callable[[], object] | None = None  # the one for an object that is never started
 
-    def __init__(self, engine: Any, program: Program) -> None:
-        self._engine = engine
+    def __init__(self, runner: Any, program: Program) -> None:
+        self._runner = runner
         self._program = program
 
     def _use(self) -> Program:
@@ -155,8 +155,8 @@ class CacheHandle(RecordMapping, Handle[CacheProgram]):
     Each call sees one whole revision. To read several keys at the same revision, use :meth:`snapshot`.
     """
 
-    def __init__(self, engine: Any, program: CacheProgram) -> None:
-        Handle.__init__(self, engine, program)
+    def __init__(self, runner: Any, program: CacheProgram) -> None:
+        Handle.__init__(self, runner, program)
         self.prefix = program.prefix
 
     @property
@@ -228,8 +228,8 @@ class SettingsHandle(Handle[SettingsProgram[T]]):
 
     _operation_prefix = "settings."
 
-    def __init__(self, engine: Any, program: SettingsProgram[T]) -> None:
-        super().__init__(engine, program)
+    def __init__(self, runner: Any, program: SettingsProgram[T]) -> None:
+        super().__init__(runner, program)
         self._cancel_warning = warn_unless_started(self, "settings")
 
     @property
@@ -321,7 +321,7 @@ class LockHandle(Handle[LockProgram]):
 
     def _new_scope(self) -> Scope:
         """Make the scope of a ``with`` block."""
-        return Scope(self._engine, is_shared=self._program.is_shared)
+        return Scope(self._runner, is_shared=self._program.is_shared)
 
     def _exit_scope(self) -> None:
         """End the fence of a ``with`` block in the caller's context."""
@@ -342,9 +342,9 @@ class LeadershipHandle(LockHandle):
 class CandidateHandle(Handle[CandidateProgram]):
     """The part of a candidate that does not wait."""
 
-    def __init__(self, engine: Any, program: CandidateProgram, verb: str = "run") -> None:
+    def __init__(self, runner: Any, program: CandidateProgram, verb: str = "run") -> None:
         """:param verb: the method that returns it."""
-        super().__init__(engine, program)
+        super().__init__(runner, program)
         self._operation_prefix = f"{verb}."
         self._cancel_warning = warn_unless_started(self, verb)
 
@@ -376,13 +376,13 @@ class ElectionHandle(Handle[ElectionProgram]):
         if not callable(work):
             raise TypeError(f"work: found {work!r}, expected a function that takes the leadership")
         campaign()  # raises here if an argument is invalid
-        return CandidateProgram(self._engine, lambda: self._leading(work, campaign, verb))
+        return CandidateProgram(self._runner, lambda: self._leading(work, campaign, verb))
 
     def _periodic(
         self, period: float | timedelta, job: Callable[[Any], object], at: time | None, *, has_thread: bool = False
     ) -> Callable[[LeadershipHandle], Awaitable[None]]:
         """Return the coroutine function that ``every`` runs in each term."""
-        program = PeriodicProgram(self._engine, self._program.name, Schedule(period, at), job, has_thread=has_thread)
+        program = PeriodicProgram(self._runner, self._program.name, Schedule(period, at), job, has_thread=has_thread)
         return lambda leadership: program.serve(leadership, leadership._program)
 
     def _leading(
@@ -390,7 +390,7 @@ class ElectionHandle(Handle[ElectionProgram]):
     ) -> LeadProgram[T]:
         what = f"{verb}() of the election {self._program.name.decode()!r}"
         return LeadProgram(
-            self._engine, what, work, campaign=campaign, leadership=self._leadership_class, persists=verb != "lead"
+            self._runner, what, work, campaign=campaign, leadership=self._leadership_class, persists=verb != "lead"
         )
 
 
@@ -407,13 +407,13 @@ class CallsHandle(Handle[Calls]):
         :param keywords: of the constructor. They have priority over the variables.
         """
         client = cls(**client_keywords(os.environ, keywords))
-        ENGINES_FROM_ENV[client._engine] = keywords.keys().isdisjoint(("addresses", "discover"))
+        RUNNERS_FROM_ENV[client._runner] = keywords.keys().isdisjoint(("addresses", "discover"))
         return client
 
     @property
     def counters(self) -> ClientCounters:
         """How often the client has recovered from a failure. Each recovery is also logged, up to a limit."""
-        counters: ClientCounters = self._engine.reporter.counters
+        counters: ClientCounters = self._runner.reporter.counters
         return counters
 
     # Each flavour overrides it, since returns() cannot carry the type of the model. Editors inherit the docstring.
@@ -500,7 +500,7 @@ class ClientHandle(CallsHandle):
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         client_tls = ClientTls(tls, ca=ca, cert=cert, key=key)
-        engine = make_engine(
+        runner = make_runner(
             partial(self._runtime_class, tls=client_tls),
             addresses,
             *more_addresses,
@@ -516,15 +516,15 @@ class ClientHandle(CallsHandle):
             entropy=entropy,
             transport=(self._runtime_class, client_tls),
         )
-        super().__init__(engine, Calls(engine, lock=lock, label=label))
+        super().__init__(runner, Calls(runner, lock=lock, label=label))
 
 
 def add_advertised(client: CallsHandle, urls: Iterable[str]) -> None:
     """Let a client that has had a response fall back on addresses that members advertise, which it verifies."""
-    client._engine.core.route.add_advertised(urls)
+    client._runner.core.route.add_advertised(urls)
 
 
-def make_engine(
+def make_runner(
     make_runtime: Callable[..., Runtime],
     addresses: str | Iterable[str],
     *more_addresses: str,
@@ -541,13 +541,13 @@ def make_engine(
     source: ClientSource | None = None,
     transport: tuple[object, ClientTls] | None = None,
     clock: Callable[[], float] | None = None,
-) -> Engine:
-    """Make the engine of a client; the parameters are those of :class:`raftkv.client.KVClient`.
+) -> CallRunner:
+    """Make the runner of a client; the parameters are those of :class:`raftkv.client.KVClient`.
 
     :param make_runtime: makes the runtime, given ``max_connections`` and ``connect_timeout_seconds``. Can be pickled.
     :param transport: as for :class:`Core`.
     :param clock: likewise.
-    :param write: as for :class:`Engine`.
+    :param write: as for :class:`CallRunner`.
     """
     first = [addresses] if isinstance(addresses, str) else addresses
     connect_timeout_seconds = time_limit("connect_timeout", connect_timeout)
@@ -566,7 +566,7 @@ def make_engine(
         clock=clock,
         random=random,
     )
-    engine = Engine(
+    runner = CallRunner(
         make_core,
         partial(make_runtime, max_connections=max_connections, connect_timeout_seconds=connect_timeout_seconds),
         max_running=max_connections,
@@ -574,6 +574,6 @@ def make_engine(
         write=write,
         on_call=on_call,
     )
-    for observer in ENGINE_OBSERVERS:
-        observer(engine)
-    return engine
+    for observer in RUNNER_OBSERVERS:
+        observer(runner)
+    return runner

@@ -1,6 +1,6 @@
 """One call of the HTTP clients, without any I/O: which request to send, and how to proceed after each attempt.
 
-:class:`HTTPCall` combines the operation, its sequence number and the retries. The engine sends its requests, reports
+:class:`HTTPCall` combines the operation, its sequence number and the retries. The runner sends its requests, reports
 the results, and follows its decisions. :class:`Core` has the state that all calls of a client share.
 """
 
@@ -92,7 +92,7 @@ class Core:
     :param source: of further addresses.
     :param transport: the class of the runtime, and its TLS; ``None``: unknown, so that no session is continued.
     :param clock: returns Unix time; ``None``: the system's.
-    :ivar token: for the next requests; empty without credentials, and ``None`` if the engine has to get one first.
+    :ivar token: for the next requests; empty without credentials, and ``None`` if the runner has to get one first.
     """
 
     def __init__(

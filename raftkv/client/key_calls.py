@@ -94,7 +94,7 @@ class Request(Protocol[T_co]):
     def send(self, sender: Any, timeout: float | None, /) -> Awaitable[T_co]:
         """Send it, with retries.
 
-        :param sender: the engine of an HTTP client, or the dispatcher of the native client.
+        :param sender: the runner of an HTTP client, or the dispatcher of the native client.
         """
         ...
 

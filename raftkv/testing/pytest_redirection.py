@@ -22,9 +22,9 @@ from weakref import WeakSet
 
 import pytest
 
-from raftkv.client.handles import CAMPAIGNS, ENGINE_OBSERVERS, ENGINES_FROM_ENV, CallsHandle
+from raftkv.client.handles import CAMPAIGNS, RUNNER_OBSERVERS, RUNNERS_FROM_ENV, CallsHandle
 from raftkv.client.operations.operation import ELECTIONS
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.common.node_urls import TEST_CLUSTERS, endpoint, nodes_in
 from raftkv.errors import LockNotHeld
 from raftkv.testing.pytest_requests import RequestGuard
@@ -54,8 +54,8 @@ class Redirection:
     def __init__(self, config: pytest.Config) -> None:
         self._resources = ExitStack()
         config.add_cleanup(self._resources.close)
-        ENGINE_OBSERVERS.append(self._note_client)
-        self._resources.callback(ENGINE_OBSERVERS.remove, self._note_client)
+        RUNNER_OBSERVERS.append(self._note_client)
+        self._resources.callback(RUNNER_OBSERVERS.remove, self._note_client)
         self._is_redirected = True
         self._changes = AddressChanges(lambda: self._is_redirected)
         config.pluginmanager.register(self._changes)
@@ -63,7 +63,7 @@ class Redirection:
         stopped = dict.fromkeys(("RAFTKV_ADDRESSES", TEST_CLUSTERS), _NO_NODE)
         self._resources.callback(atexit.register, os.environ.update, stopped)
 
-    def _note_client(self, engine: Engine) -> None:
+    def _note_client(self, runner: CallRunner) -> None:
         """Called for each new HTTP client."""
         raise NotImplementedError
 
@@ -122,10 +122,10 @@ class RunRedirection(Redirection):
         with self._cluster.client() as client:
             return {*((lock.name, lock.token) for lock in client.locks()), *_campaigns()}
 
-    def _note_client(self, engine: Engine) -> None:
-        if self._changes.foreign & _addresses(engine) - TEST_ADDRESSES:
+    def _note_client(self, runner: CallRunner) -> None:
+        if self._changes.foreign & _addresses(runner) - TEST_ADDRESSES:
             pytest.fail(
-                f"RAFTKV_ADDRESSES was overwritten, so a client would use {_targets([engine])}; {_USE_FROM_ENV}"
+                f"RAFTKV_ADDRESSES was overwritten, so a client would use {_targets([runner])}; {_USE_FROM_ENV}"
             )
 
 
@@ -139,12 +139,12 @@ class _Cleanup:
     environment: ExitStack = field(default_factory=ExitStack)
     has_begun: bool = False
 
-    def check_client(self, engine: Engine) -> None:
+    def check_client(self, runner: CallRunner) -> None:
         """Refuse a new client with the real addresses of the variables, and warn if real keys may remain."""
         fixture = f"the fixture {self.request.fixturename} has served a test with raftkv_env"
-        if {*map(endpoint, _addresses(engine))} & {*map(endpoint, nodes_in(os.environ) - TEST_ADDRESSES)}:
-            pytest.fail(f"{fixture}, so its cleanup must not use {_targets([engine])}; {_USE_FROM_ENV}")
-        if self.has_real_client and _is_for_tests(engine):
+        if {*map(endpoint, _addresses(runner))} & {*map(endpoint, nodes_in(os.environ) - TEST_ADDRESSES)}:
+            pytest.fail(f"{fixture}, so its cleanup must not use {_targets([runner])}; {_USE_FROM_ENV}")
+        if self.has_real_client and _is_for_tests(runner):
             _warn(f"{fixture}, so it is cleaned up on a test node; use a separate fixture for the real cluster")
 
 
@@ -156,22 +156,22 @@ class SingleRedirection(Redirection):
         self._make_cluster = make_cluster
         self._is_redirected = False
         self._real_clients = 0  # created without redirection
-        self._imported: list[Engine] = []
-        self._of_this_test: WeakSet[Engine] = WeakSet()
-        self._of_earlier_tests: WeakSet[Engine] = WeakSet()
+        self._imported: list[CallRunner] = []
+        self._of_this_test: WeakSet[CallRunner] = WeakSet()
+        self._of_earlier_tests: WeakSet[CallRunner] = WeakSet()
         self._cleanups: dict[_Fixture, _Cleanup] = {}
 
     def note_imports(self) -> None:
         """Note the clients that the imports have created, whatever the source of their addresses."""
         # Not isinstance(), which would evaluate lazy objects such as Django's settings.
         clients = [each for each in gc.get_objects() if CallsHandle in type(each).__mro__]
-        self._imported = [each._engine for each in clients if hasattr(each, "_engine")]  # unless its creation failed
+        self._imported = [each._runner for each in clients if hasattr(each, "_runner")]  # unless its creation failed
 
     @contextmanager
     def during_test(self, request: pytest.FixtureRequest) -> Iterator[None]:
         """Surround a test with ``raftkv_env``; fail it if an older client could reach the real cluster."""
-        if older := self._imported or _open(ENGINES_FROM_ENV):
-            fixed = [engine for engine in older if not ENGINES_FROM_ENV.get(engine)]
+        if older := self._imported or _open(RUNNERS_FROM_ENV):
+            fixed = [runner for runner in older if not RUNNERS_FROM_ENV.get(runner)]
             pytest.fail(
                 f"a raftkv client for {_targets(fixed or older)} was created at import or before this test, so it "
                 f"would not use the nodes of raftkv_env; {_USE_FROM_ENV if fixed else _USE_OPTION}",
@@ -182,9 +182,9 @@ class SingleRedirection(Redirection):
             yield
         finally:
             self._is_redirected = False
-            self._of_earlier_tests.update(engine for engine in self._of_this_test if not engine.closing.is_set)
+            self._of_earlier_tests.update(runner for runner in self._of_this_test if not runner.closing.is_set)
             self._of_this_test.clear()
-            ENGINES_FROM_ENV.clear()  # leaving a client open does not fail the next test
+            RUNNERS_FROM_ENV.clear()  # leaving a client open does not fail the next test
             for fixture, cleanup in self._cleanups.items():
                 if fixture.argname in request.fixturenames:  # also an older one: it may be a factory of keys
                     cleanup.request.addfinalizer(partial(self._begin_cleanup, cleanup))
@@ -212,7 +212,7 @@ class SingleRedirection(Redirection):
         if call.excinfo is None or call.excinfo.errisinstance((pytest.skip.Exception, pytest.xfail.Exception)):
             return
         text = call.excinfo.exconly()  # a cleanup that has failed may have closed its client
-        named = [engine for engine in self._of_earlier_tests if any(each in text for each in _addresses(engine))]
+        named = [runner for runner in self._of_earlier_tests if any(each in text for each in _addresses(runner))]
         if shared := named or _open(self._of_earlier_tests):
             call.excinfo.value.add_note(
                 f"A raftkv client has outlived its test's node at {_targets(shared[:1])}. "
@@ -229,20 +229,20 @@ class SingleRedirection(Redirection):
         cleanup.has_begun = True
         patch = cleanup.environment.enter_context(pytest.MonkeyPatch.context())
         patch.setenv(TEST_CLUSTERS, _NO_NODE)  # pytest runs the other finalizers even if the node does not start
-        ENGINE_OBSERVERS.append(cleanup.check_client)
-        cleanup.environment.callback(ENGINE_OBSERVERS.remove, cleanup.check_client)
+        RUNNER_OBSERVERS.append(cleanup.check_client)
+        cleanup.environment.callback(RUNNER_OBSERVERS.remove, cleanup.check_client)
         spare = self._spare_cluster
         patch.setenv(TEST_CLUSTERS, " ".join([*spare.addresses, *nodes_in(os.environ) & TEST_ADDRESSES]))
         if not cleanup.has_variables:
             cleanup.environment.enter_context(spare.environment())
         cleanup.environment.callback(_forget_clients_of, spare)
 
-    def _note_client(self, engine: Engine) -> None:
+    def _note_client(self, runner: CallRunner) -> None:
         if not self._is_redirected:
-            self._real_clients += not _is_for_tests(engine)
+            self._real_clients += not _is_for_tests(runner)
             return
-        if _addresses(engine) & nodes_in(os.environ) & TEST_ADDRESSES:
-            self._of_this_test.add(engine)
+        if _addresses(runner) & nodes_in(os.environ) & TEST_ADDRESSES:
+            self._of_this_test.add(runner)
 
 
 def _warn(message: str) -> None:
@@ -258,25 +258,25 @@ def _campaigns() -> dict[tuple[str, object], int | None]:
     return {(ELECTIONS + name.decode(), key): thread for key, (name, thread) in found.items()}
 
 
-def _addresses(engine: Engine) -> set[str]:
-    return set(engine._parts.core.route.addresses)  # engine.core would bind the client to the running event loop
+def _addresses(runner: CallRunner) -> set[str]:
+    return set(runner._parts.core.route.addresses)  # runner.core would bind the client to the running event loop
 
 
-def _is_for_tests(engine: Engine) -> bool:
-    return (_addresses(engine) or {os.environ.get("RAFTKV_DISCOVER", "")}) <= TEST_ADDRESSES
+def _is_for_tests(runner: CallRunner) -> bool:
+    return (_addresses(runner) or {os.environ.get("RAFTKV_DISCOVER", "")}) <= TEST_ADDRESSES
 
 
-def _targets(engines: Iterable[Engine]) -> str:
-    return ", ".join(sorted({each for engine in engines for each in _addresses(engine) or ["discovered nodes"]}))
+def _targets(runners: Iterable[CallRunner]) -> str:
+    return ", ".join(sorted({each for runner in runners for each in _addresses(runner) or ["discovered nodes"]}))
 
 
 def _forget_clients_of(cluster: _Cluster) -> None:
-    for engine in [each for each in ENGINES_FROM_ENV if _addresses(each) == set(cluster.addresses)]:
-        del ENGINES_FROM_ENV[engine]
+    for runner in [each for each in RUNNERS_FROM_ENV if _addresses(each) == set(cluster.addresses)]:
+        del RUNNERS_FROM_ENV[runner]
 
 
-def _open(engines: Iterable[Engine]) -> list[Engine]:
-    """Return the engines of a weak collection that are neither closed nor garbage."""
-    if any(not engine.closing.is_set for engine in engines):
+def _open(runners: Iterable[CallRunner]) -> list[CallRunner]:
+    """Return the runners of a weak collection that are neither closed nor garbage."""
+    if any(not runner.closing.is_set for runner in runners):
         gc.collect()
-    return [engine for engine in engines if not engine.closing.is_set]
+    return [runner for runner in runners if not runner.closing.is_set]

@@ -74,7 +74,7 @@ def wait(pid: int) -> int:
 def without_hooks() -> Any:
     """Fork like a server written in C, without Python's hooks for forks."""
     client.get("calls")
-    client._engine.runtime._worker.end_if_idle()  # its thread could hold the interpreter's lock at the fork
+    client._runner.runtime._worker.end_if_idle()  # its thread could hold the interpreter's lock at the fork
     children = []
     for _ in range(3):
         pid = ctypes.PyDLL(None).fork()
@@ -100,7 +100,7 @@ def copies() -> Any:
     def restored() -> None:
         from twisted.internet.task import react
 
-        worker = client._engine.runtime._worker
+        worker = client._runner.runtime._worker
         for old, new in zip((worker._alarm, worker._bell), socket.socketpair(), strict=True):
             new.setblocking(False)
             os.dup2(new.fileno(), old.fileno())  # unlike a fork, a restore shares no sockets

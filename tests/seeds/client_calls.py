@@ -277,7 +277,7 @@ class Program:
         await deferLater(self._clock, INSTANT_SECONDS)
         remains = Counter(
             timers=len(self._reactor.getDelayedCalls()),
-            tasks=len(self._client._engine.runtime._beside) + self._pending_calls,
+            tasks=len(self._client._runner.runtime._beside) + self._pending_calls,
             connections=self._reactor.connection_count(),
         )
         if +remains:

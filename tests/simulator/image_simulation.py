@@ -58,7 +58,7 @@ class ImageSimulation(ClientScenario):
         return ClientMachine(self.cluster, self._accept, rng, timeout=3, attempt_timeout=1).client
 
     async def _process(self, client: KVClient, rng: Random) -> None:
-        session = client._engine.core.session
+        session = client._runner.core.session
         while not self._is_over:
             client_id = session.client_id
             for _ in range(rng.randrange(3)):
@@ -80,7 +80,7 @@ class ImageSimulation(ClientScenario):
         rng, clock, closed = Random(self._rng.getrandbits(64)), self.cluster.clock, this_process().closed_sessions
         client = self._client(rng)
         outside = {id(original_rng): rng, id(clock): clock, id(closed): closed}
-        client._engine.core.session = deepcopy(original._engine.core.session, outside)
+        client._runner.core.session = deepcopy(original._runner.core.session, outside)
         self.counts["copies"] += 1
         self._start(self._process(client, rng))
 

@@ -272,7 +272,7 @@ class Election(ElectionHandle):
         """
         program = self._run(work, value, ttl=ttl, label=label, timeout=timeout)
         _warn_if_plain(work, "run")
-        return Candidate(self._engine, program)
+        return Candidate(self._runner, program)
 
     @with_doc(EVERY)
     def every(
@@ -293,7 +293,7 @@ class Election(ElectionHandle):
         """
         program = self._run(self._periodic(period, job, at), None, "every")
         _warn_if_plain(job, "every")
-        return Candidate(self._engine, program, "every")
+        return Candidate(self._runner, program, "every")
 
 
 @with_doc(CLIENT)
@@ -329,7 +329,7 @@ class KVClient(ClientHandle):
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> LiveSettings[T]:
         program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)
-        return LiveSettings(self._engine, program)
+        return LiveSettings(self._runner, program)
 
     settings.__doc__ = ClientHandle.settings.__doc__  # for functools.wraps, which sees no inherited text
 

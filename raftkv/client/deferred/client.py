@@ -34,7 +34,7 @@ from raftkv.client.handles import (
     SettingsHandle,
     WatchHandle,
     documented,
-    make_engine,
+    make_runner,
     returns,
 )
 from raftkv.client.model import Event, FenceLike, Leader, LeaseInfo, LockInfo, Page
@@ -252,7 +252,7 @@ class Election(ElectionHandle):
         """
         program: LeadProgram[T] = self._lead(work, value, ttl=ttl, label=label, timeout=timeout)
         # The job's last step can end it, and must not pass its fence on.
-        return in_present_scopes(Deferred.fromCoroutine(self._engine.runtime.cancellable(program.lead)))
+        return in_present_scopes(Deferred.fromCoroutine(self._runner.runtime.cancellable(program.lead)))
 
     @with_doc(RUN)
     def run(
@@ -275,7 +275,7 @@ class Election(ElectionHandle):
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
+        return Candidate(self._runner, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
     @with_doc(EVERY)
     def every(
@@ -294,7 +294,7 @@ class Election(ElectionHandle):
             leader repeats it.
         :param at: the time of day, for a period of one day; in UTC unless it has a ``tzinfo``.
         """
-        return Candidate(self._engine, self._run(self._periodic(period, job, at), None, "every"), "every")
+        return Candidate(self._runner, self._run(self._periodic(period, job, at), None, "every"), "every")
 
 
 @with_doc(CLIENT)
@@ -368,7 +368,7 @@ class KVClient(CallsHandle):
         entropy: Callable[[int], bytes] = os.urandom,
     ) -> None:
         client_tls = ClientTls(tls, ca=ca, cert=cert, key=key)
-        engine = make_engine(
+        runner = make_runner(
             partial(
                 self._runtime_class,
                 without_global(reactor),
@@ -391,7 +391,7 @@ class KVClient(CallsHandle):
             transport=(self._runtime_class, client_tls) if treq_client is None else None,
             write=write_to_twisted,
         )
-        super().__init__(engine, Calls(engine, lock=lock, label=label))
+        super().__init__(runner, Calls(runner, lock=lock, label=label))
 
     get = deferred(Calls.get)
     get_bytes = deferred(Calls.get_bytes)
@@ -410,7 +410,7 @@ class KVClient(CallsHandle):
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> LiveSettings[T]:
         program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)
-        return LiveSettings(self._engine, program)
+        return LiveSettings(self._runner, program)
 
     settings.__doc__ = CallsHandle.settings.__doc__  # for functools.wraps, which sees no inherited text
 

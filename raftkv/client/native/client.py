@@ -172,7 +172,7 @@ class NativeClient:
         )
         self._dispatcher = Dispatcher(make_pipeline, ClientSession(entropy=entropy, owner=owner))
         self._program = _NativeCalls(self._dispatcher, without_global(reactor), policy, random, self._reporter)
-        self._engine = self._program  # has what the hook needs of an engine
+        self._runner = self._program  # has what the hook needs of a runner
 
     @property
     def counters(self) -> ClientCounters:

@@ -91,9 +91,9 @@ class Operation(Generic[T_co]):
             # The server may have applied it, but the response is malformed.
             raise unexpected.with_outcome("unknown" if self.is_write else "not_applied") from None
 
-    def send(self, engine: Any, timeout: float | None) -> Awaitable[T_co]:
+    def send(self, runner: Any, timeout: float | None) -> Awaitable[T_co]:
         """Carry it out; see :class:`raftkv.client.key_calls.Request`."""
-        sending: Awaitable[T_co] = engine.call(self, timeout_seconds=timeout)
+        sending: Awaitable[T_co] = runner.call(self, timeout_seconds=timeout)
         return sending
 
     def _error_of(self, answer: Answer) -> RaftKVError:

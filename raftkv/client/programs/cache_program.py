@@ -27,7 +27,7 @@ from typing import Final, TypeVar
 from raftkv.client import operations
 from raftkv.client.model import Event, Page
 from raftkv.client.process import Process, this_process
-from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.programs.recovery import Recovery, Start
 from raftkv.client.programs.sized_pages import SizedPages
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
@@ -155,7 +155,7 @@ class CacheProgram:
 
     def __init__(
         self,
-        engine: Engine,
+        runner: CallRunner,
         prefix: str | bytes,
         *,
         max_stale: float | None = None,
@@ -182,7 +182,7 @@ class CacheProgram:
         self._takes_stale_copy = True
         self._start_within = start_within
         self._what = f"{self._noun} of {self.prefix!r}"
-        self._engine = engine
+        self._runner = runner
         self._max_stale = math.inf if max_stale is None else max_stale
         self._silence_seconds = min(SILENCE_SECONDS, self._max_stale)
         self._timeout = timeout
@@ -205,7 +205,7 @@ class CacheProgram:
     def silent_seconds(self) -> float | None:
         """Seconds since the last message from the cluster; ``None`` before the start and after the end."""
         copy = self._copy
-        return None if copy is None else copy.age(self._engine.runtime.now())
+        return None if copy is None else copy.age(self._runner.runtime.now())
 
     @property
     def is_current(self) -> bool:
@@ -214,7 +214,7 @@ class CacheProgram:
             copy = self._current()
         except RaftKVError:  # it has ended, or cannot start in the child of a fork
             return False
-        now = self._engine.runtime.now()
+        now = self._runner.runtime.now()
         age = copy.age(now)
         return age <= self._silence_seconds and age < now - copy.failed_at
 
@@ -330,12 +330,12 @@ class CacheProgram:
             except (Compacted, FutureRevision):
                 if attempt == _FILLS:
                     raise
-        self._engine.spawn(self._run(stop, self._over))
+        self._runner.spawn(self._run(stop, self._over))
 
     async def _start_in_time(self, stop: Flag, seconds: float, inherited: _Copy | None) -> None:
         """Fill the cache in the background. If that takes too long or fails, show the best copy that there is."""
-        start = Start(self._engine, seconds)
-        self._engine.spawn(self._run(stop, self._over, start))
+        start = Start(self._runner, seconds)
+        self._runner.spawn(self._run(stop, self._over, start))
         await start.wait(0.5)
         stale = await self._read_stale(start.deadline) if self._copy is None and self._takes_stale_copy else None
         if stale is None:
@@ -354,7 +354,7 @@ class CacheProgram:
                 source = "no copy, so that reads fail" if copy.problem else "its fallback"
             start.report(f"{self._what} starts with {source}")
             await self._show(copy, stop)
-        await self._engine.runtime.wait(self._shown, math.inf)
+        await self._runner.runtime.wait(self._shown, math.inf)
 
     async def _read_stale(self, deadline: float) -> _Copy | None:
         """Read the range as any node has it; return ``None`` if that fails, or the cache is filled or ends first."""
@@ -372,11 +372,11 @@ class CacheProgram:
 
         A login needs a leader, and may be waiting for a lost node. Any node can check a password.
         """
-        core = self._engine.core
+        core = self._runner.core
         if core.token is not None or core.credentials.user is None:
             return ""
         user = core.credentials.user.replace(":", "%3A")  # in this scheme, a colon ends the name
-        runtime, done, header = self._engine.runtime, Flag(), ""
+        runtime, done, header = self._runner.runtime, Flag(), ""
 
         def encode() -> None:
             nonlocal header
@@ -387,14 +387,14 @@ class CacheProgram:
                 await runtime.call_back(encode)
             done.set()
 
-        self._engine.spawn(ask())  # the user's function for the password may take longer than the start
+        self._runner.spawn(ask())  # the user's function for the password may take longer than the start
         await runtime.wait(done, deadline - runtime.now())
         return header
 
     async def _start_if_inherited(self) -> None:
         """Start a cache that was running before a fork. Concurrent readers wait for one attempt, then try their own."""
         while self._reopening is not None and self._reopening[0] is this_process():
-            await self._engine.runtime.wait(self._reopening[1], math.inf)
+            await self._runner.runtime.wait(self._reopening[1], math.inf)
         if self._is_inherited:
             self._reopening = _, ended = this_process(), Flag()
             try:
@@ -411,10 +411,10 @@ class CacheProgram:
         :param timeout: seconds to wait before :exc:`raftkv.errors.RequestTimeout`; ``None``: the client's.
         """
         if timeout is None:
-            timeout = self._engine.core.policy.timeout_seconds
+            timeout = self._runner.core.policy.timeout_seconds
         check_wait(timeout)
         await self._start_if_inherited()
-        now = self._engine.runtime.now
+        now = self._runner.runtime.now
         until = now() + timeout
         while True:
             moved = self._moved
@@ -422,7 +422,7 @@ class CacheProgram:
             reached = copy.revision
             if reached >= revision and not copy.problem:
                 return reached
-            if not await self._engine.runtime.wait(moved, until - now()):
+            if not await self._runner.runtime.wait(moved, until - now()):
                 if copy.problem:
                     raise RequestTimeout(f"{self._what} {copy.problem}", "not_applied")
                 message = f"the cache is at revision {reached}, and did not reach {revision} within {timeout:g} s"
@@ -433,7 +433,7 @@ class CacheProgram:
         is_mine = self._is_started
         self.stop()
         if is_mine:
-            await self._engine.runtime.wait(self._over, SETTLING_SECONDS)
+            await self._runner.runtime.wait(self._over, SETTLING_SECONDS)
 
     async def leave(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -460,10 +460,10 @@ class CacheProgram:
             copy.close()
 
     async def _run(self, stop: Flag, over: Flag, start: Start | None = None) -> None:
-        forget = self._engine.closing.on_set(self.stop)
+        forget = self._runner.closing.on_set(self.stop)
         is_gone = start is not None  # whether the range has to be read
-        runtime, recovery = self._engine.runtime, Recovery(self._engine, self._what)
-        refills = Backoff(self._engine.core.policy)
+        runtime, recovery = self._runner.runtime, Recovery(self._runner, self._what)
+        refills = Backoff(self._runner.core.policy)
         try:
             while not stop.is_set:
                 try:
@@ -479,8 +479,8 @@ class CacheProgram:
                         copy.note_failure(error, now, may_expire=self._fallback is None)
                     if isinstance(error, Compacted | FutureRevision | _ClusterReplaced):
                         is_gone = True
-                        self._engine.reporter.refilled(now, self._what, str(error))
-                        await runtime.wait(stop, refills.next_attempt(now, self._engine.core.random) - now)
+                        self._runner.reporter.refilled(now, self._what, str(error))
+                        await runtime.wait(stop, refills.next_attempt(now, self._runner.core.random) - now)
                     elif start is not None and start.end(error):
                         await runtime.wait(stop, math.inf)  # start() raises the error
                     else:
@@ -500,7 +500,7 @@ class CacheProgram:
         self, reading: Reading, stop: Flag, deadline: float = math.inf, authorization: str = ""
     ) -> tuple[dict[str, Record], int]:
         """Read the whole range at one revision; return its records and that revision."""
-        engine, edges = self._engine, {"prefix": encode_key(self.prefix)}
+        runner, edges = self._runner, {"prefix": encode_key(self.prefix)}
         has_time = deadline == math.inf  # to begin again with one record after a late page, or after a silent node
 
         def read_page(limit: int, token: str | None) -> Awaitable[Page]:
@@ -508,15 +508,15 @@ class CacheProgram:
             timeout = self._timeout
             if not has_time:
                 read = replace(read, short_target="")
-                timeout = min(deadline - engine.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
+                timeout = min(deadline - runner.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
                 if timeout <= 0:
                     raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
             if authorization:
                 read = replace(read, headers={**read.headers, "Authorization": authorization}, is_login=True)
-            return engine.call(read, timeout_seconds=timeout, stop=stop)
+            return runner.call(read, timeout_seconds=timeout, stop=stop)
 
-        retry_seconds = partial(engine.core.policy.retry_seconds, self._timeout)
-        pages = SizedPages(read_page, engine.runtime.now, retry_seconds, usual=_PAGE_RECORDS, grows=has_time)
+        retry_seconds = partial(runner.core.policy.retry_seconds, self._timeout)
+        pages = SizedPages(read_page, runner.runtime.now, retry_seconds, usual=_PAGE_RECORDS, grows=has_time)
         records: dict[str, Record] = {}
         with suppress(StopAsyncIteration):
             while True:
@@ -537,14 +537,14 @@ class CacheProgram:
 
     async def _fill(self, stop: Flag, start: Start | None = None) -> None:
         """Read the whole range through the leader, and begin to watch it after that."""
-        read_at = self._engine.runtime.now()
-        replacements = self._engine.core.route.replacements
+        read_at = self._runner.runtime.now()
+        replacements = self._runner.core.route.replacements
         copy = await self._read_copy(LATEST, stop)
-        cluster = None if self._engine.core.route.history else await self._cluster_id(stop)
-        await self._engine.runtime.wait(self._shown, math.inf)  # the callbacks may still get the provisional copy
+        cluster = None if self._runner.core.route.history else await self._cluster_id(stop)
+        await self._runner.runtime.wait(self._shown, math.inf)  # the callbacks may still get the provisional copy
         first = copy.revision + 1
         watch = WatchProgram(
-            self._engine,
+            self._runner,
             lambda progress: operations.watch(
                 prefix=self.prefix, from_revision=first, previous=False, progress_seconds=progress
             ),
@@ -587,20 +587,20 @@ class CacheProgram:
                 # The route is not enough: it keeps its history while the stream's node has no leader or no history.
                 cluster = copy.watch.history or await self._cluster_id(stop)
                 if copy.watch.history and not copy.streams:  # an ID from the fill says nothing about a history
-                    copy.cluster = self._engine.core.route.history or None
+                    copy.cluster = self._runner.core.route.history or None
                 if copy.cluster not in (None, cluster):
                     raise _ClusterReplaced
                 copy.cluster, copy.streams = cluster, copy.watch.streams
-            if copy.replacements != self._engine.core.route.replacements:
+            if copy.replacements != self._runner.core.route.replacements:
                 raise _ClusterReplaced
             if copy.refused_since != math.inf:
-                copy.end_refusal_if_heard(self._engine.runtime.now())
+                copy.end_refusal_if_heard(self._runner.runtime.now())
                 await self._announce(list)
             await self._apply(copy, copy.watch)
             # A watch that has had a stream retries a refused certificate for ever; a new call reports it.
-            patience = SILENCE_SECONDS + 2 * self._engine.core.policy.attempt_timeout_seconds
-            await copy.watch.step(self._engine.runtime.now() + patience)
-            if self._engine.closing.is_set:  # Twisted continues here before the flag's other callbacks have run
+            patience = SILENCE_SECONDS + 2 * self._runner.core.policy.attempt_timeout_seconds
+            await copy.watch.step(self._runner.runtime.now() + patience)
+            if self._runner.closing.is_set:  # Twisted continues here before the flag's other callbacks have run
                 self.stop()
 
     async def _apply(self, copy: _Copy, watch: WatchProgram) -> None:
@@ -643,15 +643,15 @@ class CacheProgram:
             return
         for callback in list(self._callbacks.values()):
             try:
-                await self._engine.runtime.call_back(partial(callback, events))
+                await self._runner.runtime.call_back(partial(callback, events))
             except Exception as error:  # it must not affect the others, nor the cache
-                if isinstance(error, ClientClosed) and self._engine.closing.is_set:
+                if isinstance(error, ClientClosed) and self._runner.closing.is_set:
                     return
-                self._engine.reporter.callback_failed(f"a callback of {self._what}", error)
+                self._runner.reporter.callback_failed(f"a callback of {self._what}", error)
 
     async def _cluster_id(self, stop: Flag) -> str:
         with suppress(Forbidden, Unauthenticated, NotFound):  # without the right `monitor`, or behind a proxy
-            return (await self._engine.call(operations.status(), timeout_seconds=self._timeout, stop=stop)).cluster_id
+            return (await self._runner.call(operations.status(), timeout_seconds=self._timeout, stop=stop)).cluster_id
         return ""
 
 

@@ -52,11 +52,11 @@ class Tenure:
     is_released: bool = False
 
 
-class Engine:
+class CallRunner:
     """Carries out the calls, watches and leases of one client.
 
     In the child of a fork it starts with new client IDs, connections and locks. So does an unpickled copy, and an
-    engine that is used in another event loop than before.
+    runner that is used in another event loop than before.
 
     :param make_core: makes the :class:`~raftkv.client.http_call.Core`, given ``entropy``.
     :param max_running: the maximum number of concurrent calls; others wait.
@@ -90,8 +90,8 @@ class Engine:
         # _here() checks these at the start of each operation. The rest uses them directly, to save a system call.
         self._parts = _Parts(make_core(entropy=entropy), make_runtime(), max_running, self.reporter, self.closing)
 
-    def __reduce__(self) -> tuple[Callable[..., Engine], tuple[object, ...]]:
-        make = partial(Engine, max_running=self._max_running, write=self._write, on_call=self.reporter.on_call)
+    def __reduce__(self) -> tuple[Callable[..., CallRunner], tuple[object, ...]]:
+        make = partial(CallRunner, max_running=self._max_running, write=self._write, on_call=self.reporter.on_call)
         return make, (self._make_core, self._make_runtime)
 
     @property
@@ -486,12 +486,12 @@ class _Login:
 
 
 class _Parts:
-    """The state of an engine in one process and event loop.
+    """The state of a runner in one process and event loop.
 
     :ivar running: a flag for each running call, which cancels it.
-    :ivar unsettled: a flag for each block that :meth:`Engine.close` waits for, set at its end.
+    :ivar unsettled: a flag for each block that :meth:`CallRunner.close` waits for, set at its end.
     :ivar tenures: by lock and token. Those in ``recent_tenures`` stay even if the program drops its lock object.
-    :ivar over: set when :meth:`Engine.close` stops waiting.
+    :ivar over: set when :meth:`CallRunner.close` stops waiting.
     """
 
     def __init__(self, core: Core, runtime: Runtime, max_running: int, reporter: Reporter, closing: Flag) -> None:

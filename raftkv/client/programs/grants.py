@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from raftkv.client.http_call import HTTPCall
 from raftkv.client.operations import Operation
-from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.runtime import Flag
 from raftkv.errors import RaftKVError
 
@@ -22,7 +22,7 @@ R = TypeVar("R")
 
 
 async def take(
-    engine: Engine,
+    runner: CallRunner,
     make: Callable[[], Operation[T]],
     *,
     keep: Callable[[T], Awaitable[R]],
@@ -34,73 +34,73 @@ async def take(
     :param keep: starts to keep the grant alive.
     :param give_back: makes the operation that releases the grant, for the case that it does not reach the caller.
         It returns ``None`` if the program has the same grant from another request.
-    :param timeout_seconds: as for :meth:`Engine.begin`.
+    :param timeout_seconds: as for :meth:`CallRunner.begin`.
     """
-    with engine.settling():
-        call = engine.begin(make(), timeout_seconds=timeout_seconds)
+    with runner.settling():
+        call = runner.begin(make(), timeout_seconds=timeout_seconds)
         granted: list[T] = []
         try:
-            granted.append(await engine.finish(call))
+            granted.append(await runner.finish(call))
             return await keep(granted[0])
         except GeneratorExit:
             raise  # the event loop has ended, so nothing can be sent
         except BaseException as error:
             if granted or (error.outcome == "unknown" if isinstance(error, RaftKVError) else call.is_doubtful):
-                returning = _give_back(engine, call.repeated(engine.runtime.now()), granted, give_back)
-                await see_through(engine, returning)
+                returning = _give_back(runner, call.repeated(runner.runtime.now()), granted, give_back)
+                await see_through(runner, returning)
             raise
         finally:
-            engine.end(call)
+            runner.end(call)
 
 
-async def give_back(engine: Engine, make: Callable[[], Operation[T]], *, timeout_seconds: float | None = None) -> T:
+async def give_back(runner: CallRunner, make: Callable[[], Operation[T]], *, timeout_seconds: float | None = None) -> T:
     """Carry out an operation that releases a lock or lease, even if the caller is cancelled meanwhile."""
-    with engine.settling():
-        call = engine.begin(make(), timeout_seconds=timeout_seconds)
+    with runner.settling():
+        call = runner.begin(make(), timeout_seconds=timeout_seconds)
         try:
-            return await engine.finish(call)
+            return await runner.finish(call)
         except (RaftKVError, GeneratorExit):
             raise
         except BaseException:
-            await see_through(engine, engine.insist(call.repeated(engine.runtime.now())))
+            await see_through(runner, runner.insist(call.repeated(runner.runtime.now())))
             raise
         finally:
-            engine.end(call)
+            runner.end(call)
 
 
 async def give_back_at_exit(
-    engine: Engine, release: Callable[[], Awaitable[object]], operation: Operation[object]
+    runner: CallRunner, release: Callable[[], Awaitable[object]], operation: Operation[object]
 ) -> None:
     """Wait up to two seconds for ``release``. If the client is closed meanwhile, send ``operation`` in its place."""
-    deadline = engine.runtime.now() + SETTLING_SECONDS
+    deadline = runner.runtime.now() + SETTLING_SECONDS
 
     async def run() -> None:
         try:
             await release()
         except RaftKVError:
-            if engine.closing.is_set and (now := engine.runtime.now()) < deadline:
-                await engine.insist(engine.core.call(operation, timeout_seconds=deadline - now, now=now))
+            if runner.closing.is_set and (now := runner.runtime.now()) < deadline:
+                await runner.insist(runner.core.call(operation, timeout_seconds=deadline - now, now=now))
 
-    await see_through(engine, run())
+    await see_through(runner, run())
 
 
 async def _give_back(
-    engine: Engine, repeat: HTTPCall[T], granted: list[T], give_back: Callable[[T], Operation[object] | None]
+    runner: CallRunner, repeat: HTTPCall[T], granted: list[T], give_back: Callable[[T], Operation[object] | None]
 ) -> None:
     if granted:
-        engine.end(repeat)
+        runner.end(repeat)
     else:
-        granted.append(await engine.insist(repeat))
+        granted.append(await runner.insist(repeat))
     if (operation := give_back(granted[0])) is not None:
-        await engine.insist(engine.core.call(operation, now=engine.runtime.now()))
+        await runner.insist(runner.core.call(operation, now=runner.runtime.now()))
 
 
-async def see_through(engine: Engine, program: Coroutine[Any, Any, Any]) -> None:
+async def see_through(runner: CallRunner, program: Coroutine[Any, Any, Any]) -> None:
     """Run a coroutine in the background, and wait up to two seconds for its end. Its errors are ignored."""
     ended = Flag()
 
     async def run() -> None:
-        with engine.settling():
+        with runner.settling():
             try:
                 with suppress(RaftKVError):  # nothing was granted, or it ends after its time to live
                     await program
@@ -108,8 +108,8 @@ async def see_through(engine: Engine, program: Coroutine[Any, Any, Any]) -> None
                 ended.set()
 
     try:
-        engine.spawn(run())
+        runner.spawn(run())
     except RuntimeError:  # no thread can be started: there are too many, or the interpreter is shutting down
         await run()
     else:
-        await engine.runtime.wait(ended, SETTLING_SECONDS)
+        await runner.runtime.wait(ended, SETTLING_SECONDS)

@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.fencing import SCOPES, Scope
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.lock_program import CampaignProgram
 from raftkv.client.programs.recovery import Recovery
 from raftkv.client.remedies import Remedy, remedy_of
@@ -45,23 +45,23 @@ class LeadProgram(Generic[T]):
 
     def __init__(
         self,
-        engine: Engine,
+        runner: CallRunner,
         what: str,
         work: Callable[[Any], Awaitable[T] | T],
         *,
         campaign: Callable[[], CampaignProgram],
-        leadership: Callable[[Engine, CampaignProgram], object],
+        leadership: Callable[[CallRunner, CampaignProgram], object],
         persists: bool,
     ) -> None:
         self.term: CampaignProgram | None = None
         self.thread: int | None = None
-        self._engine = engine
+        self._runner = runner
         self._what = what
         self._work = work
         self._campaign = campaign
         self._leadership = leadership
         self._persists = persists
-        self._recovery = Recovery(engine, what)
+        self._recovery = Recovery(runner, what)
         self._recovery.is_accepted = persists  # no caller would receive a refusal
         self._settling = ExitStack()  # after a cancellation, lets the client's close() wait for the resignation
         self._handled: BaseException | None = None  # by the code around ``lead``, so no request to stop it
@@ -72,8 +72,8 @@ class LeadProgram(Generic[T]):
             while True:
                 lock = self._campaign()
                 lock.recovery = self._recovery
-                handle = self._leadership(self._engine, lock)  # kept here, since its collection ends the keepalives
-                scope = Scope(self._engine, is_job=True)
+                handle = self._leadership(self._runner, lock)  # kept here, since its collection ends the keepalives
+                scope = Scope(self._runner, is_job=True)
                 with self._settling:
                     if await self._is_elected(lock, scope) and (results := await self._serve(lock, scope, handle)):
                         return results[0]
@@ -82,7 +82,7 @@ class LeadProgram(Generic[T]):
                 self._recovery.ended(error)
             raise
         except Exception as error:
-            if not isinstance(error, self._engine.runtime.cancellation):
+            if not isinstance(error, self._runner.runtime.cancellation):
                 self._recovery.ended(error)
             raise
 
@@ -91,7 +91,7 @@ class LeadProgram(Generic[T]):
         try:
             await lock.enter(scope)
         except Exception as error:
-            is_stop = isinstance(error, self._engine.runtime.cancellation) or self._engine.closing.is_set
+            is_stop = isinstance(error, self._runner.runtime.cancellation) or self._runner.closing.is_set
             # Forbidden also at the start: the credentials are valid, and a role can be granted.
             if is_stop or not (self._persists or isinstance(error, Forbidden)):
                 raise
@@ -103,14 +103,14 @@ class LeadProgram(Generic[T]):
         """Run the function for one term, and resign; return its result, or nothing if it has to start again."""
         self.term = lock
         try:
-            task: Task[T] = self._engine.runtime.start_work(partial(self._call, scope, handle))
+            task: Task[T] = self._runner.runtime.start_work(partial(self._call, scope, handle))
             cancellation = await self._wait_for_end(task, lock)
         finally:
             self.term = None
         if isinstance(task.error, Stopped) and task.error.__context__ is not None:
             self._report_cleanup(task.error.__context__)
         stop = exit_in(task.error, [self._handled]) or cancellation
-        if stop is None and self._engine.closing.is_set and (self._persists or not task.results):
+        if stop is None and self._runner.closing.is_set and (self._persists or not task.results):
             stop = ClientClosed()
         if stop is not None:
             return [await self._end(task, lock, stop)]
@@ -119,7 +119,7 @@ class LeadProgram(Generic[T]):
         elif await lock.release_after_work(has_failed=False):
             self._report_loss(lock)
         elif self._persists:
-            self._engine.reporter.repeats(self._what, "has returned")
+            self._runner.reporter.repeats(self._what, "has returned")
             await self._recovery.slow_down()
         else:
             return task.results
@@ -141,7 +141,7 @@ class LeadProgram(Generic[T]):
 
     async def _wait_for_end(self, task: Task[T], lock: CampaignProgram) -> BaseException | None:
         """Wait for the function, and pass on each reason to stop. Return the cancellation of ``lead``, if any."""
-        runtime, closing = self._engine.runtime, self._engine.closing
+        runtime, closing = self._runner.runtime, self._runner.closing
         reasons = [lock.keeper.lost, closing]
         cancellation: BaseException | None = None
         is_stopping = False
@@ -151,13 +151,13 @@ class LeadProgram(Generic[T]):
                 is_woken = await wait_for_any(runtime, [task.ended, *reasons], deadline - runtime.now())
             except runtime.cancellation as error:
                 if cancellation is None:
-                    self._settling.enter_context(self._engine.settling())
+                    self._settling.enter_context(self._runner.settling())
                 cancellation = error
                 task.cancel_message = next(iter(error.args), None)
                 is_woken = True
             if not is_woken:
                 gives_up = is_stopping and not runtime.waits_for_work
-                self._engine.reporter.overdue(self._what, STOP_SECONDS, gives_up=gives_up)
+                self._runner.reporter.overdue(self._what, STOP_SECONDS, gives_up=gives_up)
                 if not task.is_cancelled:
                     task.cancel()
                 if gives_up:
@@ -176,7 +176,7 @@ class LeadProgram(Generic[T]):
 
     async def _end(self, task: Task[T], lock: CampaignProgram, stop: BaseException) -> T:
         """Resign after a request to stop. Raise it, unless the function has a result or an error of its own."""
-        is_closed = isinstance(stop, ClientClosed) or self._engine.is_closed
+        is_closed = isinstance(stop, ClientClosed) or self._runner.is_closed
         has_result = task.results and task.is_cancelled and not lock.keeper.is_lost
         if task.error is not None and task.error is not stop and not isinstance(task.error, Stopped):
             if self._persists or _is_of_client(task.error):
@@ -204,19 +204,19 @@ class LeadProgram(Generic[T]):
             with suppress(RaftKVError):  # it ends with its lease in any case
                 await lock.release()
         if not repeats:
-            if isinstance(error, self._engine.runtime.cancellation):  # which lead() would take for a clean stop
+            if isinstance(error, self._runner.runtime.cancellation):  # which lead() would take for a clean stop
                 self._recovery.ended(error)
             raise error
         await self._recovery.slow_down(cause)
 
     def _report_cleanup(self, error: BaseException) -> None:
-        if not isinstance(error, _EXITS) and not (self._engine.closing.is_set and _is_of_client(error)):
-            self._engine.reporter.cleanup_failed(self._what, error)
+        if not isinstance(error, _EXITS) and not (self._runner.closing.is_set and _is_of_client(error)):
+            self._runner.reporter.cleanup_failed(self._what, error)
 
     def _report_loss(self, lock: CampaignProgram) -> None:
-        if not self._engine.closing.is_set:
+        if not self._runner.closing.is_set:
             reason = lock.keeper.failure or "it was released, or its lease has expired"
-            self._engine.reporter.lost_leadership(self._what, reason)
+            self._runner.reporter.lost_leadership(self._what, reason)
 
 
 class CandidateProgram:
@@ -225,8 +225,8 @@ class CandidateProgram:
     :param make: makes the program for each start.
     """
 
-    def __init__(self, engine: Engine, make: Callable[[], LeadProgram[Any]]) -> None:
-        self._engine = engine
+    def __init__(self, runner: CallRunner, make: Callable[[], LeadProgram[Any]]) -> None:
+        self._runner = runner
         self._make = make
         self._lead = make()
         self._task: Task[None] = Task()
@@ -249,11 +249,11 @@ class CandidateProgram:
 
         :raises raftkv.errors.Conflict: it runs in this process already.
         """
-        if self._engine.closing.is_set:
+        if self._runner.closing.is_set:
             raise ClientClosed
         if self._is_running():
             raise Conflict("this candidate is running already; stop it first, or make another one")
-        runtime = self._engine.runtime
+        runtime = self._runner.runtime
         self._lead = self._make()
         self._is_stopping = False
         self._task = runtime.launch(self._run)
@@ -264,7 +264,7 @@ class CandidateProgram:
         """Stop the function, wait for it, and resign. This does nothing unless the candidate runs in this process."""
         await self.ask_to_stop()
         if self._is_running():
-            await self._engine.runtime.wait(self._task.ended, math.inf)
+            await self._runner.runtime.wait(self._task.ended, math.inf)
 
     async def ask_to_stop(self) -> None:
         """Likewise, but do not wait. A second request does not interrupt the function's cleanup."""
@@ -282,7 +282,7 @@ class CandidateProgram:
         await self.stop()
 
     def _is_running(self) -> bool:
-        return self._runtime is self._engine.runtime and not self._task.ended.is_set
+        return self._runtime is self._runner.runtime and not self._task.ended.is_set
 
     async def _run(self) -> None:
         ATTEMPTS.set(None)  # its requests are no attempts of the call that has started it

@@ -17,7 +17,7 @@ from typing import Final
 from raftkv.client import operations
 from raftkv.client.model import GrantedLease, TransactionResult
 from raftkv.client.process import this_process
-from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.programs.grants import give_back, see_through, take
 from raftkv.client.programs.recovery import Recovery, Start
 from raftkv.client.programs.registered_keys import RegisteredKeys, with_leases
@@ -63,13 +63,13 @@ class LeaseKeeper:
     :ivar failure: why the last keepalive has failed, for the log; empty after a success.
     """
 
-    def __init__(self, engine: Engine, granted: GrantedLease, *, sent: float, persists: bool = False) -> None:
+    def __init__(self, runner: CallRunner, granted: GrantedLease, *, sent: float, persists: bool = False) -> None:
         self.id = granted.id
         self.ttl = granted.ttl
         self.lost = Flag()
         self.ended = Flag()
         self.over = Flag()
-        self._engine = engine
+        self._runner = runner
         self._process = this_process()
         self._persists = persists
         self._stop = Flag()
@@ -78,12 +78,12 @@ class LeaseKeeper:
         self.failure = ""
         self._valid_until = sent + granted.ttl
         self._next_at = sent + granted.ttl / KEEPALIVES_PER_TTL
-        self._forget_closing = engine.closing.on_set(self._stop.set)
+        self._forget_closing = runner.closing.on_set(self._stop.set)
 
     @property
     def is_lost(self) -> bool:
         """Whether the lease may have ended. Does not depend on timers; once true, it stays true."""
-        if not self.is_reported and not self._stop.is_set and self._engine.runtime.now() >= self._valid_until:
+        if not self.is_reported and not self._stop.is_set and self._runner.runtime.now() >= self._valid_until:
             self.is_reported = True
         return self.is_reported or self.is_of_parent
 
@@ -97,7 +97,7 @@ class LeaseKeeper:
         """Seconds for which the lease certainly exists without another keepalive; 0 if it is lost."""
         if self.is_reported or self.is_of_parent:
             return 0.0
-        return max(0.0, self._valid_until - self._engine.runtime.now())
+        return max(0.0, self._valid_until - self._runner.runtime.now())
 
     def begin(self) -> None:
         """Start to keep the lease alive in the background.
@@ -105,7 +105,7 @@ class LeaseKeeper:
         :raises RuntimeError: no thread could be started for it.
         """
         try:
-            self._engine.spawn(self._run())
+            self._runner.spawn(self._run())
         except BaseException:
             self.stop()
             raise
@@ -130,7 +130,7 @@ class LeaseKeeper:
         :param timeout_seconds: the maximum time to wait.
         """
         if not self.is_lost and not self.ended.is_set:
-            await self._engine.runtime.wait(self.ended, timeout_seconds)
+            await self._runner.runtime.wait(self.ended, timeout_seconds)
         return self.is_lost
 
     async def _run(self) -> None:
@@ -144,7 +144,7 @@ class LeaseKeeper:
 
     async def _keep(self) -> None:
         while not self._stop.is_set and not self.is_gone:
-            now = self._engine.runtime.now()
+            now = self._runner.runtime.now()
             is_expired = now >= self._valid_until
             if self.is_reported or (is_expired and (self.lost.is_awaited or self.ended.is_awaited)):
                 self._report()
@@ -152,18 +152,18 @@ class LeaseKeeper:
                     return
             wake_at = self._next_at if is_expired else min(self._next_at, self._valid_until)
             if now < wake_at:
-                await self._engine.runtime.wait(self._stop, wake_at - now)
+                await self._runner.runtime.wait(self._stop, wake_at - now)
             else:
                 await self.renew()
 
     async def renew(self) -> bool:
         """Send a keepalive now; return whether it succeeded."""
-        runtime = self._engine.runtime
+        runtime = self._runner.runtime
         sent = runtime.now()
         # Until the loss has to be reported; after that, a whole time to live.
         left = min(self._valid_until - sent if sent < self._valid_until else self.ttl, MAX_TIMEOUT_SECONDS)
         try:
-            kept = await self._engine.call(operations.keep_alive(self.id, queues=False), timeout_seconds=left)
+            kept = await self._runner.call(operations.keep_alive(self.id, queues=False), timeout_seconds=left)
         except LeaseNotFound:
             self.lose()
             return False
@@ -172,10 +172,10 @@ class LeaseKeeper:
             now = runtime.now()
             self.failure = str(error)
             if not self._stop.is_set:
-                self._engine.reporter.failed(now, f"the keepalive of lease {self.id}", error)
+                self._runner.reporter.failed(now, f"the keepalive of lease {self.id}", error)
             self._next_at = now + self.ttl / (_RETRIES_PER_TTL if now < self._valid_until else KEEPALIVES_PER_TTL)
             if now >= self._valid_until and isinstance(error, Unauthenticated):
-                self._next_at = self._engine.next_login()
+                self._next_at = self._runner.next_login()
             return False
         self.failure = ""
         self._valid_until = max(self._valid_until, sent + kept.ttl)
@@ -189,7 +189,7 @@ class LeaseKeeper:
 
     def _report(self) -> None:
         """Report the loss to the user's program, unless the program ended the lease itself."""
-        if not self._stop.is_set or self._engine.closing.is_set:
+        if not self._stop.is_set or self._runner.closing.is_set:
             self.is_reported = True
             self.lost.set()
             self.ended.set()
@@ -203,10 +203,10 @@ class LeaseProgram:
     :ivar keeper: keeps it alive; ``None`` before it was granted.
     """
 
-    def __init__(self, engine: Engine, ttl: float, *, timeout: float | None = None) -> None:
+    def __init__(self, runner: CallRunner, ttl: float, *, timeout: float | None = None) -> None:
         if timeout is not None:
             check_timeout(timeout)
-        self._engine = engine
+        self._runner = runner
         self._ttl = seconds_number("ttl", ttl)
         self._timeout = timeout
         self._is_in_use = False
@@ -252,7 +252,7 @@ class LeaseProgram:
         if was_lost:
             return False
         try:
-            await give_back(self._engine, lambda: operations.revoke_lease(keeper.id), timeout_seconds=self._timeout)
+            await give_back(self._runner, lambda: operations.revoke_lease(keeper.id), timeout_seconds=self._timeout)
         except LeaseNotFound:
             return False
         return True
@@ -296,18 +296,18 @@ class LeaseProgram:
         except BaseException:
             self._is_in_use = False
             raise
-        self._engine.runtime.if_lost(self.revoke)
+        self._runner.runtime.if_lost(self.revoke)
 
     async def _grant(self, persists: bool) -> None:
-        sent = self._engine.runtime.now()
+        sent = self._runner.runtime.now()
 
         async def keep(granted: GrantedLease) -> None:
-            keeper = LeaseKeeper(self._engine, granted, sent=sent, persists=persists)
+            keeper = LeaseKeeper(self._runner, granted, sent=sent, persists=persists)
             keeper.begin()
             self.keeper = keeper
 
         await take(
-            self._engine,
+            self._runner,
             lambda: operations.grant_lease(self._ttl),
             keep=keep,
             give_back=lambda granted: operations.revoke_lease(granted.id),
@@ -343,7 +343,7 @@ class RegistrationProgram:
 
     def __init__(
         self,
-        engine: Engine,
+        runner: CallRunner,
         registered: RegisteredKeys,
         key: str | bytes,
         value: str | bytes,
@@ -355,7 +355,7 @@ class RegistrationProgram:
         if start_within is not None:
             seconds_number("start_within", start_within, at_least=0)
         self._start_within = start_within
-        self._engine = engine
+        self._runner = runner
         self._key = key_bytes(key)
         self._value = value_bytes(value)
         self._revision = 0  # at which the program has changed the value
@@ -364,7 +364,7 @@ class RegistrationProgram:
         self._ttl = ttl
         self._timeout = timeout
         self._what = f"the registration of {decode_key(self._key)!r}"
-        self._lease = LeaseProgram(engine, ttl, timeout=timeout)
+        self._lease = LeaseProgram(runner, ttl, timeout=timeout)
         self._was_set = False  # in this block
         self._is_first_attempt = True  # only that replaces another registration; a later one could meet a newer one
         self._process = this_process()
@@ -381,7 +381,7 @@ class RegistrationProgram:
     async def stop(self) -> None:
         """Delete the key like the end of a ``with`` block. This does nothing unless it was started in this process."""
         if self._process is this_process():
-            await self._engine.runtime.wait(self._entered, math.inf)  # or the pending start would set the key later
+            await self._runner.runtime.wait(self._entered, math.inf)  # or the pending start would set the key later
             if not self._stop.is_set:
                 await self.leave()
 
@@ -401,7 +401,7 @@ class RegistrationProgram:
             if_missing = Transaction(compare=[missing(key)], success=put)
             whole = Transaction(compare=[Compare(key, "lease", "=", leases[key])], success=put, failure=[if_missing])
             seconds = self._timeout if timeout is None else timeout
-            return self._engine.call(operations.transaction(whole, None), timeout_seconds=seconds)
+            return self._runner.call(operations.transaction(whole, None), timeout_seconds=seconds)
 
         result = await with_leases({key: self}, send)
         self.remember(data, result.revision)
@@ -417,7 +417,7 @@ class RegistrationProgram:
         """Return the lease for a write of the program; a new one if the last has ended."""
         if self._process is this_process():
             if self._replacing is not None:  # it has no condition, and could overwrite the newer value
-                await self._engine.runtime.wait(self._replacing, math.inf)
+                await self._runner.runtime.wait(self._replacing, math.inf)
             await self._renew_lease(self._stop)
         return self._lease.kept.id
 
@@ -434,7 +434,7 @@ class RegistrationProgram:
         if not self._stop.is_set:
             raise Conflict("the key is registered already; make another registration")
         self._stop, self._over, self._entered = Flag(), Flag(), Flag()
-        self._lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
+        self._lease = LeaseProgram(self._runner, self._ttl, timeout=self._timeout)
         self._was_set, self._is_first_attempt = False, True
         self._process = this_process()
         self._revision = 0
@@ -444,10 +444,10 @@ class RegistrationProgram:
             if self._start_within is None:
                 await self._renew_lease(self._stop)
                 await self._set()
-                self._engine.spawn(self._run(self._stop, self._over))
+                self._runner.spawn(self._run(self._stop, self._over))
             else:
-                start = Start(self._engine, self._start_within)
-                self._engine.spawn(self._run(self._stop, self._over, start))
+                start = Start(self._runner, self._start_within)
+                self._runner.spawn(self._run(self._stop, self._over, start))
                 await start.wait()
                 start.finish()
                 if not self._was_set:
@@ -460,7 +460,7 @@ class RegistrationProgram:
             raise
         finally:
             self._entered.set()
-        self._engine.runtime.if_lost(self.leave)
+        self._runner.runtime.if_lost(self.leave)
 
     async def leave(
         self,
@@ -474,19 +474,19 @@ class RegistrationProgram:
             leaving = self._lease.leave(kind, error)
             with suppress(LeaseNotFound):
                 # A program that can start without the cluster must be able to end without it.
-                await (leaving if self._start_within is None else see_through(self._engine, leaving))
+                await (leaving if self._start_within is None else see_through(self._runner, leaving))
         if self._process is this_process():
-            await self._engine.runtime.wait(self._over, SETTLING_SECONDS)
+            await self._runner.runtime.wait(self._over, SETTLING_SECONDS)
 
     async def _run(self, stop: Flag, over: Flag, start: Start | None = None) -> None:
-        forget = self._engine.closing.on_set(stop.set)
-        recovery = Recovery(self._engine, self._what)
+        forget = self._runner.closing.on_set(stop.set)
+        recovery = Recovery(self._runner, self._what)
         is_missing = False
         is_due = start is not None
         try:
             while not stop.is_set:
                 if not is_due and self._lease.keeper is not None:
-                    await self._engine.runtime.wait(self._lease.keeper.over, min(self._ttl, _CHECK_SECONDS))
+                    await self._runner.runtime.wait(self._lease.keeper.over, min(self._ttl, _CHECK_SECONDS))
                 try:
                     is_missing = is_missing or await self._is_missing(stop)
                     if is_missing and not stop.is_set:
@@ -525,14 +525,14 @@ class RegistrationProgram:
             return True
         # A stale read is enough, because the write has a condition.
         read = operations.get_record(self._key, Reading("stale"))
-        return await self._engine.call(read, timeout_seconds=self._timeout, stop=stop) is None
+        return await self._runner.call(read, timeout_seconds=self._timeout, stop=stop) is None
 
     async def _renew_lease(self, stop: Flag) -> bool:
         """Get a new lease if there is none; return whether there was none."""
         old = self._lease
         if old.keeper is not None and not old.keeper.over.is_set and not old.keeper.is_gone:
             return False
-        lease = LeaseProgram(self._engine, self._ttl, timeout=self._timeout)
+        lease = LeaseProgram(self._runner, self._ttl, timeout=self._timeout)
         await lease.enter()
         if stop.is_set or self._lease is not old:  # a write of the program and the background can both get here
             await lease.revoke()
@@ -547,7 +547,7 @@ class RegistrationProgram:
         if self._is_first_attempt:
             self._replacing = done
         try:
-            await self._engine.call(
+            await self._runner.call(
                 operations.put(self._key, self._value, None if self._is_first_attempt else 0, self._lease.kept.id),
                 timeout_seconds=self._timeout,
                 stop=stop,

@@ -28,7 +28,7 @@ from raftkv.client.model import ElectionInfo, Fence, GrantedLease, HeldLock, Lea
 from raftkv.client.operations import Operation
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.process import this_process
-from raftkv.client.programs.call_runner import Engine, Tenure
+from raftkv.client.programs.call_runner import CallRunner, Tenure
 from raftkv.client.programs.grants import give_back, give_back_at_exit, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
@@ -78,7 +78,7 @@ class LockProgram:
 
     def __init__(
         self,
-        engine: Engine,
+        runner: CallRunner,
         *,
         ask: Callable[[float], Operation[HeldLock]],
         give_back: Callable[[int], Operation[object]],
@@ -96,7 +96,7 @@ class LockProgram:
         if lease is not None:
             lease_number(lease)
         ask(0.0)  # raises here if an argument is invalid
-        self._engine = engine
+        self._runner = runner
         self._ask = ask
         self._give_back = give_back
         self._lock_name = lock_name
@@ -171,7 +171,7 @@ class LockProgram:
             self._keeper.stop()
         self._tenure.is_released = True
         try:
-            await give_back(self._engine, lambda: self._give_back(held.token), timeout_seconds=self._timeout)
+            await give_back(self._runner, lambda: self._give_back(held.token), timeout_seconds=self._timeout)
         except (LockNotHeld, LeaseNotFound):
             was_lost = True
         if scope is not None and self.held is held:  # otherwise the block has acquired it again
@@ -180,7 +180,7 @@ class LockProgram:
 
     async def release_at_exit(self) -> None:
         """Release the lock such that an outage does not delay the exit, and closing the client does not prevent it."""
-        await give_back_at_exit(self._engine, self.release, self._give_back(self.taken.token))
+        await give_back_at_exit(self._runner, self.release, self._give_back(self.taken.token))
 
     async def release_after_work(self, *, has_failed: bool) -> bool:
         """Release the lock, and return whether it was lost during the work that it has protected.
@@ -210,7 +210,7 @@ class LockProgram:
         :raises raftkv.errors.LockNotHeld: the election has another leader.
         """
         election = self._lock_name.removeprefix(ELECTIONS)
-        return await self._engine.call(
+        return await self._runner.call(
             operations.proclaim(election, value, token=self.taken.token), timeout_seconds=timeout
         )
 
@@ -231,7 +231,7 @@ class LockProgram:
         reasons = (self.keeper.ended, self.stopping)
         if self.keeper.is_lost:
             return True
-        return await wait_for_any(self._engine.runtime, reasons, seconds_or_forever(timeout)) or self.keeper.is_lost
+        return await wait_for_any(self._runner.runtime, reasons, seconds_or_forever(timeout)) or self.keeper.is_lost
 
     async def leave(
         self,
@@ -273,7 +273,7 @@ class LockProgram:
         self.scope = scope or (None if self.scope is None or self.scope.is_closed else self.scope)
         if self.scope is not None:
             self.scope.acquired(self._lock_name, self.taken.token, self._keeper or self._owners_keeper)
-        self._engine.runtime.if_lost(partial(self._revert, self.taken))
+        self._runner.runtime.if_lost(partial(self._revert, self.taken))
 
     async def _revert(self, held: HeldLock) -> None:
         """Revert an acquisition whose caller was interrupted."""
@@ -286,7 +286,7 @@ class LockProgram:
             await self.release()
 
     def _tenure_of(self, held: HeldLock) -> Tenure:
-        return Tenure() if self._lease is None else self._engine.tenure(self._lock_name, held.token)
+        return Tenure() if self._lease is None else self._runner.tenure(self._lock_name, held.token)
 
     def _give_back_unless_held(self, held: HeldLock) -> Operation[object] | None:
         tenure = self._tenure_of(held)
@@ -299,15 +299,15 @@ class LockProgram:
         await self._acquire_within(self._wait_seconds, persists)
 
     async def _acquire_within(self, wait_seconds: float, persists: bool) -> None:
-        now = self._engine.runtime.now
+        now = self._runner.runtime.now
         deadline = now() + wait_seconds
-        timeout = self._timeout or self._engine.core.policy.timeout_seconds
+        timeout = self._timeout or self._runner.core.policy.timeout_seconds
         is_first = True
         while True:
             wait = max(0.0, min(deadline - now(), MAX_WAIT_SECONDS))
             try:
                 if await take(
-                    self._engine,
+                    self._runner,
                     partial(self._ask, wait),
                     keep=partial(self._keep, sent=now(), persists=persists),
                     give_back=self._give_back_unless_held,
@@ -327,18 +327,18 @@ class LockProgram:
                 message = f"the lock {self._lock_name!r} was granted, but its lease could not be confirmed in time"
                 raise RequestTimeout(message, "unknown")  # it was given back, or ends with its lease
             # The place in the queue, or the lock, was lost. Pause, to avoid a busy loop if the node responds at once.
-            await self._engine.runtime.wait(self._engine.closing, _PAUSE_SECONDS)
+            await self._runner.runtime.wait(self._runner.closing, _PAUSE_SECONDS)
 
     async def _outlast(self, error: RaftKVError, *, is_last: bool) -> None:
         """Pause if one of the requests of a long wait has failed in an outage; otherwise raise its error."""
-        engine = self._engine
-        if is_last or engine.closing.is_set or isinstance(error, CertificateRefused) or not worth_retrying(error):
+        runner = self._runner
+        if is_last or runner.closing.is_set or isinstance(error, CertificateRefused) or not worth_retrying(error):
             raise error
-        now = engine.runtime.now()
-        engine.reporter.warn(
+        now = runner.runtime.now()
+        runner.reporter.warn(
             now, "the wait for {what} continues after {reason}", what=self._lock_name, reason=str(error)
         )
-        await engine.runtime.wait(engine.closing, Backoff().next_attempt(now, engine.core.random) - now)
+        await runner.runtime.wait(runner.closing, Backoff().next_attempt(now, runner.core.random) - now)
 
     async def _keep(self, held: HeldLock, *, sent: float, persists: bool) -> bool:
         """Start to keep the lock alive; return whether it is still held.
@@ -350,9 +350,9 @@ class LockProgram:
             raise _NotConfirmed
         if self._lease is None:
             granted = GrantedLease(id=held.lease, ttl=self._ttl)
-            now = self._engine.runtime.now()
+            now = self._runner.runtime.now()
             is_fresh = now < sent + self._ttl / 2
-            keeper = LeaseKeeper(self._engine, granted, sent=sent if is_fresh else now, persists=persists)
+            keeper = LeaseKeeper(self._runner, granted, sent=sent if is_fresh else now, persists=persists)
             # Otherwise it was acquired at an unknown time during the wait, and its lease may end soon: renew it first.
             if not is_fresh and not await keeper.renew():
                 keeper.stop()
@@ -384,7 +384,7 @@ class CampaignProgram(LockProgram):
         if self._wait_seconds != math.inf:
             await super()._acquire(persists)
             return
-        recovery = self.recovery or Recovery(self._engine, f"the campaign for {self._lock_name!r}")
+        recovery = self.recovery or Recovery(self._runner, f"the campaign for {self._lock_name!r}")
         while self.held is None:
             try:
                 # A waiting request gets no response, so only one that does not wait shows that the credentials work.
@@ -407,9 +407,9 @@ class ElectionProgram:
     :param label: the client's.
     """
 
-    def __init__(self, engine: Engine, name: str | bytes, label: str | None = None) -> None:
+    def __init__(self, runner: CallRunner, name: str | bytes, label: str | None = None) -> None:
         self._label = label
-        self._engine = engine
+        self._runner = runner
         self.name = name_bytes(name)
 
     def campaign(
@@ -436,7 +436,7 @@ class ElectionProgram:
         """
         label = self._label if label is None else label
         return CampaignProgram(
-            self._engine,
+            self._runner,
             ask=lambda seconds: operations.campaign(
                 self.name, value, ttl=None if lease is not None else ttl, lease=lease, wait=seconds, label=label
             ),
@@ -453,7 +453,7 @@ class ElectionProgram:
 
         :param timeout: seconds for this call; ``None``: the client's.
         """
-        return await self._engine.call(operations.election_info(self.name), timeout_seconds=timeout)
+        return await self._runner.call(operations.election_info(self.name), timeout_seconds=timeout)
 
     def observe(
         self, *, silence: float = SILENCE_SECONDS, max_outage: float | None = 60.0, timeout: float | None = None
@@ -467,7 +467,7 @@ class ElectionProgram:
         of its majority, the current leader follows.
         """
         return ObserveProgram(
-            self._engine,
+            self._runner,
             ELECTIONS + self.name.decode("utf-8"),
             silence_seconds=silence,
             patience_seconds=seconds_or_forever(max_outage),
@@ -485,10 +485,10 @@ class ObserveProgram(Iteration[Leader | None]):
     """
 
     def __init__(
-        self, engine: Engine, key: str, *, silence_seconds: float, patience_seconds: float, timeout_seconds: float
+        self, runner: CallRunner, key: str, *, silence_seconds: float, patience_seconds: float, timeout_seconds: float
     ) -> None:
         super().__init__()
-        self._engine = engine
+        self._runner = runner
         self._key = key
         self._silence_seconds = silence_seconds
         self._patience_seconds = patience_seconds
@@ -497,7 +497,7 @@ class ObserveProgram(Iteration[Leader | None]):
         self._leader: Leader | None = None
         self._has_leader = False  # whether `_leader` was read
         self._stop = Flag()
-        self._recovery = Recovery(engine, f"the observer of {key!r}")
+        self._recovery = Recovery(runner, f"the observer of {key!r}")
         self._replacements = 0  # of the route, when the watch began
         self._outage_ends = math.inf  # when to give up, while the requests fail
         self._asked_at: float | None = None  # when the leader was last known to be current
@@ -508,7 +508,7 @@ class ObserveProgram(Iteration[Leader | None]):
         :raises StopAsyncIteration: it was closed.
         """
         check_wait(self._timeout_seconds)
-        now = self._engine.runtime.now
+        now = self._runner.runtime.now
         until = now() + self._timeout_seconds
         while not self.at_hand:
             if self._stop.is_set:
@@ -516,7 +516,7 @@ class ObserveProgram(Iteration[Leader | None]):
             try:
                 await (self._read() if self._watch is None else self._follow(self._watch, until))
             except RaftKVError as error:
-                if self._stop.is_set and not self._engine.closing.is_set:
+                if self._stop.is_set and not self._runner.closing.is_set:
                     raise StopAsyncIteration from None
                 if now() >= until and isinstance(error, RequestTimeout):
                     raise  # the iteration can be continued
@@ -527,7 +527,7 @@ class ObserveProgram(Iteration[Leader | None]):
         """Seconds since the last message from the cluster; ``None`` before the first."""
         if self._watch is not None and (silent := self._watch.silent_seconds) is not None:
             return silent
-        return None if self._asked_at is None else max(0.0, self._engine.runtime.now() - self._asked_at)
+        return None if self._asked_at is None else max(0.0, self._runner.runtime.now() - self._asked_at)
 
     def close(self) -> None:
         """Stop observing."""
@@ -537,7 +537,7 @@ class ObserveProgram(Iteration[Leader | None]):
 
     async def _outlast(self, error: RaftKVError, until: float) -> None:
         """Pause before the leader is read again, or raise the error."""
-        now = self._engine.runtime.now()
+        now = self._runner.runtime.now()
         self._outage_ends = min(self._outage_ends, now + self._patience_seconds)
         if self._watch is not None and isinstance(error, RequestTimeout):
             self._outage_ends = now  # the watch has used up the patience
@@ -549,23 +549,23 @@ class ObserveProgram(Iteration[Leader | None]):
             if self._has_leader:
                 self._recovery.ended(error)
             raise error
-        forget = self._engine.closing.on_set(self.close)
+        forget = self._runner.closing.on_set(self.close)
         try:
             await self._recovery.pause(error, self._stop, until=min(until, self._outage_ends))
         finally:
             forget()
-        if self._engine.closing.is_set:
+        if self._runner.closing.is_set:
             raise ClientClosed
-        if self._engine.runtime.now() >= until:
+        if self._runner.runtime.now() >= until:
             raise RequestTimeout(f"the observer received no leader in time: {error}", "not_applied") from error
 
     async def _follow(self, watch: WatchProgram, until: float) -> None:
         """Take the next event of the watch, or wait for its next message."""
-        if self._replacements != self._engine.core.route.replacements:  # another history can have the same revisions
+        if self._replacements != self._runner.core.route.replacements:  # another history can have the same revisions
             self._end_watch()
         elif watch.at_hand:
             self._found(watch.at_hand.popleft().record)
-        elif self._engine.closing.is_set:
+        elif self._runner.closing.is_set:
             raise ClientClosed
         else:
             try:
@@ -577,23 +577,23 @@ class ObserveProgram(Iteration[Leader | None]):
         watch, self._watch = self._watch, None
         if watch is not None:
             if (silent := watch.silent_seconds) is not None:
-                self._asked_at = self._engine.runtime.now() - silent
+                self._asked_at = self._runner.runtime.now() - silent
             watch.close()
 
     async def _read(self) -> None:
         """Read the current leader, and begin to watch its key."""
         key = self._key
-        asked_at = self._engine.runtime.now()
+        asked_at = self._runner.runtime.now()
         edges = {"start": key.encode(), "end": key.encode() + b"\0"}
-        page = await self._engine.call(operations.page(edges), stop=self._stop)
+        page = await self._runner.call(operations.page(edges), stop=self._stop)
         self._asked_at = asked_at
-        self._replacements = self._engine.core.route.replacements
+        self._replacements = self._runner.core.route.replacements
         self._outage_ends = math.inf
         self._recovery.is_accepted = True
         if not self._stop.is_set:
             after = page.revision + 1
             self._watch = WatchProgram(
-                self._engine,
+                self._runner,
                 lambda seconds: operations.watch(
                     key=key, from_revision=after, previous=False, progress_seconds=seconds
                 ),

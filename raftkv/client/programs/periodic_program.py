@@ -24,7 +24,7 @@ from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
 from raftkv.client import operations
-from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.programs.lead_program import exit_in
 from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.settings_program import SettingsProgram
@@ -92,10 +92,10 @@ class PeriodicProgram:
     """
 
     def __init__(
-        self, engine: Engine, name: bytes, schedule: Schedule, job: Callable[[Any], object], *, has_thread: bool
+        self, runner: CallRunner, name: bytes, schedule: Schedule, job: Callable[[Any], object], *, has_thread: bool
     ) -> None:
         _check_job(job)
-        self._engine = engine
+        self._runner = runner
         self._key = name
         self._last_run_key = name + b".last-run"
         self._schedule = schedule
@@ -114,7 +114,7 @@ class PeriodicProgram:
         is_first_run = True
         while True:
             try:
-                record = await self._engine.call(operations.get_record(self._key, LATEST), stop=lock.stopping)
+                record = await self._runner.call(operations.get_record(self._key, LATEST), stop=lock.stopping)
             except RaftKVError:
                 if lock.stopping.is_set:  # the blocking client cancels nothing
                     return
@@ -124,7 +124,7 @@ class PeriodicProgram:
             if record is None:
                 await self._write(lock, Put(self._key, str(period.start)))
             elif self._last_start(record.value, now) < period.done_from:
-                behind = [each for each in self._engine.settings if each.is_behind] if is_first_run else []
+                behind = [each for each in self._runner.settings if each.is_behind] if is_first_run else []
                 is_first_run = False
                 if not behind:
                     await self._run(leadership, lock, period)
@@ -135,14 +135,14 @@ class PeriodicProgram:
 
     async def _wait_for_settings(self, behind: list[SettingsProgram[Any]], lock: LockProgram) -> bool:
         """Wait until the settings are current, or warn after a time. Return whether the term continues."""
-        deadline = self._engine.runtime.now() + _SETTINGS_SECONDS
+        deadline = self._runner.runtime.now() + _SETTINGS_SECONDS
         for settings in behind:
-            self._engine.spawn(settings.resume_after_fork())
-        while (behind := [each for each in behind if each.is_behind]) and self._engine.runtime.now() < deadline:
+            self._runner.spawn(settings.resume_after_fork())
+        while (behind := [each for each in behind if each.is_behind]) and self._runner.runtime.now() < deadline:
             if await lock.wait_for_stop(_SETTINGS_POLL_SECONDS):
                 return False
         for settings in behind:
-            self._engine.reporter.runs_behind(self._what, settings.prefix)
+            self._runner.reporter.runs_behind(self._what, settings.prefix)
         return True
 
     def _last_start(self, value: bytes, now: float) -> float:
@@ -157,7 +157,7 @@ class PeriodicProgram:
         if value != self._reported:
             self._reported = value
             found = "a time in the future" if math.isfinite(start) else "no number"
-            self._engine.reporter.suspended(self._what, f"the key {self._key.decode()!r} has {found}")
+            self._runner.reporter.suspended(self._what, f"the key {self._key.decode()!r} has {found}")
         return math.inf
 
     async def _run(self, leadership: object, lock: LockProgram, period: Period) -> None:
@@ -168,7 +168,7 @@ class PeriodicProgram:
             return
         error = await self._call_job(leadership)
         if error is not None:
-            self._engine.reporter.callback_failed(self._what, error)
+            self._runner.reporter.callback_failed(self._what, error)
         if not lock.is_in_use or lock.keeper.is_lost:  # it may have returned early, and the lease can outlast an outage
             return
         run["state"], run["error"] = ("succeeded", None) if error is None else ("failed", type(error).__name__)
@@ -176,7 +176,7 @@ class PeriodicProgram:
         end = Put(self._key, str(period.start)), Put(self._last_run_key, json.dumps(run))
         try:
             await self._write(lock, *end, timeout_seconds=lock.keeper.ttl)
-        except self._engine.runtime.cancellation:  # a stop at this moment must not repeat a finished job
+        except self._runner.runtime.cancellation:  # a stop at this moment must not repeat a finished job
             with suppress(RaftKVError):  # then the next leader does
                 await self._write(lock, *end, timeout_seconds=SETTLING_SECONDS)
             raise
@@ -186,7 +186,7 @@ class PeriodicProgram:
 
         The job is a task of its own, since it can turn a cancellation into any error or result.
         """
-        runtime = self._engine.runtime
+        runtime = self._runner.runtime
         began = runtime.now()
         job = self._job_in_thread if self._has_thread else self._job
         task: Task[object] = runtime.start_work(partial(job, leadership))
@@ -194,7 +194,7 @@ class PeriodicProgram:
         warn_at = max(began + self._schedule.seconds, self._quiet_until)
         while True:
             if (now := runtime.now()) >= warn_at:  # also after the end, since a job can block its event loop
-                self._engine.reporter.overran(self._what, now - began)
+                self._runner.reporter.overran(self._what, now - began)
                 self._quiet_until = now + _WARN_EVERY_SECONDS
                 warn_at = max(now + self._schedule.seconds, self._quiet_until)
             if task.ended.is_set:
@@ -227,12 +227,12 @@ class PeriodicProgram:
                     connections.close_all()
             except Exception as error:
                 if not self._has_close_failed:
-                    self._engine.reporter.callback_failed(f"closing Django's connections after {self._what}", error)
+                    self._runner.reporter.callback_failed(f"closing Django's connections after {self._what}", error)
                 self._has_close_failed = True
 
     async def _write(self, lock: LockProgram, *puts: Put, timeout_seconds: float | None = None) -> None:
         request = operations.transaction(Transaction(success=puts), checked_fence(lock.fence))
-        await self._engine.call(request, timeout_seconds=timeout_seconds)
+        await self._runner.call(request, timeout_seconds=timeout_seconds)
 
 
 def _is_exit_of_job(ending: BaseException) -> bool:

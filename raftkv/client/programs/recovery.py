@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.remedies import Remedy, remedy_of
 from raftkv.client.results import ClientClosed
 from raftkv.client.retry import Backoff
@@ -19,10 +19,10 @@ class Recovery:
     :ivar is_accepted: whether the cluster has accepted its credentials. The owner sets it after a success.
     """
 
-    def __init__(self, engine: Engine, what: str) -> None:
+    def __init__(self, runner: CallRunner, what: str) -> None:
         self.what = what
         self.is_accepted = False
-        self._engine = engine
+        self._runner = runner
         self._backoff = Backoff()
         self._logged: set[type] = set()  # the causes since the back-off was last quiet
         self._repeats = Backoff()  # of the user's function
@@ -31,7 +31,7 @@ class Recovery:
     def outlasts(self, error: Exception) -> bool:
         """Return whether to continue after an error of its own request."""
         remedy = remedy_of(error)
-        if remedy is Remedy.PROGRAM or self._engine.closing.is_set:
+        if remedy is Remedy.PROGRAM or self._runner.closing.is_set:
             return False
         return self.is_accepted or remedy is not Remedy.ACCESS
 
@@ -41,40 +41,40 @@ class Recovery:
         :param stop: ends the pause, and has to be set when the client is closed; ``None``: only that ends it.
         :param until: the latest end of the pause, on the clock of the runtime.
         """
-        engine = self._engine
-        now, is_outage = engine.runtime.now(), remedy_of(error) is Remedy.TIME
+        runner = self._runner
+        now, is_outage = runner.runtime.now(), remedy_of(error) is Remedy.TIME
         if self._backoff.is_quiet(now):
             self._logged.clear()
-        if type(error) not in self._logged and not engine.closing.is_set:
+        if type(error) not in self._logged and not runner.closing.is_set:
             self._logged.add(type(error))
-            engine.reporter.continues(self.what, error)
+            runner.reporter.continues(self.what, error)
         self.is_accepted |= not is_outage
-        due = self._backoff.next_attempt(now, engine.core.random, grows=not is_outage)
+        due = self._backoff.next_attempt(now, runner.core.random, grows=not is_outage)
         if isinstance(error, Unauthenticated):
-            due = engine.next_login()
-        await engine.runtime.wait(stop or engine.closing, min(due, until) - now)
+            due = runner.next_login()
+        await runner.runtime.wait(stop or runner.closing, min(due, until) - now)
 
     def report_repeat(self, error: BaseException) -> None:
         """Log an error after which the user's function runs again; the first of its class with the traceback."""
-        if self._repeats.is_quiet(self._engine.runtime.now()):
+        if self._repeats.is_quiet(self._runner.runtime.now()):
             self._traced.clear()
         traced = None if type(error) in self._traced else error
         self._traced.add(type(error))
-        self._engine.reporter.repeats(self.what, f"has raised {type(error).__name__}: {error}", traced)
+        self._runner.reporter.repeats(self.what, f"has raised {type(error).__name__}: {error}", traced)
 
     async def slow_down(self, error: BaseException | None = None) -> None:
         """Pause before the user's function runs again. It has side effects, so the pause grows after any error."""
-        engine = self._engine
-        now = engine.runtime.now()
-        due = self._repeats.next_attempt(now, engine.core.random)
+        runner = self._runner
+        now = runner.runtime.now()
+        due = self._repeats.next_attempt(now, runner.core.random)
         if isinstance(error, Unauthenticated):
-            due = engine.next_login()
-        await engine.runtime.wait(engine.closing, due - now)
+            due = runner.next_login()
+        await runner.runtime.wait(runner.closing, due - now)
 
     def ended(self, error: BaseException) -> None:
         """Log the error that ends the owner: a task or thread may keep it until the process ends."""
-        if not self._engine.closing.is_set:
-            self._engine.reporter.ended(self.what, error)
+        if not self._runner.closing.is_set:
+            self._runner.reporter.ended(self.what, error)
 
 
 class Start:
@@ -87,12 +87,12 @@ class Start:
     :raises ClientClosed: the client is closed.
     """
 
-    def __init__(self, engine: Engine, seconds: float) -> None:
-        if engine.closing.is_set:
+    def __init__(self, runner: CallRunner, seconds: float) -> None:
+        if runner.closing.is_set:
             raise ClientClosed
-        self.deadline = engine.runtime.now() + seconds
+        self.deadline = runner.runtime.now() + seconds
         self.ended = Flag()
-        self._engine = engine
+        self._runner = runner
         self._seconds = seconds
         self.reason = "no leader has responded in time"
         self._error: Exception | None = None  # for the caller
@@ -110,14 +110,14 @@ class Start:
 
     async def wait(self, share: float = 1.0) -> None:
         """Wait for the first attempt, but only until a share of the time has passed."""
-        runtime = self._engine.runtime
+        runtime = self._runner.runtime
         await runtime.wait(self.ended, self.deadline - (1 - share) * self._seconds - runtime.now())
 
     def finish(self) -> None:
         """End the caller's wait, and raise the first attempt's error if only the program can remedy it."""
         self.ended.set()
         error, self._error = self._error, None
-        if self._engine.closing.is_set:
+        if self._runner.closing.is_set:
             raise ClientClosed
         if error is not None:
             raise error
@@ -127,4 +127,4 @@ class Start:
 
         :param what: says how it starts.
         """
-        self._engine.reporter.started_behind(what, self.reason)
+        self._runner.reporter.started_behind(what, self.reason)

@@ -20,7 +20,7 @@ from typing import Final
 
 from raftkv.client import operations
 from raftkv.client.model import LockInfo, Page, SemaphoreInfo, TransactionResult
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.grants import see_through
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL, LeaseKeeper
@@ -46,12 +46,12 @@ def semaphore_of(lock_name: str) -> str | None:
     return found[1] if found else None
 
 
-async def read_semaphore(engine: Engine, name: str, timeout: float | None) -> SemaphoreInfo:
+async def read_semaphore(runner: CallRunner, name: str, timeout: float | None) -> SemaphoreInfo:
     """Read the state of a semaphore. A caller that joins or leaves during the call may be missing."""
     prefix = name + QUEUE_SUFFIX
-    page = await engine.call(operations.page({"prefix": prefix.encode()}), timeout_seconds=timeout)
+    page = await runner.call(operations.page({"prefix": prefix.encode()}), timeout_seconds=timeout)
     pages = PageIteration(
-        lambda token: engine.call(operations.locks(_LOCKS_PER_PAGE, token, prefix), timeout_seconds=timeout)
+        lambda token: runner.call(operations.locks(_LOCKS_PER_PAGE, token, prefix), timeout_seconds=timeout)
     )
     listed: ItemIteration[LockInfo] = ItemIteration(pages, lambda each: each.locks)
     locks = {}
@@ -97,7 +97,7 @@ class SemaphoreProgram(LockProgram):
 
     def __init__(
         self,
-        engine: Engine,
+        runner: CallRunner,
         name: str | bytes,
         limit: int,
         *,
@@ -111,7 +111,7 @@ class SemaphoreProgram(LockProgram):
         self._limit = positive("limit", limit)
         self._label = label
         super().__init__(
-            engine,
+            runner,
             ask=lambda _: operations.lock(name, ttl=ttl, label=label),  # only checks the arguments
             give_back=lambda token: operations.unlock(name, token=token),
             lock_name=self._name,
@@ -122,11 +122,11 @@ class SemaphoreProgram(LockProgram):
         )
 
     async def _acquire(self, persists: bool) -> None:
-        now = self._engine.runtime.now
+        now = self._runner.runtime.now
         deadline = now() + self._wait_seconds
         while True:
             try:
-                with self._engine.settling():
+                with self._runner.settling():
                     return await self._queue_once(deadline, persists)
             except SemaphoreFull:
                 raise
@@ -140,10 +140,10 @@ class SemaphoreProgram(LockProgram):
                 await self._outlast(error, is_last=now() >= deadline)
 
     async def _pause_until_granted(self, deadline: float) -> None:
-        engine, runtime = self._engine, self._engine.runtime
+        runner, runtime = self._runner, self._runner.runtime
         if runtime.now() >= deadline:
             raise SemaphoreFull(self._name.encode(), 0) from None
-        if await runtime.wait(engine.closing, min(_RESTORE_PAUSE_SECONDS, deadline - runtime.now())):
+        if await runtime.wait(runner.closing, min(_RESTORE_PAUSE_SECONDS, deadline - runtime.now())):
             raise ClientClosed
 
     async def _queue_once(self, deadline: float, persists: bool) -> None:
@@ -151,10 +151,10 @@ class SemaphoreProgram(LockProgram):
 
         :raises LeaseNotFound: the place was lost.
         """
-        engine, ttl, label = self._engine, self._ttl, self._label
-        key = f"{self._prefix}{engine.core.random.getrandbits(64):016x}"
+        runner, ttl, label = self._runner, self._ttl, self._label
+        key = f"{self._prefix}{runner.core.random.getrandbits(64):016x}"
         place = LockProgram(
-            engine,
+            runner,
             ask=lambda _: operations.lock(key, ttl=ttl, label=label),
             give_back=lambda token: operations.unlock(key, token=token),
             lock_name=key,
@@ -168,17 +168,17 @@ class SemaphoreProgram(LockProgram):
         try:
             length, revision = await self._join(key, keeper.id)
             if length > self._limit:
-                with engine.semaphore_waiters.joined(self._name, revision) as waiter:
+                with runner.semaphore_waiters.joined(self._name, revision) as waiter:
                     await self._wait_for_turn(waiter, keeper, deadline)
                     await self._wait_for_slot(waiter, key, keeper.id, deadline)
             await self._confirm(keeper, deadline)
-            engine.spawn(_check_key(engine, key, keeper))
+            runner.spawn(_check_key(runner, key, keeper))
         except GeneratorExit:
             raise  # the event loop has ended, so nothing can be sent
         except BaseException:
             keeper.stop()
-            release = engine.core.call(place._give_back(place.taken.token), now=engine.runtime.now())
-            await see_through(engine, engine.insist(release))
+            release = runner.core.call(place._give_back(place.taken.token), now=runner.runtime.now())
+            await see_through(runner, runner.insist(release))
             raise
         self._lock_name, self._give_back, self._tenure = key, place._give_back, place._tenure
         self._keeper, self.held = keeper, place.held
@@ -193,7 +193,7 @@ class SemaphoreProgram(LockProgram):
         if_empty = Transaction(compare=[Compare(None, "version", "=", 0, prefix)], success=join)
         whole = Transaction(compare=[Compare(None, "value", "=", limit, prefix)], success=join, failure=[if_empty])
         while True:
-            result = await self._engine.call(operations.transaction(whole, None), timeout_seconds=self._timeout)
+            result = await self._runner.call(operations.transaction(whole, None), timeout_seconds=self._timeout)
             revision = result.revision
             if isinstance(nested := result.results[0], TransactionResult):
                 result = nested
@@ -210,13 +210,13 @@ class SemaphoreProgram(LockProgram):
     async def _read_queue(self) -> tuple[list[Record], int]:
         """Return the keys of the queue except the abandoned ones, and the revision at which they were read."""
         read = operations.page({"prefix": self._prefix.encode()})
-        page = await self._engine.call(read, timeout_seconds=self._timeout)
+        page = await self._runner.call(read, timeout_seconds=self._timeout)
         deleted = await self._delete_abandoned(page.records)
         return [record for record in page.records if record.key not in deleted], page.revision
 
     async def _delete_abandoned(self, records: Iterable[Record]) -> set[str]:
         """Delete those keys of the queue that have neither a lease nor a lock, and return them."""
-        call, timeout = self._engine.call, self._timeout
+        call, timeout = self._runner.call, self._timeout
         deleted = set()
         for record in records:
             # A key with another name or value than those of a place is the data of an application.
@@ -229,14 +229,14 @@ class SemaphoreProgram(LockProgram):
 
     async def _wait_for_turn(self, waiter: Waiter[_QueueCopy], keeper: LeaseKeeper, deadline: float) -> None:
         """Wait until the client has no older waiter. A caller that has no time to wait reads the queue out of turn."""
-        engine, runtime = self._engine, self._engine.runtime
+        runner, runtime = self._runner, self._runner.runtime
         if waiter.turn.is_set or runtime.now() >= deadline:
             return
-        if not await wait_for_any(runtime, (waiter.turn, keeper.over, engine.closing), deadline - runtime.now()):
+        if not await wait_for_any(runtime, (waiter.turn, keeper.over, runner.closing), deadline - runtime.now()):
             raise SemaphoreFull(self._name.encode(), 0)
         # On Twisted, this runs within the previous waiter. Let that finish first, or many would exhaust the stack.
         await runtime.wait(Flag(), 0)
-        if engine.closing.is_set:
+        if runner.closing.is_set:
             raise ClientClosed
         if keeper.is_gone:
             raise LeaseNotFound(keeper.id)
@@ -257,14 +257,14 @@ class SemaphoreProgram(LockProgram):
                 if not isinstance(error, RaftKVError):
                     raise
                 if not isinstance(error, Compacted | FutureRevision):
-                    await self._outlast(error, is_last=self._engine.runtime.now() >= deadline)
+                    await self._outlast(error, is_last=self._runner.runtime.now() >= deadline)
 
     async def _copy_queue(self) -> _QueueCopy:
         prefix = self._prefix
         queue, revision = await self._read_queue()
         queue.sort(key=lambda record: record.create_revision)
         watch = WatchProgram(
-            self._engine,
+            self._runner,
             lambda seconds: operations.watch(prefix=prefix, only="delete", previous=False, progress_seconds=seconds),
             from_revision=revision + 1,
             silence_seconds=SILENCE_SECONDS,
@@ -272,34 +272,34 @@ class SemaphoreProgram(LockProgram):
             is_resumed=True,
         )
         leases = {record.key: record.lease for record in queue}
-        return _QueueCopy(leases=leases, watch=watch, moved_at=self._engine.runtime.now())
+        return _QueueCopy(leases=leases, watch=watch, moved_at=self._runner.runtime.now())
 
     async def _follow_queue(self, copy: _QueueCopy, key: str, lease: int, deadline: float) -> bool:
         """Watch the queue until fewer than ``limit`` keys are older than the caller's.
 
         :return: ``False`` if the watch has reconnected first. A restored cluster may use the same revisions again.
         """
-        engine, watch = self._engine, copy.watch
+        runner, watch = self._runner, copy.watch
         if copy.leases.get(key) != lease:  # a recovery of the cluster moves the key to another lease
             raise LeaseNotFound(lease)
         older = set(takewhile(lambda other: other != key, copy.leases))
         while len(older) >= self._limit:
-            if engine.closing.is_set:
+            if runner.closing.is_set:
                 raise ClientClosed
-            if engine.runtime.now() >= deadline:
+            if runner.runtime.now() >= deadline:
                 raise SemaphoreFull(self._name.encode(), 0)
             if watch.streams > 1:
                 return False
             # No event reports that a key was abandoned. Later waiters look for one less often than the first.
             check_at = copy.moved_at + self._ttl * (len(older) - self._limit + 1)
-            if engine.runtime.now() >= check_at:
+            if runner.runtime.now() >= check_at:
                 await self._read_queue()  # the watch reports what this deletes
-                copy.moved_at = engine.runtime.now()
+                copy.moved_at = runner.runtime.now()
                 continue
             with suppress(RequestTimeout):  # one of the times that are checked above
                 await watch.step(min(deadline, check_at))
             while watch.at_hand:
-                copy.moved_at = engine.runtime.now()
+                copy.moved_at = runner.runtime.now()
                 if (deleted := watch.at_hand.popleft().key) == key:
                     raise LeaseNotFound(lease)
                 older.discard(deleted)
@@ -311,23 +311,23 @@ class SemaphoreProgram(LockProgram):
         while not keeper.is_gone and keeper.remaining_seconds < self._ttl / 2:
             if await keeper.renew() and keeper.remaining_seconds > 0:
                 break
-            if self._engine.closing.is_set:
+            if self._runner.closing.is_set:
                 raise ClientClosed
             late = RequestTimeout(f"a slot of {self._name!r} is free, but its lease was not renewed", "not_applied")
-            await self._outlast(late, is_last=self._engine.runtime.now() >= deadline)
+            await self._outlast(late, is_last=self._runner.runtime.now() >= deadline)
         if keeper.is_gone:
             raise LeaseNotFound(keeper.id)
 
 
-async def _check_key(engine: Engine, key: str, keeper: LeaseKeeper) -> None:
+async def _check_key(runner: CallRunner, key: str, keeper: LeaseKeeper) -> None:
     """Report the loss of a slot whose key another client has deleted. No keepalive would reveal that."""
     stop = Flag()
     keeper.over.on_set(stop.set)
-    while not await engine.runtime.wait(stop, keeper.ttl / KEEPALIVES_PER_TTL):
+    while not await runner.runtime.wait(stop, keeper.ttl / KEEPALIVES_PER_TTL):
         try:
-            if await engine.call(operations.get_record(key.encode(), Reading("linearizable")), stop=stop) is None:
+            if await runner.call(operations.get_record(key.encode(), Reading("linearizable")), stop=stop) is None:
                 keeper.lose()
                 return
         except RaftKVError as error:
             if not stop.is_set:
-                engine.reporter.failed(engine.runtime.now(), f"the check of {key!r}", error)
+                runner.reporter.failed(runner.runtime.now(), f"the check of {key!r}", error)

@@ -18,7 +18,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from raftkv.client.model import Event
 from raftkv.client.process import Process, this_process
 from raftkv.client.programs.cache_program import CacheProgram, ReadAt
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.results import Record
 from raftkv.errors import BadRequest, Compacted, RaftKVError
@@ -66,14 +66,14 @@ class SettingsProgram(CacheProgram, Generic[T]):
 
     def __init__(
         self,
-        engine: Engine,
+        runner: CallRunner,
         prefix: str | bytes,
         model: type[T],
         *,
         start_within: float | None,
         fallback: T | None = None,
     ) -> None:
-        super().__init__(engine, prefix, start_within=start_within)
+        super().__init__(runner, prefix, start_within=start_within)
         if self.prefix[-1:].isalnum():
             raise BadRequest(f"prefix: {self.prefix!r} lacks a separator at its end; write {self.prefix + '/'!r}")
         self._model = SettingsModel(model)
@@ -114,7 +114,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
             await self._start_if_inherited()  # waits for the job's attempt, and repeats it if that fails
             return
         self._warned = set()  # each worker logs what it ignores, also if its parent has done so
-        self._engine.settings.add(self)
+        self._runner.settings.add(self)
         await super().start()
 
     @property
@@ -133,7 +133,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
             await self._start_if_inherited()
         except RaftKVError as error:
             self._resumed_in = None
-            self._engine.reporter.failed(self._engine.runtime.now(), self._what, error)
+            self._runner.reporter.failed(self._runner.runtime.now(), self._what, error)
 
     def _writes_of(self, records: Mapping[str, Record]) -> dict[str, _Write]:
         return {
@@ -244,7 +244,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
                 is_alone = write.is_early or sum(each.revision == write.revision for each in pending.values()) == 1
                 subject = "its default" if write.value is None else "its value" if is_alone else "its transaction"
                 reason = f"{subject} is invalid; the attribute 'ignored' of the settings has the reason"
-            self._engine.reporter.ignored(self.prefix + key, reason)
+            self._runner.reporter.ignored(self.prefix + key, reason)
 
 
 def _attempts(pending: Mapping[str, _Write]) -> list[list[str]]:

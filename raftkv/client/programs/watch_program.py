@@ -27,7 +27,7 @@ from raftkv.client.http_call import HTTPCall
 from raftkv.client.model import Event
 from raftkv.client.operations import Operation
 from raftkv.client.operations.key_operations import read_event
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.results import ClientClosed, UnexpectedAnswer
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Stream
@@ -62,7 +62,7 @@ class WatchProgram(Iteration[Event]):
 
     def __init__(
         self,
-        engine: Engine,
+        runner: CallRunner,
         make: Callable[[float], Operation[NoReturn]],
         *,
         from_revision: int | None,
@@ -80,7 +80,7 @@ class WatchProgram(Iteration[Event]):
         check_wait(timeout_seconds)
         super().__init__()
         make(silence_seconds / PROGRESS_PER_SILENCE)  # raises here if an argument is invalid
-        self._engine = engine
+        self._runner = runner
         self._make = make
         self._from_revision = from_revision
         self._silence_seconds = silence_seconds
@@ -103,7 +103,7 @@ class WatchProgram(Iteration[Event]):
         self._part: list[Event] = []  # of an incomplete revision
         self._stop = Flag()
         self._forget_closing: Callable[[], None] = lambda: None
-        self._forget_closing = engine.closing.on_set(self.close)
+        self._forget_closing = runner.closing.on_set(self.close)
 
     @property
     def revision(self) -> int | None:
@@ -113,7 +113,7 @@ class WatchProgram(Iteration[Event]):
     @property
     def silent_seconds(self) -> float | None:
         """Seconds since the last message that was read; ``None`` before the first."""
-        return None if self._heard_at is None else max(0.0, self._engine.runtime.now() - self._heard_at)
+        return None if self._heard_at is None else max(0.0, self._runner.runtime.now() - self._heard_at)
 
     async def ready(self, *, timeout: float | None = None) -> int:
         """Wait until the watch has started; return the revision after which it returns all events.
@@ -144,7 +144,7 @@ class WatchProgram(Iteration[Event]):
         until = self._end_of_wait(timeout)
         while not self.at_hand:
             if self._stop.is_set:
-                raise ClientClosed if self._engine.closing.is_set else StopAsyncIteration
+                raise ClientClosed if self._runner.closing.is_set else StopAsyncIteration
             await self.step(until)
 
     async def next_revision(self, *, timeout: float | None = None) -> tuple[Event, ...]:
@@ -157,7 +157,7 @@ class WatchProgram(Iteration[Event]):
         events = [self.at_hand.popleft()]
         while not events[-1].is_last:
             events.append(self.at_hand.popleft())  # they arrived together
-        self._engine.runtime.if_lost(partial(self._put_back, events))
+        self._runner.runtime.if_lost(partial(self._put_back, events))
         return tuple(events)
 
     async def next_batch(self, *, timeout: float | None = None) -> tuple[Event, ...]:
@@ -170,7 +170,7 @@ class WatchProgram(Iteration[Event]):
         await self._read_the_rest()
         events = list(self.at_hand)
         self.at_hand.clear()
-        self._engine.runtime.if_lost(partial(self._put_back, events))
+        self._runner.runtime.if_lost(partial(self._put_back, events))
         return tuple(events)
 
     async def _put_back(self, events: list[Event]) -> None:
@@ -194,7 +194,7 @@ class WatchProgram(Iteration[Event]):
         :param until: the end of the caller's wait, on the clock of the runtime.
         :raises RequestTimeout: it has passed, or there was no stream for too long.
         """
-        now = self._engine.runtime.now()
+        now = self._runner.runtime.now()
         if now >= until:
             raise RequestTimeout("the watch received no event in time", "not_applied")
         try:
@@ -215,7 +215,7 @@ class WatchProgram(Iteration[Event]):
             timeout = self._timeout_seconds
         else:
             check_wait(timeout)
-        return self._engine.runtime.now() + timeout
+        return self._runner.runtime.now() + timeout
 
     async def _fill_or_closed(self, timeout: float | None) -> None:
         try:
@@ -229,11 +229,11 @@ class WatchProgram(Iteration[Event]):
             headers = {**operation.headers, "Last-Event-ID": str(self._position)}
             operation = replace(operation, headers=headers)
         if self._call is None:
-            now = self._engine.runtime.now()
-            self._call = self._engine.core.call(operation, timeout_seconds=self._patience_seconds, now=now)
+            now = self._runner.runtime.now()
+            self._call = self._runner.core.call(operation, timeout_seconds=self._patience_seconds, now=now)
         else:
             self._call.ask(operation)
-        self._stream = await self._engine.open(self._call, self._stop, on_retry=self._note_failure, until=until)
+        self._stream = await self._runner.open(self._call, self._stop, on_retry=self._note_failure, until=until)
         if self._stream is None:
             self._call = None  # the next step begins with the whole patience
             return
@@ -246,11 +246,11 @@ class WatchProgram(Iteration[Event]):
             self._disconnect()
 
     async def _read(self, stream: Stream, limit_seconds: float) -> None:
-        now = self._engine.runtime.now
+        now = self._runner.runtime.now
         began = now()
         try:
             await self._receive(stream, min(self._silence_seconds - self._waited_seconds, limit_seconds))
-        except self._engine.runtime.cancellation:
+        except self._runner.runtime.cancellation:
             # A partitioned node accepts each new stream, and short waits would never notice its silence.
             is_silent = self._heard_at is None or now() >= self._heard_at + self._silence_seconds
             if is_silent and stream.headers.get("x-raft-leader") == "" and self._call is not None:
@@ -275,7 +275,7 @@ class WatchProgram(Iteration[Event]):
             self._waited_seconds = 0.0
             messages = self._parser.feed(piece)
         had_started = self._is_resumable
-        now = self._engine.runtime.now()
+        now = self._runner.runtime.now()
         try:
             for message in messages:
                 self._handle(message, now)
@@ -299,7 +299,7 @@ class WatchProgram(Iteration[Event]):
                     self._disconnect()
                     self._call = None  # its deadline counts from the start of this stream
                     if isinstance(error, ExchangeFailed):
-                        self._engine.reporter.resumed(self._engine.runtime.now(), self._position, str(error))
+                        self._runner.reporter.resumed(self._runner.runtime.now(), self._position, str(error))
                 return
 
     async def _reconnect(self, broken: ExchangeFailed, until: float) -> None:
@@ -307,22 +307,22 @@ class WatchProgram(Iteration[Event]):
         self._disconnect()
         if self._call is None:  # for mypy
             return
-        now = self._engine.runtime.now()
+        now = self._runner.runtime.now()
         if self._has_message:
             self._call.renew(now)
-        verdict = self._engine.broke(self._call, broken)
-        self._engine.reporter.resumed(now, self._position, str(broken))
+        verdict = self._runner.broke(self._call, broken)
+        self._runner.reporter.resumed(now, self._position, str(broken))
         self._note_failure(str(broken))
-        await self._engine.rest(verdict, self._stop, until=until)
+        await self._runner.rest(verdict, self._stop, until=until)
 
     def _note_failure(self, reason: str) -> None:
         """Warn once about an outage that a single call would not have outlasted."""
-        now = self._engine.runtime.now()
+        now = self._runner.runtime.now()
         if self._warn_at is None:
-            self._warn_at = now + self._engine.core.policy.timeout_seconds
+            self._warn_at = now + self._runner.core.policy.timeout_seconds
         elif now >= self._warn_at and self._owner is not None:
             self._warn_at = math.inf
-            self._engine.reporter.cut_off(self._owner, reason)
+            self._runner.reporter.cut_off(self._owner, reason)
 
     def _disconnect(self) -> None:
         stream, self._stream = self._stream, None

@@ -61,8 +61,8 @@ def blocking(
         def make() -> Awaitable[T]:
             return context.run(method, program, *args, **kwargs)
 
-        engine = self._engine
-        return run(engine, make if engine.reporter.on_call is None else _hooked(self, method.__name__, make))
+        runner = self._runner
+        return run(runner, make if runner.reporter.on_call is None else _hooked(self, method.__name__, make))
 
     return documented(call, method, "{}")
 
@@ -74,7 +74,7 @@ def blocking_self(
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
         program = self._use()
-        run(self._engine, _hooked(self, method.__name__, lambda: method(program, *args, **kwargs)))
+        run(self._runner, _hooked(self, method.__name__, lambda: method(program, *args, **kwargs)))
         return self
 
     return documented(call, method, "Self")
@@ -87,7 +87,7 @@ def blocking_end(
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return leave(
-            self._engine,
+            self._runner,
             lambda: method(self._program, *args, **kwargs),
             lambda make: _hooked(self, method.__name__, make),
         )
@@ -96,7 +96,7 @@ def blocking_end(
 
 
 class _Iterator(Generic[T]):
-    _engine: Any
+    _runner: Any
     _use: Callable[[], Any]
 
     def __iter__(self) -> Iterator[T]:
@@ -105,7 +105,7 @@ class _Iterator(Generic[T]):
     def __next__(self) -> T:
         program: Iteration[T] = self._use()
         fill = program.fill if program.at_hand else _hooked(self, "next", program.fill)
-        return take(self._engine, program.at_hand, fill)
+        return take(self._runner, program.at_hand, fill)
 
 
 class Items(Handle[Iteration[T]], _Iterator[T]):
@@ -136,9 +136,9 @@ class Cache(CacheHandle):
     first read fills it again, and so can wait and fail like :meth:`start`.
     """
 
-    def __init__(self, engine: Any, program: CacheProgram) -> None:
-        super().__init__(engine, program)
-        program.run_blocking = partial(run, engine)
+    def __init__(self, runner: Any, program: CacheProgram) -> None:
+        super().__init__(runner, program)
+        program.run_blocking = partial(run, runner)
 
     start = blocking_self(CacheProgram.start)
     close = blocking(CacheProgram.close)
@@ -153,9 +153,9 @@ class LiveSettings(SettingsHandle[T]):
     They end like a :class:`Cache`, and behave like one in the child of a fork.
     """
 
-    def __init__(self, engine: Any, program: SettingsProgram[T]) -> None:
-        super().__init__(engine, program)
-        program.run_blocking = partial(run, engine)
+    def __init__(self, runner: Any, program: SettingsProgram[T]) -> None:
+        super().__init__(runner, program)
+        program.run_blocking = partial(run, runner)
 
     start = blocking_self(SettingsProgram.start)
     close = blocking(SettingsProgram.close)
@@ -205,10 +205,10 @@ class _Block(LockHandle):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        engine, program, scope = self._engine, self._program, self._program.scope
+        runner, program, scope = self._runner, self._program, self._program.scope
         try:
             # No call before this one, since an exception in it would leave the lock held.
-            leave(engine, lambda: program.leave(kind, error, traceback), lambda make: _hooked(self, "leave", make))
+            leave(runner, lambda: program.leave(kind, error, traceback), lambda make: _hooked(self, "leave", make))
         finally:
             if scope is not None:
                 scope.exit()
@@ -245,17 +245,17 @@ class Candidate(CandidateHandle):
         :raises raftkv.errors.Conflict: it runs in this process already.
         """
         atexit.register(self.stop)
-        run(self._engine, self._use().start)
+        run(self._runner, self._use().start)
         return self
 
     def stop(self) -> None:
         """Stop the function, wait for it, and resign. This does nothing unless the candidate runs in this process."""
         program = self._use()
         if program.is_own_thread:
-            run(self._engine, program.ask_to_stop)
+            run(self._runner, program.ask_to_stop)
         else:
             atexit.unregister(self.stop)
-            leave(self._engine, program.stop, lambda make: make)
+            leave(self._runner, program.stop, lambda make: make)
 
     __enter__ = start
 
@@ -299,7 +299,7 @@ class Election(ElectionHandle):
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return run(self._engine, self._lead(work, value, ttl=ttl, label=label, timeout=timeout).lead)
+        return run(self._runner, self._lead(work, value, ttl=ttl, label=label, timeout=timeout).lead)
 
     @with_doc(RUN)
     def run(
@@ -323,7 +323,7 @@ class Election(ElectionHandle):
         :param value: the value to publish; ``None``: the name of this host.
         :param ttl: as for :meth:`campaign`; likewise ``label`` and ``timeout``.
         """
-        return Candidate(self._engine, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
+        return Candidate(self._runner, self._run(work, value, ttl=ttl, label=label, timeout=timeout))
 
     @with_doc(EVERY)
     def every(
@@ -348,9 +348,9 @@ class Election(ElectionHandle):
         """
         if inspect.iscoroutinefunction(job):
             raise TypeError(f"job: {job!r} is async; write 'def', or use the client for asyncio or Twisted")
-        engine, serve = self._engine, self._periodic(period, job, at, has_thread=True)
-        program = self._run(lambda leadership: run(engine, partial(serve, leadership)), None, "every")
-        return Candidate(engine, program, "every")
+        runner, serve = self._runner, self._periodic(period, job, at, has_thread=True)
+        program = self._run(lambda leadership: run(runner, partial(serve, leadership)), None, "every")
+        return Candidate(runner, program, "every")
 
 
 @with_doc(CLIENT)
@@ -387,7 +387,7 @@ class KVClient(ClientHandle):
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> LiveSettings[T]:
         program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)
-        return LiveSettings(self._engine, program)
+        return LiveSettings(self._runner, program)
 
     settings.__doc__ = ClientHandle.settings.__doc__  # for functools.wraps, which sees no inherited text
 

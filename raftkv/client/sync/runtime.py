@@ -22,7 +22,7 @@ from raftkv.client.fencing import SCOPES, call_within
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, WireStream
 from raftkv.client.process import refuse_if_uwsgi_will_fork, this_process
-from raftkv.client.programs.call_runner import SETTLING_SECONDS, Engine
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
 from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
@@ -321,16 +321,16 @@ def _run_work(work: Callable[[], Awaitable[T] | T], task: Task[T]) -> None:
         task.end()
 
 
-def run(engine: Engine, make: Callable[[], Awaitable[T]]) -> T:
+def run(runner: CallRunner, make: Callable[[], Awaitable[T]]) -> T:
     """Run a coroutine of a blocking client to its end; see :meth:`BlockingRuntime.run`."""
-    runtime = engine.runtime
+    runtime = runner.runtime
     if not isinstance(runtime, BlockingRuntime):
         raise TypeError("this object belongs to another flavour of the client")
     return runtime.run(make)  # type: ignore[arg-type]  # the calls over HTTP return coroutines
 
 
 def leave(
-    engine: Engine,
+    runner: CallRunner,
     make: Callable[[], Coroutine[Any, Any, T]],
     add_hook: Callable[[Callable[[], Coroutine[Any, Any, T]]], Callable[[], Coroutine[Any, Any, T]]],
 ) -> T:
@@ -347,11 +347,11 @@ def leave(
 
     def run_later() -> None:
         with suppress(RaftKVError):  # a lock or lease ends by itself
-            run(engine, make_noted)
+            run(runner, make_noted)
         ended.append(None)
 
     try:
-        return run(engine, add_hook(make_noted))
+        return run(runner, add_hook(make_noted))
     except BaseException:
         if not started:
             try:
@@ -365,10 +365,10 @@ def leave(
         raise
 
 
-def take(engine: Engine, at_hand: deque[T], fill: Callable[[], Awaitable[None]]) -> T:
+def take(runner: CallRunner, at_hand: deque[T], fill: Callable[[], Awaitable[None]]) -> T:
     """Return the next item of an iteration. An item that has arrived needs no worker."""
     while not at_hand:
-        run(engine, fill)
+        run(runner, fill)
     # No calls from here on, so neither another thread nor a signal handler can interfere.
     item = at_hand[0]
     del at_hand[0]

@@ -354,7 +354,7 @@ MUTANTS = (
         name="fixture-ignores-earlier-client",
         rule="A test with raftkv_env does not run beside a client that from_env() has made for the real cluster.",
         reference="our design",
-        edits=(Edit("raftkv/testing/pytest_redirection.py", " or _open(ENGINES_FROM_ENV)", ""),),
+        edits=(Edit("raftkv/testing/pytest_redirection.py", " or _open(RUNNERS_FROM_ENV)", ""),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(

@@ -31,7 +31,7 @@ class LoggedTestCase(FlavouredTestCase):
                 self.errors.append((message.format(**fields), error))
 
         client = super().new_client(**options)
-        client._engine.reporter._write = write
+        client._runner.reporter._write = write
         return client
 
     def refuse(self, line: str, error: Exception) -> None:

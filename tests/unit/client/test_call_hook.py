@@ -70,7 +70,7 @@ class HookTests(FlavouredTestCase):
     def test_hook_raises(self) -> None:
         """An error of the hook is logged, and changes neither a result nor an error."""
         client, logged = self.make(on_call=lambda _: 1 / 0), []
-        client._engine.reporter._write = lambda _, error=None, **fields: logged.append(type(error))
+        client._runner.reporter._write = lambda _, error=None, **fields: logged.append(type(error))
         self.assertEqual(self.run_call(lambda: client.set("k", "v")).revision, 1)
         self.fails(errors.Conflict, lambda: client.increment("k"))
         self.assertEqual(logged.count(ZeroDivisionError), 2)
@@ -133,7 +133,7 @@ class ThreadTests(SynchronousTestCase):
         for wrong in (hook, "print"):
             self.assertRaises(ValueError, sync.KVClient, "http://localhost", on_call=wrong)
         copy = pickle.loads(pickle.dumps(sync.KVClient("http://localhost", on_call=print)))
-        self.assertIs(copy._engine.reporter.on_call, print)
+        self.assertIs(copy._runner.reporter.on_call, print)
 
 
 class NativeHookTests(NativeTestCase):

@@ -14,16 +14,16 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio
-from raftkv.client.programs.call_runner import Engine
+from raftkv.client.programs.call_runner import CallRunner
 from raftkv.errors import RaftKVError
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.fakes import A, B, FakeTreq
 
 
-def is_idle(engine: Engine) -> bool:
-    """Return whether an engine holds nothing for any call."""
-    parts = engine._here()
-    return engine.core.is_idle and not parts.running and not parts.admission._inside
+def is_idle(runner: CallRunner) -> bool:
+    """Return whether a runner holds nothing for any call."""
+    parts = runner._here()
+    return runner.core.is_idle and not parts.running and not parts.admission._inside
 
 
 class Cancelling(Coroutine[Any, Any, Any]):
@@ -96,7 +96,7 @@ class AsyncioCancelTests(SynchronousTestCase):
             for is_late in (False, True):
                 suspension = 0
                 while await self.is_cancelled(Cancelling(call(), suspension, is_late=is_late)):
-                    self.assertTrue(is_idle(client._engine), (name, suspension, is_late))
+                    self.assertTrue(is_idle(client._runner), (name, suspension, is_late))
                     await client.increment("calls")
                     suspension += 1
                 self.assertGreater(suspension, 0, name)
@@ -156,7 +156,7 @@ class DeferredCancelTests(SynchronousTestCase):
                 clock.advance(chance.choice((0.01, 0.5, 3)))
         for call in calls:
             call.cancel()
-        self.assertTrue(is_idle(client._engine))
+        self.assertTrue(is_idle(client._runner))
         self.assertEqual(clock.getDelayedCalls(), [])
         self.assertEqual([sent for sent in treq.sent if not sent.responding.called], [])
         self.successResultOf(client.close())

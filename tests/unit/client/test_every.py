@@ -321,7 +321,7 @@ class LongRunTests(EveryTestCase):
         test = self
 
         class Proxy:
-            """The engine of a periodic job, and its runtime."""
+            """The runner of a periodic job, and its runtime."""
 
             def __init__(self, real: Any) -> None:
                 self.real = real
@@ -339,7 +339,7 @@ class LongRunTests(EveryTestCase):
                 return False
 
         make = periodic_program.PeriodicProgram
-        self.patch(handles, "PeriodicProgram", lambda engine, *more, **options: make(Proxy(engine), *more, **options))
+        self.patch(handles, "PeriodicProgram", lambda runner, *more, **options: make(Proxy(runner), *more, **options))
 
     def assert_warned(self, *durations: float, name: str = "report") -> None:
         line = "the job of the election {!r} has run for {:.1f} s, which exceeds its period"

@@ -42,7 +42,7 @@ class InterruptedTests(SynchronousTestCase):
             value = self.client.increment("n").value
             late = int(self.client.get("n") or 0) - value  # the interrupted one may arrive after the other
             self.assertIn(late, (0, 1), moment)
-            self.assertTrue(self.client._engine.core.is_idle, moment)
+            self.assertTrue(self.client._runner.core.is_idle, moment)
 
     def test_held(self) -> None:
         """A lock and a lease that were granted, and did not reach the caller, are given back."""

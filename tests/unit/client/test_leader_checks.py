@@ -356,7 +356,7 @@ class AddressTests(ChecksTestCase):
         """Another name of the silent leader delays the move by one pause."""
         self.addresses = (ALIAS, B, C)
         self.client = self.make()
-        self.client._engine.core.route._follow_leader = True  # a client with the test's treq would not
+        self.client._runner.core.route._follow_leader = True  # a client with the test's treq would not
         self.meet()
         self.elect()
         self.start()

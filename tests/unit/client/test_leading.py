@@ -72,7 +72,7 @@ class LeadingTestCase(FlavouredTestCase):
         self.terms: list[Any] = []
         self.steps: list[str] = []
         self.client = self.make()
-        self.client._engine.reporter._write = write
+        self.client._runner.reporter._write = write
         self.election = self.client.election("e")
         self.depose()
 
@@ -465,7 +465,7 @@ class ThreadTests(LeadingTestCase):
         """The traceback of a temporary error is a warning, and that of the program's mistake an error."""
         with self.assertLogs("raftkv.client") as logs:
             for error in (errors.DiskFull(), ZeroDivisionError()):
-                self.make()._engine.reporter.repeats("it", "has failed", error)
+                self.make()._runner.reporter.repeats("it", "has failed", error)
         found = [(record.levelno, record.exc_info[0]) for record in logs.records]
         self.assertEqual(found, [(logging.WARNING, errors.DiskFull), (logging.ERROR, ZeroDivisionError)])
 

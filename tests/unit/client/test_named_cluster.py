@@ -105,7 +105,7 @@ class HttpTests(FlavouredTestCase):
         """Given addresses of two larger clusters are refused as soon as the second has responded."""
         self.mixed_client(is_alone=False)
         self.write(1)
-        self.cluster.wait_for(lambda: self.client._engine.core.route.comparison.refusal)
+        self.cluster.wait_for(lambda: self.client._runner.core.route.comparison.refusal)
         self.assertIn(self.other.addresses[0], self.refusal())
         self.fails(DifferentClusters, lambda: self.client.get("k"))
         self.fails(DifferentClusters, self.entering(self.client.watch("k")))

@@ -67,7 +67,7 @@ class OwnLimitTests(ChecksTestCase):
         """Return the addresses of three calls, if the first given address has led to a node and A is ``n1``."""
         self.addresses = (ALIAS, B)
         self.client = self.make()
-        self.client._engine.core.route._follow_leader = True  # a client with the test's treq would not
+        self.client._runner.core.route._follow_leader = True  # a client with the test's treq would not
         for each in (node_id, "n1"):
             self.start()
             self.treq.sent.pop().answer(200, WRITTEN, X_Raft_Node=each, **view(A, 1))

@@ -36,7 +36,7 @@ def collect_warnings(case: SynchronousTestCase, client: Any) -> list[str]:
         if is_warning:
             lines.append(message.format(**fields))
 
-    reporter: Reporter = client._engine.reporter
+    reporter: Reporter = client._runner.reporter
     case.patch(reporter, "_write", write)
     return lines
 

@@ -16,14 +16,14 @@ OUTAGE, FULL, NO_ROLE, MISTAKE = errors.NoLeader(), errors.DiskFull(), errors.Fo
 
 
 class RuleTestCase(ClientTestCase):
-    """An engine whose log is a list."""
+    """A runner whose log is a list."""
 
     def setUp(self) -> None:
         super().setUp()
-        self.engine = self.client._engine
+        self.runner = self.client._runner
         self.lines: list[dict[str, Any]] = []
-        self.engine.reporter._write = lambda _, **fields: self.lines.append(fields)
-        self.recovery = Recovery(self.engine, "it")
+        self.runner.reporter._write = lambda _, **fields: self.lines.append(fields)
+        self.recovery = Recovery(self.runner, "it")
 
     def seconds_of(self, wait: Any) -> float:
         began, waiting = self.clock.seconds(), Deferred.fromCoroutine(wait)
@@ -76,7 +76,7 @@ class RecoveryTests(RuleTestCase):
         """Only refused credentials use the pause that all tasks of the client share."""
         refusal = errors.Unauthenticated()
         steps = [(Recovery.pause, refusal)] * 2 + [(Recovery.slow_down, refusal), (Recovery.pause, NO_ROLE)]
-        found = [self.seconds_of(wait(Recovery(self.engine, "it"), error)) for wait, error in steps]
+        found = [self.seconds_of(wait(Recovery(self.runner, "it"), error)) for wait, error in steps]
         self.assertEqual(found, [1, 2, 4, 1])
 
     def test_repeats(self) -> None:
@@ -94,15 +94,15 @@ class StartTests(RuleTestCase):
 
     def test_wait(self) -> None:
         """A share counts from the beginning, and the end of the attempt ends the wait."""
-        start = Start(self.engine, 4)
+        start = Start(self.runner, 4)
         self.assertEqual([self.seconds_of(start.wait(share)) for share in (0.25, 1)], [1, 3])
-        start = Start(self.engine, 4)
+        start = Start(self.runner, 4)
         self.clock.callLater(2, start.end)
         self.assertEqual(self.seconds_of(start.wait()), 2)
 
     def test_mistake(self) -> None:
         """The caller gets the program's mistake once, unless it has stopped waiting."""
-        start, late = Start(self.engine, 4), Start(self.engine, 4)
+        start, late = Start(self.runner, 4), Start(self.runner, 4)
         late.finish()
         self.assertEqual((start.end(MISTAKE), start.end(), late.end(MISTAKE)), (True, False, False))
         self.assertRaises(errors.BadRequest, start.finish)
@@ -112,7 +112,7 @@ class StartTests(RuleTestCase):
     def test_other_ends(self) -> None:
         """Any other error of the first attempt is only the reason in the log."""
         for error in (OUTAGE, FULL, NO_ROLE, None):
-            start = Start(self.engine, 4)
+            start = Start(self.runner, 4)
             self.assertEqual((start.end(error), start.end(MISTAKE)), (False, False))
             start.finish()
             start.report("it")
@@ -120,7 +120,7 @@ class StartTests(RuleTestCase):
 
     def test_closed(self) -> None:
         """A closed client fails before the start and at its end."""
-        start = Start(self.engine, 4)
+        start = Start(self.runner, 4)
         self.client.close()
         self.assertRaises(ClientClosed, start.finish)
-        self.assertRaises(ClientClosed, Start, self.engine, 4)
+        self.assertRaises(ClientClosed, Start, self.runner, 4)

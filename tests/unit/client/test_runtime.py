@@ -199,7 +199,7 @@ class RuntimeTests(SynchronousTestCase):
         """The runtime of one flavour refuses the objects of another."""
         client = aio.KVClient(A)
         with self.assertRaises(TypeError):
-            run(client._engine, lambda: client.get("k"))
+            run(client._runner, lambda: client.get("k"))
 
     def test_work_that_is_no_function(self) -> None:
         """The blocking flavour refuses coroutines as work, rather than drop them."""

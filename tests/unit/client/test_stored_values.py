@@ -274,7 +274,7 @@ class MinuteTests(ClientTestCase):
         async def refuse(*_: object) -> None:
             raise ExchangeFailed("certificate expired", maybe_received=False, is_refusal=True)
 
-        self.patch(self.client._engine.runtime, "open", refuse)
+        self.patch(self.client._runner.runtime, "open", refuse)
         self.clock.pump([0.25] * 400)
         self.assertIn("certificate expired", str(self.assertRaises(StaleCache, len, self.cache)))
 

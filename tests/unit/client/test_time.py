@@ -157,7 +157,7 @@ class KeepingTests(ClientTestCase):
         """B66: after an internal error of the keeper, the lease counts as lost, and when_lost() returns."""
         lease = self.begin()
         lost = lease.when_lost()
-        self.patch(lease._keeper._engine.core, "call", lambda *_, **__: 1 / 0)
+        self.patch(lease._keeper._runner.core, "call", lambda *_, **__: 1 / 0)
         self.clock.advance(3.0)
         self.assertTrue(self.successResultOf(lost))
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)

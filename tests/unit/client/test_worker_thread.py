@@ -58,7 +58,7 @@ class WorkerTestCase(SynchronousTestCase):
         self.client = KVClient(*self.cluster.addresses)
         self.addCleanup(self.client.close)
         self.client.set("k", "v")
-        self.runtime = self.client._engine.runtime
+        self.runtime = self.client._runner.runtime
         self.worker = self.runtime._worker
 
     def assert_thread_ends(self):
