@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import random
 import resource
 import signal
 import socket
@@ -214,7 +213,7 @@ class SmallNodeTests(BurstTestCase):
         """Responses that wait in a worker stay within the limit."""
         node, keys = self.start_node(httpWorkers=2), ["a", "b"]
         for key in keys:
-            self.call(node, "PUT", f"/v1/kv/{key}", random.Random(key).randbytes(1_400_000))
+            self.call(node, "PUT", f"/v1/kv/{key}", b"x" * 1_400_000)
         self.patch(port_connections, "READ_BYTES", 4096)
         self.patch(port_connections, "SEGMENT_BYTES", 1460)  # as on Ethernet
         for _ in range(8):

@@ -159,7 +159,7 @@ class SupervisedTestCase(MixedClusterTestCase):
             time.sleep(0.3)
 
     def report(self, step: str) -> None:
-        keys = max(node.status(60)["keys"] for node in self.nodes if node.is_running)
+        keys = max((node.status(60)["keys"] for node in self.nodes if node.is_running), default=0)
         print(f"{step}: {keys} keys, peaks in MiB: {dict(self.supervisor.peak_mib)}", flush=True)
         self.supervisor.peak_mib.clear()
         self.assertEqual(self.supervisor.killed, set())
