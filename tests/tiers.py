@@ -6,18 +6,17 @@ Usage: ``python -m tests.tiers TIER [OPTION OF TRIAL...]``.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from unittest import TestCase, TestSuite
 
 from twisted.scripts import trial
-from twisted.trial.runner import TestLoader
+from twisted.trial.runner import ErrorHolder, TestLoader
 
-from tests import release_tests
+from tests import marks
 
 TESTS = Path(__file__).resolve().parent
-LONG_TESTS = TESTS / "long_tests.txt"
 
 #: What ``make test`` runs of these packages: the promises of the README, and two mixed seeds.
 QUICK = {
@@ -39,18 +38,13 @@ def modules_of(tier: str) -> list[str]:
     return QUICK.get(tier, [f"tests.{tier.removeprefix('long-')}"])
 
 
-def long_names() -> list[str]:
-    """Return the modules, classes and tests that belong to the long unit tests."""
-    return [name for line in LONG_TESTS.read_text().splitlines() if (name := line.partition("#")[0].strip())]
-
-
-def select(tier: str, ids: Iterable[str], long: Iterable[str]) -> list[str]:
-    """Return those of the tests in :func:`modules_of` that belong to a tier."""
-    kind, is_long = tier.removeprefix("long-"), tier.startswith("long-")
-    listed, takes_listed = (QUICK[kind], not is_long) if kind in QUICK else (long, is_long)
-    prefixes, left_out = (tuple(f"{name}." for name in names) for names in (listed, release_tests.ALL))
-    ids = (each for each in ids if not f"{each}.".startswith(left_out))
-    return [each for each in ids if f"{each}.".startswith(prefixes) == takes_listed]
+def tier_of(test: TestCase) -> str | None:
+    """Return the tier of a test, or ``None`` if its mark leaves it to ``make acceptance`` or ``make planted``."""
+    kind, mark = test.id().split(".")[1], marks.mark_of(test)
+    if mark not in (None, marks.long):
+        return None
+    is_listed = kind not in QUICK or f"{test.id()}.".startswith(tuple(f"{name}." for name in QUICK[kind]))
+    return kind if is_listed and mark is None else f"long-{kind}"
 
 
 def cases_in(suite: Any) -> Iterator[TestCase]:
@@ -62,11 +56,21 @@ def cases_in(suite: Any) -> Iterator[TestCase]:
         yield suite
 
 
+def load(*names: str) -> list[TestCase]:
+    """Return the tests in packages, modules and classes. A module that cannot be imported is a test that fails."""
+    return list(cases_in(TestLoader().loadByNames(names, recurse=True)))
+
+
 def tests_of(tier: str) -> list[str]:
     """Return the names of the tests of a tier."""
-    loaded = TestLoader().loadByNames(modules_of(tier), recurse=True)
     # A module that cannot be imported has its name as id, and so fails again in trial.
-    return select(tier, (test.id() for test in cases_in(loaded)), long_names())
+    return [test.id() for test in load(*modules_of(tier)) if isinstance(test, ErrorHolder) or tier_of(test) == tier]
+
+
+def marked(mark: marks.Mark, *packages: str) -> TestSuite:
+    """Return the tests with a mark, and an error for each module that cannot be imported."""
+    tests = [test for test in load(*packages) if isinstance(test, ErrorHolder) or marks.mark_of(test) == mark]
+    return TestLoader().suiteFactory(tests)
 
 
 def main(tier: str, *options: str) -> None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from twisted.trial.runner import TestLoader, TestSuite
+from unittest import TestSuite
 
-from tests.release_tests import PROGRAMS
+from tests import marks
+from tests.tiers import marked
 
 
 def test_suite() -> TestSuite:
-    return TestLoader().loadByNames(PROGRAMS)
+    return marked(marks.more_programs, "tests.functional")

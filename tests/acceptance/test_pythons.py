@@ -14,9 +14,10 @@ from unittest import SkipTest, TestSuite
 
 from twisted.trial.runner import TestLoader
 
+from tests import marks
 from tests.functional.processes import ROOT, environment
 from tests.functional.test_client_programs import ClientProgramTests
-from tests.tiers import long_names
+from tests.tiers import cases_in, marked
 
 VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 
@@ -87,7 +88,7 @@ class PythonTestCase(ClientProgramTests):
         """The unit tests of the clients pass. With the newest Python, ``.ci/run`` has run the quick ones."""
         names = ["tests.unit.client"]
         if self.version == VERSIONS[-1]:
-            names = [name for name in long_names() if name.startswith("tests.unit.client.")]
+            names = [test.id() for test in cases_in(marked(marks.long, *names))]
         self.call(self.python, "-m", "twisted.trial", f"--temp-directory={self.folder / 'trial'}", *names)
 
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 from raftkv.client.sync import KVClient
+from tests import marks
 from tests.functional import canaries
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import RAFTKV, STEADY, Node, environment
@@ -150,6 +151,7 @@ class ClosedClusterTests(CommandTestCase):
         self.assertEqual(self.documents("delete --prefix --in-parts app/", RAFTKV_TOKEN=token)[0]["deleted"], 2100)
         self.assertEqual(self.call("ls --count"), "0\n")
 
+    @marks.more_commands
     def test_renewed_credentials(self) -> None:
         """Running commands use a renewed token file and a new login, and print a refusal that persists."""
         (node,) = self.make_cluster(1, tls=True)
@@ -226,6 +228,7 @@ class ClosedClusterTests(CommandTestCase):
             self.assertIn("--ca", self.call(line, RAFTKV_CA=None, status=1))
             self.assertIn("--ca", self.call(f"{line} -a {nodes[0].url}", RAFTKV_CA=None, status=1))
 
+    @marks.more_commands
     def test_local_cluster(self) -> None:
         """``raftkv cluster --tls`` creates certificates, and starts a closed cluster also without a control socket.
 

@@ -6,6 +6,7 @@ import shutil
 
 import yaml
 
+from tests import marks
 from tests.functional.cluster_test_case import move
 from tests.functional.processes import FunctionalTestCase, Node, free_port
 
@@ -41,6 +42,7 @@ class AddressTests(FunctionalTestCase):
 
         self.wait_until(lambda: addresses() == new, "the new addresses")
 
+    @marks.more_variants
     def test_lost_disk(self) -> None:
         """A node with an empty disk replaces its former self, also if all addresses have changed."""
         nodes = self.make_cluster()
@@ -54,6 +56,7 @@ class AddressTests(FunctionalTestCase):
         self.wait_ready(*nodes)
         self.assertEqual(nodes[0].get("k"), "v")
 
+    @marks.more_variants
     def test_unreachable_rpc_port_of_the_leader(self) -> None:
         """Nodes that cannot reach the leader's RPC port are not ready, and report its address."""
         nodes = self.make_cluster()

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Callable
 from typing import Any
 
+from tests import marks
 from tests.functional.commands import run_here
 from tests.functional.processes import RAFTKV, STEADY, FunctionalTestCase, Node, environment, free_port
 
@@ -74,6 +75,7 @@ class BenchTests(FunctionalTestCase):
             self.assertTrue(told["seconds"] > 0.55, told)  # the last one is due after 0.59 s
         self.assertEqual(self.keys(node), 0)
 
+    @marks.more_commands
     def test_keys_that_exist(self) -> None:
         """Existing keys are refused; ``--overwrite`` deletes only its own names, and ``--clean`` sends no load."""
         node = self.make_node()
@@ -94,6 +96,7 @@ class BenchTests(FunctionalTestCase):
         self.assertEqual((cleaned.returncode, json.loads(cleaned.stdout)), (0, {"deleted_keys": 0}))
         self.assertEqual((self.keys(node), node.get("raftkv-bench/notes")), (1, "mine"))
 
+    @marks.more_commands
     def test_refused_by_the_cluster(self) -> None:
         """A value that is too large is reported with its limit, a missing cluster in one line."""
         node = self.make_node(limits={"maxValueBytes": 1000})
@@ -113,6 +116,7 @@ class BenchTests(FunctionalTestCase):
         self.assertEqual((done.returncode, len(done.stderr.splitlines())), (1, 1), done)
         self.assertIn(f"no node answers at 127.0.0.1:{stopped.http_port} ", done.stderr)
 
+    @marks.more_commands
     def test_interrupted(self) -> None:
         """Ctrl-C ends the load, shows the results, and deletes the keys."""
         node = self.make_node()
@@ -150,16 +154,19 @@ class BenchTests(FunctionalTestCase):
         self.assertEqual(self.keys(next_leader), 0)
         return told
 
+    @marks.more_commands
     def test_leader_dies(self) -> None:
         """The load continues with the next leader; lost requests have their own error code, and the change is
         reported."""
         self.assertIn("connection_lost", self.load_over_a_change(Node.kill)["errors"])
 
+    @marks.more_commands
     def test_leader_dies_over_http(self) -> None:
         """Over HTTP, only the outstanding requests are lost, and those after one reconnect."""
         told = self.load_over_a_change(Node.kill, "--via", "http", "--outstanding", "16")
         self.assertIn(told["errors"]["connection_lost"], range(1, 33))
 
+    @marks.more_commands
     def test_leader_dies_over_http_at_a_rate(self) -> None:
         """At a fixed rate, the load continues, and each lost connection fails at most the outstanding requests."""
         told = self.load_over_a_change(Node.kill, "--via", "http", "--outstanding", "16", "--rate", "400")
@@ -168,6 +175,7 @@ class BenchTests(FunctionalTestCase):
         self.assertLessEqual(told["errors"].get("connection_lost", 0), 2 * 16 * 16)
         self.assertNotIn(0, told["errors"].values())
 
+    @marks.more_commands
     def test_leader_stops_over_http(self) -> None:
         """A leader that is stopped loses no requests: it responds, and announces the end of each connection."""
         told = self.load_over_a_change(Node.stop, "--via", "http", "--outstanding", "16")

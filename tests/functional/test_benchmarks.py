@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from tests import marks
 from tests.functional.benchmark_runs import SHORT_RUNS, BenchmarkTestCase
 
 
+@marks.more_programs
 class SmallestSizeTests(BenchmarkTestCase, runs=SHORT_RUNS):
     """The benchmarks that need only seconds."""

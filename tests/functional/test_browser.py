@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest import skipUnless
 
+from tests import marks
 from tests.functional.browser import CHROMIUM, Browser
 from tests.functional.processes import FunctionalTestCase, Node
 
@@ -25,6 +26,7 @@ class BrowserTests(FunctionalTestCase):
         self.addCleanup(browser.close)
         return browser
 
+    @marks.more_programs
     def test_event_source_waits_for_a_leader(self) -> None:
         """A page that starts to watch without a leader receives later events once there is one."""
         first, *others = self.make_cluster()

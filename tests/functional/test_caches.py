@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.client import Put
+from tests import marks
 from tests.functional.backup_test_case import BackupTestCase
 from tests.functional.client_test_case import ClientTestCase
 from tests.functional.processes import Node
@@ -76,6 +77,7 @@ class CacheTests(ClientTestCase, BackupTestCase):
             self.assertEqual(client.counters.refilled_caches, 0, name)
             self.assertGreater(client.counters.node_changes, 0, name)
 
+    @marks.more_commands
     def test_restored(self) -> None:
         """B61: after a restore, also a second one from the same backup, a cache has the content of the new cluster."""
         (old,) = self.make_cluster(1)

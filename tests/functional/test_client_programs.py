@@ -9,6 +9,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from tests import marks
 from tests.functional.processes import FunctionalTestCase, environment, free_port, require_package
 
 
@@ -51,6 +52,7 @@ class ClientProgramTests(FunctionalTestCase):
         self.assertEqual(self.run_program("fork"), [list(range(1, 41))])
         self.assertEqual(self.counted(), ("40", "40"))
 
+    @marks.more_commands
     def test_spawned_pool(self) -> None:
         """The same in a pool whose processes are spawned."""
         self.assertEqual(self.run_program("spawn"), [list(range(1, 41))])

@@ -8,6 +8,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client import Compare, Get, Put, missing
+from tests import marks
 from tests.functional.client_test_case import ClientTestCase, step
 
 
@@ -112,6 +113,7 @@ class FailureTests(ClientTestCase):
             self.assertTrue(driver.run(lock.release))
             driver.run(watch.close)
 
+    @marks.more_commands
     def test_paused_node(self) -> None:
         """B66: clients leave a paused node, and continue their watches, waits and calls at another one."""
         nodes = self.make_cluster()

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.cli.local_configs import local_configs
+from tests import marks
 from tests.functional.canaries import PASSWORD
 from tests.functional.commands import CommandTestCase
 from tests.functional.load_test_case import LoadTestCase, check_transcript
@@ -32,6 +33,7 @@ class PageTests(CommandTestCase):
             said += line
         return process, re.findall(r"RAFTKV_ADDRESSES=(\S+)", said)[0]
 
+    @marks.more_variants
     def test_five_minutes(self) -> None:
         """The cluster of the README gets TLS and a login, and keeps its data."""
         port_for = cache(lambda _: f":{free_port()}")  # the default ports may be another test's

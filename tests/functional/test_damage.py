@@ -6,6 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+from tests import marks
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node
 
@@ -50,6 +51,7 @@ class DamageTests(FunctionalTestCase):
         self.wait_ready(damaged)
         self.assertEqual(damaged.log().count("is whole again"), 1)
 
+    @marks.more_variants
     def test_all_damaged(self) -> None:
         """B41: three nodes whose logs are damaged in different places repair each other without a leader."""
         nodes = self.make_cluster()
@@ -66,6 +68,7 @@ class DamageTests(FunctionalTestCase):
             for number in (5, 6, 7):
                 self.assertEqual(node.get(f"key-{number}"), f"value-{number:04}")
 
+    @marks.more_variants
     def test_damaged_and_wiped(self) -> None:
         """B41, B42: a node with a damaged log and one with an empty disk wait for the third, which repairs the first;
         together they admit the second.
@@ -89,6 +92,7 @@ class DamageTests(FunctionalTestCase):
         for node in nodes:
             self.assertEqual(node.get("key-5", "stale"), "value-0005")
 
+    @marks.more_variants
     def test_closed_cluster(self) -> None:
         """A node that repairs data with accounts, or joins with auth.initial, serves only its control socket."""
         with_log, with_snapshot, wiped = nodes = self.make_cluster()

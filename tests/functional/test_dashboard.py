@@ -8,6 +8,7 @@ from unittest import skipUnless
 
 import grpc
 
+from tests import marks
 from tests.functional.browser import Browser
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_user import DashboardTestCase
@@ -30,6 +31,7 @@ _SAMPLE_OF_ONE_SECOND = """async (before, after) => {
 class DashboardTests(DashboardTestCase):
     """The dashboard of an open cluster."""
 
+    @marks.more_programs
     def test_slow_requests(self) -> None:
         """A reload lowers the threshold, and the page then lists a large transaction without its keys."""
         node = self.make_node()
@@ -44,6 +46,7 @@ class DashboardTests(DashboardTestCase):
         self.see("Slow requests", "POST /v1/txn", "anonymous from 127.0.0.1", "Count", "What to do")
         self.assertNotIn("hidden/", self.text())
 
+    @marks.more_programs
     def test_requests_of_etcd_clients(self) -> None:
         """The rate of requests includes puts over gRPC and the older gateway, but no health checks and no locks."""
         node = self.make_node()
@@ -62,6 +65,7 @@ class DashboardTests(DashboardTestCase):
         self.assertEqual(sample["requestRate"], 11)
         self.assertGreater(sample["milliseconds"], 0)
 
+    @marks.more_programs
     def test_silent_member(self) -> None:
         """The page says what to check on a paused member, and how many failures the cluster tolerates."""
         node, second, last = self.make_cluster()
@@ -73,6 +77,7 @@ class DashboardTests(DashboardTestCase):
         second.kill()
         self.see("The cluster has no working leader")
 
+    @marks.more_programs
     def test_long_names(self) -> None:
         """The table of members fits a window of 1,280 pixels, and a single node says what it is."""
         node = self.make_node("raftkv_production_eu_central_1_0123456789abcdef")
@@ -86,6 +91,7 @@ class DashboardTests(DashboardTestCase):
             )
         )
 
+    @marks.more_programs
     def test_editor(self) -> None:
         """Keys are found by a part of their name, versions are compared, JSON is coloured, and a semaphore is a row."""
         node = self.make_node(limits={"maxTransactionOperations": 5000})

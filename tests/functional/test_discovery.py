@@ -9,6 +9,7 @@ from twisted.internet.threads import deferToThread
 
 from raftkv.client import KVClient, NativeClient, RequestTimeout, aio, sync
 from raftkv.client.discovered_route import client_source
+from tests import marks
 from tests.functional.discovering import DiscoveryTestCase
 from tests.functional.processes import free_port
 from tests.unit.common.discovery.source_servers import serve_tcp
@@ -21,10 +22,12 @@ class SourceTests(DiscoveryTestCase):
         """B94, B85: a cluster with TLS is founded through DNS; it and its clients survive a change of all addresses."""
         await self.found_and_move(self.names.source, tls=True)
 
+    @marks.more_programs
     def test_etcd(self) -> None:
         """A node is found in a real etcd while it runs."""
         self.check_registration(f"etcd:{self.start_etcd().url}/kv/test")
 
+    @marks.more_programs
     def test_consul(self) -> None:
         """A node is found in a real Consul while it runs."""
         self.check_registration(f"consul:{self.start_consul().url}/kv")
@@ -84,6 +87,7 @@ class ClientTests(DiscoveryTestCase):
         self.wait_for_reason(node, "TLS")
         self.assertEqual([first - {b""} for first in received.values()], [{b"\x16"}] * 3)
 
+    @marks.more_variants
     async def test_host_name_in_certificate(self) -> None:
         """Clients and the command dial the address from the source's name server, and verify the host name."""
         self.certs.create_authority()

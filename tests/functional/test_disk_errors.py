@@ -6,6 +6,7 @@ import random
 import resource
 import subprocess
 
+from tests import marks
 from tests.functional.processes import TWISTD, FunctionalTestCase, Node, environment, is_ready
 
 KIB = 1024
@@ -72,6 +73,7 @@ class DiskErrorTests(FunctionalTestCase):
         self.wait_ready(node)
         self.assertEqual(len(node.get(str(600 * KIB))), 600 * KIB)
 
+    @marks.more_variants
     def test_hard_state(self) -> None:
         """B43: a node that cannot write its vote stops; the others continue."""
         peers = self.make_cluster()
@@ -109,6 +111,7 @@ class DiskErrorTests(FunctionalTestCase):
         )
         self.assert_refused(done, f"{node.data_dir}/hardstate", TOO_LARGE)
 
+    @marks.more_variants
     def test_snapshot(self) -> None:
         """B43, B49: a node that cannot write a snapshot stops, and leaves no incomplete snapshot."""
         node = self.make_node(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from tests import marks
 from tests.functional.processes import FunctionalTestCase, Node, free_port
 
 INTERVAL = 64
@@ -85,6 +86,7 @@ class DivergenceTests(FunctionalTestCase):
 
         self.wait_until(agree, "equal states")
 
+    @marks.more_variants
     def test_follower(self) -> None:
         """A follower whose state differs fetches the correct one by itself (B38)."""
         nodes = self.make_corruptible_cluster()

@@ -7,6 +7,7 @@ import signal
 import time
 from typing import Any
 
+from tests import marks
 from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.commands import run_here
 from tests.functional.processes import STEADY, free_port
@@ -72,6 +73,7 @@ class DoctorTests(ClosedNodeTestCase):
         self.assertEqual(found["result"], "warning")
         self.assertIn("/metrics could not be read", found["message"])
 
+    @marks.more_commands
     def test_frozen_node(self) -> None:
         """A node that was suspended says so, in its log and as a warning."""
         [node] = self.make_cluster(1)
@@ -115,6 +117,7 @@ class DoctorTests(ClosedNodeTestCase):
         self.assertEqual(status, 1)
         self.assertIn("the node has not found its cluster: ", found["cluster"]["message"])
 
+    @marks.more_commands
     def test_addresses_of_two_clusters(self) -> None:
         """``doctor`` and ``status`` report addresses of different clusters, also if one of these is closed."""
         closed, first = self.make_node("n2", tls=True), self.make_node("n1", tls=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+from tests import marks
 from tests.functional.load_test_case import LoadTestCase, check_transcript
 from tests.functional.manual_commands import commands_of
 from tests.functional.processes import ROOT, STEADY, Node
@@ -68,6 +69,7 @@ class EncryptionTests(LoadTestCase):
         self.assertEqual({key: node.request("GET", f"/v1/kv/{key}").json["value"] for key in CANARIES}, CANARIES)
         self.assertEqual(readable_kinds(node.data_dir), set())
 
+    @marks.more_variants
     def test_page(self) -> None:
         """The commands of the page leave no plain text in the data directory, and the node then needs its key."""
         node = self.make_node("node1", **SMALL)

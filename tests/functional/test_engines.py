@@ -5,10 +5,12 @@ from __future__ import annotations
 import base64
 import shutil
 
+from tests import marks
 from tests.functional.engine_nodes import EngineNodesTestCase, damage_tables
 
 
 class EngineTests(EngineNodesTestCase):
+    @marks.more_variants.only_in("LmdbEngineTests")
     def test_one_node(self) -> None:
         """B113: namespaces, etcd's API and the offline tools work, and the only voter repairs its engine."""
         node = self.make_node(engine=self.engine)

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from random import Random
 
+from tests import marks
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node, environment, require_package
 from tests.unit.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
@@ -34,6 +35,7 @@ class GatewayTests(FunctionalTestCase):
             self.assertEqual(comparable(ours.json), expected, f"raftkv: {name} {request}")
             self.assertEqual((ours.status, ours.json.get("code")), (theirs.status, theirs.json.get("code")))
 
+    @marks.more_programs
     def test_switched_off(self) -> None:
         """``/version`` takes no revision, and with ``etcdApi: false`` the routes do not exist."""
         self.assertEqual((self.node.request("GET", "/version").status, self.node.status()["revision"]), (200, 0))
@@ -55,6 +57,7 @@ class ClientTests(FunctionalTestCase):
         done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=90, check=False)
         self.assertEqual(done.returncode, 0, done.stderr + self.logs())
 
+    @marks.more_programs
     def test_three_nodes(self) -> None:
         """etcd3gw, tooz and Patroni work unmodified; Patroni keeps its leader key when our leader is killed."""
         nodes = self.make_cluster()

@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import Iterable
 
+from tests import marks
 from tests.functional.processes import FunctionalTestCase, Node, free_port
 from tests.functional.smalldisk import NoSmallDisk, SmallDisk, btrfs, require_small_disks
 
@@ -162,6 +163,7 @@ class FullDiskTests(FunctionalTestCase):
         for node in nodes:
             self.assertEqual(node.stop(), 0)
 
+    @marks.more_variants
     def test_leader(self) -> None:
         """B50: if only the leader's disk is full, another node leads, no write is lost, and with a larger disk the node
         catches up.
@@ -191,6 +193,7 @@ class FullDiskTests(FunctionalTestCase):
         self.assert_whole(nodes)
 
 
+@marks.more_variants
 class CopyOnWriteTests(FunctionalTestCase):
     """One node on a copy-on-write file system."""
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from tests import marks
 from tests.functional import green_node
+
+TIER = marks.more_programs
 
 
 class GreenThreadTests(green_node.GreenTestCase):

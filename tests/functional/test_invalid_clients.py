@@ -13,6 +13,7 @@ from random import Random
 import grpc
 import msgpack
 
+from tests import marks
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, free_port
 from tests.functional.raw_connections import hello as hello_of
 
@@ -28,6 +29,7 @@ def send_bytes(port: int, data: bytes, limit_seconds: float = 15) -> bytes:
     return received
 
 
+@marks.more_variants
 class IdleClientTests(FunctionalTestCase):
     """Clients that connect and send nothing."""
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from tests import marks
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, Response
 
 
@@ -212,6 +213,7 @@ class WaitTests(KeyValueTestCase):
         self.ask(self.followers[0], "DELETE", f"/v1/locks/l?token={first}")
         self.assertGreater(on_follower.answer().json["token"], first)
 
+    @marks.more_variants
     def test_leases_over_the_end_of_the_leader(self) -> None:
         """A lease ends after its time, and not before, although the leader was killed in between; its locks are
         released.

@@ -12,6 +12,7 @@ import yaml
 
 from raftkv.client import KVClient
 from raftkv.daemon.process_memory import ProcessMemory
+from tests import marks
 from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environment, files_in, free_port
 
 
@@ -105,6 +106,7 @@ class LocalClusterTests(FunctionalTestCase):
         self.wait_ready(*nodes)
         self.assertEqual([node.get("k") for node in nodes], [value] * 3)
 
+    @marks.more_commands
     async def test_files_without_peers(self) -> None:
         """They become one cluster, which twistd continues. A node that has lost its disk needs the printed lines."""
         nodes = self.nine_settings()
@@ -130,6 +132,7 @@ class LocalClusterTests(FunctionalTestCase):
         self.assert_refusal(nodes, f"{leader.name} would found a separate store")
         self.assert_one_cluster(nodes, "second")
 
+    @marks.more_commands
     def test_separate_stores(self) -> None:
         """Nodes that have run alone say so, and are refused with advice that leads to one cluster."""
         nodes = self.nine_settings()
@@ -148,6 +151,7 @@ class LocalClusterTests(FunctionalTestCase):
             shutil.rmtree(node.data_dir)
         self.assert_one_cluster(nodes, "n3")
 
+    @marks.more_commands
     def test_removed_member(self) -> None:
         """After the removal of a member, the same command starts the others."""
         nodes = self.configurations()
@@ -161,6 +165,7 @@ class LocalClusterTests(FunctionalTestCase):
         self.assertIn("n3 was removed from the cluster, and is not started\nstarting n1, n2 …", self.said())
         self.assertEqual(nodes[0].set("greeting", "hello").status, 200)
 
+    @marks.more_commands
     def test_reader_gone(self) -> None:
         """If its output is closed, the command stops its nodes and ends."""
         nodes = self.configurations()
@@ -186,6 +191,7 @@ class LocalClusterTests(FunctionalTestCase):
         self.assertIn("n2 did not start: ended with status 1: httpAddr: cannot listen on 127.0.0.1:", self.said())
         self.assertIsNone(nodes[0].status())
 
+    @marks.more_commands
     def test_running_already(self) -> None:
         """A second cluster on the addresses of a running one is refused, and the first one continues."""
         nodes = self.configurations()

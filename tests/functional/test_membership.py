@@ -7,6 +7,7 @@ import signal
 import time
 from typing import Any
 
+from tests import marks
 from tests.functional.load import Load, Register
 from tests.functional.membership_test_case import MembershipTestCase
 from tests.functional.processes import STEADY, Node, free_port, sleep
@@ -73,6 +74,7 @@ class GrowthTests(MembershipTestCase):
             await sleep(0.1)
 
 
+@marks.more_variants
 class ChurnTests(MembershipTestCase):
     """All nodes are replaced while others are killed and paused."""
 
@@ -249,6 +251,7 @@ class ChangeTests(MembershipTestCase):
         self.assertEqual(answer.status, 200, answer.body)
         self.assertEqual(self.members(follower).keys(), {leader.name, follower.name})
 
+    @marks.more_variants
     def test_removed_while_away(self) -> None:
         """A node that was removed while it was down learns of it after its start, and reports it."""
         nodes = self.make_cluster()
@@ -271,6 +274,7 @@ class ChangeTests(MembershipTestCase):
         self.assertEqual((answer.status, answer.json["leader"]), (200, to.name), answer.body)
         self.assertEqual(self.leader(nodes).name, to.name)
 
+    @marks.more_variants
     def test_refused_join(self) -> None:
         """A second node with the name of a member is refused with one line, and ends."""
         nodes = self.make_cluster()
@@ -282,6 +286,7 @@ class ChangeTests(MembershipTestCase):
         self.assertTrue(lines, twin.log())
         self.assertNotIn("Traceback", twin.log())
 
+    @marks.more_variants
     def test_join_waits_for_the_cluster(self) -> None:
         """A node that joins retries until it reaches a member; after a restart it need not ask again."""
         first = self.make_node("n1")
@@ -299,6 +304,7 @@ class ChangeTests(MembershipTestCase):
         self.wait_ready(first, late)
         self.wait_voters(first, first.name, late.name)
 
+    @marks.more_variants
     def test_moved(self) -> None:
         """A node that returns with other addresses is found there, and the members learn them (B25)."""
         nodes = self.make_cluster()

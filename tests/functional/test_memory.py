@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
+from tests import marks
 from tests.functional.processes import STEADY, FunctionalTestCase, Node
 
 MIB = 1024 * 1024
@@ -32,6 +33,7 @@ class MemoryTests(FunctionalTestCase):
         ours, theirs = leader.status(), node.status()
         return bool(ours and theirs and theirs["applied_index"] == ours["commit_index"])
 
+    @marks.more_variants
     def test_far_behind(self) -> None:
         """While a follower reads nothing and a hundred times the cache is written, the leader grows only by the
         messages in flight. Then the follower gets its entries from the leader's disk without a snapshot.

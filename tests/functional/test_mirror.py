@@ -14,6 +14,7 @@ from raftkv.cli.mirror.etcd_endpoint import EndpointError, RemoteEndpoint, _Gate
 from raftkv.client.discovered_route import Discovery, client_source
 from raftkv.common.dialing.host_names import SYSTEM_NAMES
 from raftkv.common.discovery.source_model import SourceFailed
+from tests import marks
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import RAFTKV, Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
@@ -46,6 +47,7 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
         endpoint.connect(b"any")
         return endpoint
 
+    @marks.more_commands
     def test_from_etcd(self) -> None:
         """Keys move during writes, although the mirror and a node are killed, and etcd compacts and restarts."""
         etcd, nodes = self.start_etcd(), self.make_cluster()
@@ -111,6 +113,7 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
         result = json.loads(self.check(*back, "--json"))
         self.assertEqual((result["keys"], result["differences"]), (2, []))
 
+    @marks.more_commands
     def test_client_certificates(self) -> None:
         """Mirror and discovery use an etcd that demands client certificates, and name the options without one."""
         self.certs.create_authority()
@@ -142,6 +145,7 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
         self.assertEqual(look_up(Discovery(source, ca=ca, cert=cert, key=key)), [node.url])
         self.assertEqual(look_up(Discovery(source), ca=ca, cert=cert, key=key), [node.url])
 
+    @marks.more_commands
     @skipUnless(NGINX, "nginx is not installed")
     def test_buffering_proxy(self) -> None:
         """The documented cut-over loses no write if nginx holds back the last events of etcd's watch."""

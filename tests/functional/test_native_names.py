@@ -7,9 +7,12 @@ import socket
 
 from raftkv.client.native import NativeClient
 from raftkv.errors import RequestTimeout
+from tests import marks
 from tests.functional.processes import FunctionalTestCase
 from tests.unit.client.flavour_drivers import DeferredDriver
 from tests.unit.common.dialing.hosts import FakeDns
+
+TIER = marks.more_commands
 
 
 class NativeNameTests(FunctionalTestCase):

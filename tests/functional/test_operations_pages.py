@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 
+from tests import marks
 from tests.functional.manual_commands import commands_of
 from tests.functional.processes import ROOT, FunctionalTestCase, Node, environment, free_port
 
@@ -98,6 +99,7 @@ class OperationsPagesTests(FunctionalTestCase):
         segment.write_bytes(whole.replace(b"<value 30>", b"<VALUE 30>"))
         self.run_next(node, status=1)
 
+    @marks.more_programs
     def test_benchmark(self) -> None:
         """A cluster is measured."""
         self.open_page("sizing.md")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 
+from tests import marks
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.commands import run_here
 from tests.functional.load import Load
@@ -19,6 +20,7 @@ class RecoverTests(ClusterTestCase):
         arguments = [f"data/{name}", "--force-new-cluster", "--node-id", name, "--yes", "--json"]
         return run_here(self.folder, "recover", *arguments)
 
+    @marks.more_variants
     def test_lagging_survivor(self) -> None:
         """No token, lease or revision of the lost writes is used again, and a deposed holder stays deposed."""
         survivor, other, third = nodes = self.make_cluster()

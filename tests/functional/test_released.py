@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from tests import marks
 from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.commands import run_here
 from tests.functional.processes import Node
@@ -90,6 +91,7 @@ class ReleasedTests(StoredNodesTestCase):
         self.assertEqual(nodes[2].set("new", "value").json["revision"], self.expected["kvs"]["revision"] + 2)
         self.assertEqual([node.stop() for node in nodes], [0, 0, 0], self.logs())
 
+    @marks.more_releases.only_in("ReleasedTests")
     def test_backup(self) -> None:
         """A backup of the revision is restored into a new cluster."""
         node = self.make_node("m1")
@@ -180,6 +182,7 @@ class ReleasedFeatureTests(StoredNodesTestCase):
         """The commits of RocksDB are opened."""
         self.check("rocksdb")
 
+    @marks.more_releases.only_in("ReleasedFeatureTests")
     def test_lmdb(self) -> None:
         """The commits of LMDB are opened."""
         self.check("lmdb")
@@ -198,6 +201,7 @@ class NewestFeatureTests(ReleasedFeatureTests):
         """The encrypted commits of RocksDB are opened."""
         self.check("rocksdb-encrypted")
 
+    @marks.more_releases
     def test_encrypted_lmdb(self) -> None:
         """The encrypted commits of LMDB are opened."""
         self.check("lmdb-encrypted")
@@ -205,7 +209,7 @@ class NewestFeatureTests(ReleasedFeatureTests):
 
 def _add_class(kind: str, base: type, version: str) -> None:
     name = f"{kind}_{identifier(version)}_Tests"
-    globals()[name] = type(name, (base,), {"__module__": __name__, "revision": version})
+    globals()[name] = marks.more_releases(type(name, (base,), {"__module__": __name__, "revision": version}))
 
 
 for _version in STORED[1:-1]:

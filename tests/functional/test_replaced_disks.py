@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import time
 
+from tests import marks
 from tests.functional.commands import CommandTestCase
 from tests.functional.membership_test_case import MembershipTestCase
 from tests.functional.processes import Node, free_port
@@ -65,6 +66,7 @@ class WipedTests(WipedTestCase):
         nodes = self.make_cluster()
         self.come_back(nodes, next(node for node in nodes if node is not self.leader(nodes)))
 
+    @marks.more_variants
     def test_leader(self) -> None:
         """B24: the same for a wiped leader; afterwards another node can lose its disk."""
         nodes = self.make_cluster()
@@ -72,6 +74,7 @@ class WipedTests(WipedTestCase):
         self.come_back(nodes, victim)
         self.come_back(nodes, next(node for node in nodes if node is not victim))
 
+    @marks.more_variants
     def test_one_after_the_other(self) -> None:
         """A node that has lost its disk catches up also if the leader has lost its own before. The first entries of the
         log name another data directory of the leader."""
@@ -85,6 +88,7 @@ class WipedTests(WipedTestCase):
         )
         self.come_back(nodes, nodes[2])
 
+    @marks.more_variants
     def test_joined_node(self) -> None:
         """B24: a node that joined with ``raft.join`` can rejoin with its name after the loss of its disk."""
         first = self.make_node("n1")
@@ -105,6 +109,7 @@ class WipedTests(WipedTestCase):
 class FirstStartTests(WipedTestCase):
     """Nodes with empty data directories that have never started before."""
 
+    @marks.more_variants
     def test_late_founder(self) -> None:
         """The last of three founders starts after the others have founded the cluster, joins as a learner, and becomes
         a voter.
@@ -139,6 +144,7 @@ class FirstStartTests(WipedTestCase):
         self.wait_ready(*nodes)
         self.assertEqual(nodes[0].stop(), 0)
 
+    @marks.more_variants
     def test_wiped_and_alone(self) -> None:
         """B24: a wiped node that reaches no other waits, and does not found a cluster."""
         nodes = self.make_cluster()
@@ -163,6 +169,7 @@ class FirstStartTests(WipedTestCase):
         self.assertNotIn("Traceback", node.log())
 
 
+@marks.more_variants
 class LostMajorityTests(WipedTestCase, CommandTestCase):
     """Two of three disks are lost."""
 

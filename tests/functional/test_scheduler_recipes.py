@@ -16,7 +16,10 @@ from importlib import import_module
 from typing import Any
 
 from raftkv.client.sync import KVClient
+from tests import marks
 from tests.functional.processes import RAFTKV, ROOT, FunctionalTestCase, environment, require_package
+
+TIER = marks.more_programs
 
 _EXAMPLES = ROOT / "docs/examples"
 # Records which beat has sent each task.

@@ -6,8 +6,11 @@ import http.client
 import json
 from typing import Any
 
+from tests import marks
 from tests.functional.backup_test_case import MARGIN, BackupTestCase
 from tests.functional.processes import Node
+
+TIER = marks.more_commands
 
 
 def first_events(node: Node, target: str, **headers: str) -> list[dict[str, str]]:

@@ -10,6 +10,7 @@ from raftkv.access.caller_rights import CallerRights
 from raftkv.kvstore import lease_rights
 from raftkv.kvstore.accounts import Accounts
 from raftkv.server.requests.write_authorization import WriteAuthorization
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.simulation import run_seed
 
@@ -31,21 +32,25 @@ class AccountSimulationTests(SynchronousTestCase):
             self.assertGreater(sum(outcome.operations.get(what, 0) for outcome in outcomes), 5, what)
         self.assertTrue(any(outcome.faults.get("disks lost") for outcome in outcomes))
 
+    @marks.planted_bug
     def test_tenant_on_old_follower(self) -> None:
         """If a call of etcd's API stays valid after its user was moved, it reaches the former namespace."""
         self.patch(Accounts, "has_moved", lambda accounts, caller: False)
         assert_caught(self, partial(run_seed, features=["accounts"]), "tenants mixed", start=2)
 
+    @marks.planted_bug
     def test_leader_that_does_not_wait(self) -> None:
         """Without the wait for account changes, a write is committed after its right was revoked."""
         self.patch(WriteAuthorization, "changes_rights", lambda self, write: False)
         assert_caught(self, partial(run_seed, features=["accounts"]), "written without the right")
 
+    @marks.planted_bug
     def test_leases_without_rights(self) -> None:
         """If owning a lease is enough, the log has a renewal or revocation without the right to a key."""
         self.patch(lease_rights, "_holdings_refusal", lambda *arguments: None)
         assert_caught(self, partial(run_seed, features=["accounts"]), "lease used without the right", start=1)
 
+    @marks.planted_bug
     def test_reads_without_rights(self) -> None:
         """A node that serves ranges without checking the rights of a token is detected."""
         self.patch(CallerRights, "require_range", lambda rights, *arguments: rights.existing_namespace())

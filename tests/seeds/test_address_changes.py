@@ -6,6 +6,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.seeds.fixed_seeds import use_random_failovers
 from tests.simulator.simulation import run_seed
 
@@ -31,6 +32,7 @@ class AddressChangeTests(SynchronousTestCase):
         outcome = run_seed(2193400021)
         self.assertEqual(outcome.failure, "", outcome.details)
 
+    @marks.sweep
     def test_same_story(self) -> None:
         """The same seed gives the same run."""
         self.assertEqual(*(run_seed(3, features=["moves"]).digest for _ in range(2)))

@@ -16,6 +16,7 @@ from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.snapshot.log_archive import ArchiveHead, ArchiveWriter
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.simulation import Simulation, run_seed
 
@@ -39,6 +40,7 @@ class BackupSimulationTests(SynchronousTestCase):
         ):
             self.assertGreater(counts[what], 2, counts)
 
+    @marks.sweep
     def test_same_story(self) -> None:
         """The same seed gives the same run."""
         self.assertEqual(*(run_seed(3, features=["backups"]).digest for _ in range(2)))
@@ -50,6 +52,7 @@ class BackupSimulationTests(SynchronousTestCase):
         self.assertTrue(story.features["backups"].faults.is_archived())
 
 
+@marks.planted_bug
 class BrokenRuleTests(SynchronousTestCase):
     """Bugs in backups, archives and restores."""
 

@@ -15,6 +15,7 @@ from raftkv.kvstore.store import Store
 from raftkv.kvstore.work_steps import Steps
 from raftkv.server.requests.proposals import ClusterClock
 from raftkv.server.state import leader_tasks as housekeeping
+from tests import marks
 from tests.seeds.broken_rule_test_case import BrokenRuleTestCase
 from tests.seeds.seed_search import assert_caught
 from tests.simulator import simulation
@@ -22,6 +23,8 @@ from tests.simulator.client_operations import MIXES
 from tests.simulator.reference_store import ReferenceStore
 from tests.simulator.simulation import Simulation, run_seed
 from tests.simulator.workload import WorkloadSettings
+
+TIER = marks.planted_bug
 
 
 class BrokenStoreRuleTests(BrokenRuleTestCase):

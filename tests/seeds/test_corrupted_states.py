@@ -12,6 +12,7 @@ from raftkv.config import NodeConfig
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.churn import draw_churn
 from tests.simulator.corruption import draw_corruption
@@ -30,6 +31,7 @@ SEEDS = list(islice(filter(has_corruption, count()), 12))
 class CorruptionTests(SynchronousTestCase):
     """Whole runs."""
 
+    @marks.sweep
     def test_sound(self) -> None:
         """Every corrupted state is detected, replaced and correct again, in spite of other faults (B38, B42)."""
         outcomes = [run_seed(seed) for seed in SEEDS]
@@ -55,6 +57,7 @@ class CorruptionTests(SynchronousTestCase):
 
         self.assert_detected(compose, "fenced node serves")
 
+    @marks.planted_bug
     def test_never_comparing(self) -> None:
         """Nodes that never compare their states are detected, since a wrong state remains."""
 

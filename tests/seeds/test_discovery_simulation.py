@@ -10,6 +10,7 @@ from raftkv.membership.discovered_founding import FoundingAgreement
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.member_replacement import MemberReplacement
 from raftkv.membership.vote_return import VoteReturn
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.discovery_simulation import run_discovery_seed
 from tests.simulator.rollout_simulation import run_rollout_seed
@@ -29,27 +30,32 @@ class DiscoverySimulationTests(SynchronousTestCase):
         """The leader dials a member again whose process has ended while their connection was being opened."""
         self.assertEqual(run_discovery_seed(66).failure, "")
 
+    @marks.planted_bug
     def test_without_promises(self) -> None:
         """The simulator finds two clusters if nodes found one as soon as all report the same set."""
         self.patch(FoundingAgreement, "_collect_promises", lambda agreement, survey: agreement._found())
         assert_caught(self, run_discovery_seed, "two clusters", start=20)
 
+    @marks.planted_bug
     def test_without_replacement(self) -> None:
         """The simulator notices if replaced machines keep their votes."""
         self.patch(MemberReplacement, "_take_vote", lambda replacement: False)
         assert_caught(self, run_discovery_seed, "no progress", start=2)
 
+    @marks.planted_bug
     def test_without_first_wait(self) -> None:
         """The simulator notices if a new node is ready before another one may be stopped."""
         self.patch(FirstReadiness, "reason_not_ready", lambda wait: "")
         assert_caught(self, run_rollout_seed, "ready too early")
 
+    @marks.planted_bug
     def test_without_wait_for_connections(self) -> None:
         """The simulator notices if a restarted node is ready while a name is stale."""
         self.patch(FirstReadiness, "_missing_connections", lambda wait: "")
         for run in (run_rollout_seed, run_discovery_seed):
             assert_caught(self, run, "are not connected")
 
+    @marks.planted_bug
     def test_wait_for_stopped_voter(self) -> None:
         """The simulator notices if a restarted node waits for a voter that is down."""
         self.patch(FirstReadiness, "_ask_leader", lambda wait: succeed(None))
@@ -61,11 +67,13 @@ class DiscoverySimulationTests(SynchronousTestCase):
             outcome = run_rollout_seed(seed)
             self.assertEqual(outcome.failure, "", f"seed {seed}: {outcome.details}")
 
+    @marks.planted_bug
     def test_promotion_without_limit(self) -> None:
         """The simulator notices if a whole set of new machines votes beside the old one: it stays unready."""
         self.patch(voter_choice, "_whole_set", lambda configuration, voters, size: frozenset())
         assert_caught(self, run_rollout_seed, "no progress: a new node is ready", start=4)
 
+    @marks.planted_bug
     def test_votes_not_returned(self) -> None:
         """The simulator notices if new machines stop with their votes."""
         self.patch(VoteReturn, "_may_votes_move", lambda vote_return: False)

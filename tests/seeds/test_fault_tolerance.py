@@ -24,6 +24,7 @@ from raftkv.server.snapshots.snapshot_transfers import SnapshotSink
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
 from raftkv.web.cluster_routes import fault_tolerance_of
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.corruption import put_stray_key
 from tests.simulator.faults import Faults, FaultSettings
@@ -118,6 +119,7 @@ class ExperimentTestCase(SynchronousTestCase):
         return answers
 
 
+@marks.sweep
 class EveryFaultTests(ExperimentTestCase):
     nodes = 3
 

@@ -14,6 +14,7 @@ from raftkv.persistence.segmented_log import SegmentedLog
 from raftkv.server.requests import keepalive_batching
 from raftkv.server.requests.delayed_keepalives import DelayedKeepalives
 from raftkv.server.requests.lock_waiters import LockWaiters, _Request
+from tests import marks
 from tests.seeds.fixed_seeds import use_random_failovers
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
@@ -62,21 +63,25 @@ class RunTests(SynchronousTestCase):
                 return
         self.fail(f"no results through {missing}")
 
+    @marks.planted_bug
     def test_late_cancellation(self) -> None:
         """A node that releases the lock of an abandoned request without a condition is detected."""
         self.patch(_Request, "is_repeatable", False)
         assert_caught(self, partial(run_seed, features=["locks"]), "lock lost", start=18)
 
+    @marks.planted_bug
     def test_old_copy(self) -> None:
         """A voter from an old copy that forgets its loss at a restart is detected."""
         self.patch(SegmentedLog, "record_loss", lambda log, lost_term: None)
         assert_caught(self, partial(run_seed, features=["old-copies"]), "leader completeness")
 
+    @marks.planted_bug
     def test_grant_too_early(self) -> None:
         """A node that reports each hand-over as soon as it has applied it is detected."""
         self.patch(LockWaiters, "_is_confirmed_by_commit", lambda waiters, store, holder: True)
         assert_caught(self, partial(run_seed, features=["locks"]), "ended lock reported")
 
+    @marks.planted_bug
     def test_delayed_keepalives(self) -> None:
         """A lease that ends because its keepalive waits for a long command is detected."""
         self.patch(DelayedKeepalives, "tick", lambda keepalives, now: None)

@@ -11,9 +11,12 @@ from raftkv.raft.disk_condition import LogRoom, Room
 from raftkv.raft.leadership import LeaderState
 from raftkv.raft.messages import Entry
 from raftkv.server.disk_space import DiskSpace, DiskSpaceMonitor
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.disk_faults import draw_storage_faults
 from tests.simulator.simulation import run_seed
+
+TIER = marks.planted_bug
 
 
 class WrongRefusalTests(SynchronousTestCase):

@@ -13,6 +13,7 @@ from raftkv.server.memory import due_leases
 from raftkv.server.memory.delete_memory import DeleteMemory
 from raftkv.server.requests.proposals import Proposals
 from raftkv.transport.memory_account import SHORTAGE
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.simulation import run_seed
 
@@ -30,6 +31,7 @@ class EarlyCompactionTests(SynchronousTestCase):
         self.assertIn("rewritten_lease_keys", outcome.operations)
 
 
+@marks.planted_bug
 class BrokenRuleTests(SynchronousTestCase):
     def test_never_early(self) -> None:
         """A leader that keeps more deleted records than fit is detected."""

@@ -12,6 +12,7 @@ from raftkv.kvstore import commands
 from raftkv.server.watching import event_delivery
 from raftkv.server.watching.watch_hub import Watches
 from raftkv.web.http.grpc_call import GrpcCall
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.kubernetes.kubernetes_simulation import run_kubernetes_seed
 
@@ -35,6 +36,7 @@ class SeedTests(SynchronousTestCase):
         self.assertEqual(run_kubernetes_seed(2701021233).details, "")
 
 
+@marks.planted_bug
 class PlantedBugTests(SynchronousTestCase):
     """Nodes with one bug."""
 

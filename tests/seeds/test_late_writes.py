@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.server.requests import forwarding
 from raftkv.server.requests.forwarding import Forwarding
 from raftkv.server.requests.proposals import Proposals
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.shrinking import Reduction
 from tests.simulator.simulation import run_seed
@@ -38,6 +39,7 @@ class LateWriteTests(SynchronousTestCase):
         self.fail(f"some events never occur: {counts}")
 
 
+@marks.planted_bug
 class PlantedBugTests(SynchronousTestCase):
     """A write without a sequence number is found twice in the log."""
 

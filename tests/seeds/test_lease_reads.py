@@ -12,6 +12,7 @@ from raftkv.raft import replication
 from raftkv.raft.leadership import LeaderState
 from raftkv.server.requests.read_barriers import Reads, StateAge
 from raftkv.testing.cluster import ClusterSettings
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator import simulation
 from tests.simulator.faults import FaultSettings
@@ -48,17 +49,20 @@ class ClockTests(LeaseTestCase):
             for seed in seeds:
                 self.assertEqual(run_seed(seed).failure, "", seed)
 
+    @marks.planted_bug
     def test_leases_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, lease reads miss writes, which is detected."""
         self.choose(bound=0.0, lease_share=1.0)
         assert_caught(self, run_seed, "linearizability", "read misses a write", start=226)
 
+    @marks.planted_bug
     def test_ages_beyond_the_bound(self) -> None:
         """If clocks are worse than the nodes expect, states are older than reported, which is detected."""
         self.choose(bound=0.0, lease_share=0.0)
         assert_caught(self, run_seed, "staler than reported", "staler than asked", start=49)
 
 
+@marks.planted_bug
 class BrokenRuleTests(LeaseTestCase):
     """Each test breaks one rule."""
 

@@ -8,6 +8,7 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.protocols.silence import Silence
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.shrinking import Reduction
 from tests.simulator.simulation import Simulation, run_seed
@@ -25,6 +26,7 @@ class LinkTests(SynchronousTestCase):
                 return
         self.fail(f"some faults never occur: {counts}")
 
+    @marks.planted_bug
     def test_slow_recovery(self) -> None:
         """Nodes that keep a silent connection for 15 seconds are detected, after a firewall and after an outage."""
         create = Silence.__init__

@@ -8,7 +8,10 @@ from contextlib import redirect_stderr, redirect_stdout
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.seeds.missed_functions import main
+
+TIER = marks.sweep
 
 
 class MissedFunctionsTests(SynchronousTestCase):

@@ -13,6 +13,7 @@ from raftkv.kvstore.record_tables import ShardedRecordTable
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.web import event_stream, plain_keys
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.features import port_clients
 from tests.simulator.shrinking import Reduction
@@ -26,6 +27,7 @@ def is_large(seed: int) -> bool:
     return Simulation(seed).cluster.settings.first_table_keys > 0
 
 
+@marks.planted_bug
 class PlantedBugTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.patch(port_clients, "_BURST_PAUSE_SECONDS", 0.2)  # so that one of the first seeds suffices

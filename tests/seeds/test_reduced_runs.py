@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.simulator import simulation
 from tests.simulator.churn import Churn
 from tests.simulator.shrinking import COMPLETE, Reduction
@@ -26,6 +27,7 @@ class ReductionTests(SynchronousTestCase):
             run_seed(7, reduction=Reduction(without=without)).injected,
         )
 
+    @marks.sweep
     def test_changes_of_members_are_left_out(self) -> None:
         """Changes of members can be left out as well; the others stay the same."""
         whole = run_seed(CHURNING)

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.raft.election import ElectionState
 from raftkv.raft.reads import Promise
 from raftkv.testing.cluster import ClusterSettings
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator import simulation
 from tests.simulator.churn import ChurnSettings
@@ -42,6 +43,7 @@ class LeaseTests(SynchronousTestCase):
             self.assertEqual(outcome.failure, "", seed)
             self.assertGreater(outcome.network["closed"], 10)
 
+    @marks.planted_bug
     def test_promises_forgotten(self) -> None:
         """Followers that forget their lease promises when connections are reset are detected (6.4.1)."""
         start_early_election = ElectionState.start_early_election

@@ -12,6 +12,7 @@ from raftkv.client import Delete, SemaphoreFull
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.semaphore_program import SemaphoreProgram
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.semaphore_simulation import SemaphoreSimulation, run_semaphore_seed
 
@@ -41,6 +42,7 @@ class SeedTests(SynchronousTestCase):
         self.patch(SemaphoreProgram, "_join", miscount)
         assert_caught(self, run_semaphore_seed, "^Violation: semaphore limit:")
 
+    @marks.planted_bug
     def test_imported_keys_stay(self) -> None:
         """A client that takes every key for a holder is caught."""
 

@@ -16,6 +16,7 @@ from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.server.watching import Watches
+from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.simulation import Simulation, run_seed
 
@@ -90,6 +91,7 @@ class WatcherTests(SynchronousTestCase):
         simulation.watchers.settings = dataclasses.replace(simulation.watchers.settings, **settings)
         return simulation
 
+    @marks.planted_bug
     def test_nodes_that_lie(self) -> None:
         """A node that drops or repeats events, or reports too much progress, is detected within a few seeds."""
         for liar, rules in (
@@ -99,6 +101,7 @@ class WatcherTests(SynchronousTestCase):
         ):
             assert_caught(self, partial(run_seed, compose=lying_node(liar)), *rules, suits=has_watchers)
 
+    @marks.planted_bug
     def test_node_that_begins_in_the_past(self) -> None:
         """B54: a node that begins watches at its own, possibly old, state is detected."""
 

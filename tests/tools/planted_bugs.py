@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from twisted.trial.runner import TestLoader, TestSuite
+from unittest import TestSuite
 
-from tests.release_tests import PLANTED_BUGS
+from tests import marks
+from tests.tiers import marked
 
 
 def test_suite() -> TestSuite:
-    return TestLoader().loadByNames(PLANTED_BUGS)
+    return marked(marks.planted_bug, "tests.seeds")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import acceptance_queue, run
+from tests import acceptance_queue, marks, run
 from tests.module_inputs import ModuleInputs
 
 MODULE = "import os, time, unittest\nclass Tests(unittest.TestCase):\n    def test_it(self):\n        {}\n"
@@ -44,6 +44,7 @@ class QueueTests(CheckoutTestCase):
         self.output = output.getvalue()
         return status, sorted(re.findall(r"(?m) s  (test_\w+): ", self.output))
 
+    @marks.long
     def test_continues(self) -> None:
         """A later run repeats failed and skipped modules; all are due after a change of the product."""
         self.write("tests/acceptance/test_good.py", MODULE.format("pass"))
@@ -58,6 +59,7 @@ class QueueTests(CheckoutTestCase):
         self.write("raftkv/node.py", "changed = True")
         self.assertEqual(self.accept(), (1, ["test_bad", "test_good"]))
 
+    @marks.long
     def test_weekly(self) -> None:
         """A module of the weekly workflow runs only if it is named."""
         for name in ("test_a", "test_benchmarks"):
@@ -65,12 +67,14 @@ class QueueTests(CheckoutTestCase):
         self.assertEqual(self.accept(), (0, ["test_a"]))
         self.assertEqual(self.accept("test_benchmarks"), (0, ["test_benchmarks"]))
 
+    @marks.long
     def test_side_by_side(self) -> None:
         """Two new modules run at the same time."""
         self.write("tests/acceptance/test_a.py", MODULE.format(MEETING.format(own="a", other="b")))
         self.write("tests/acceptance/test_b.py", MODULE.format(MEETING.format(own="b", other="a")))
         self.assertEqual(self.accept(), (0, ["test_a", "test_b"]), self.output)
 
+    @marks.long
     def test_change_during_the_run(self) -> None:
         """A pass is not kept for inputs that the module may not have run with."""
         self.write("tests/acceptance/test_a.py", MODULE.format("open('../../raftkv/node.py', 'w').write('a = 1')"))
@@ -78,6 +82,7 @@ class QueueTests(CheckoutTestCase):
         self.write("raftkv/node.py", "")
         self.assertEqual(self.accept(), (0, ["test_a"]))
 
+    @marks.long
     def test_cpu_time(self) -> None:
         """The record has the CPU time of a module, with that of the processes that it starts."""
         busy = "if not os.fork():\n            while time.process_time() < 1: pass\n            os._exit(0)"
@@ -98,6 +103,7 @@ class QueueTests(CheckoutTestCase):
         self.assertEqual(acceptance_queue.in_order([*last, "new"], records), ["failed", "new", "long", "short"])
 
 
+@marks.long
 class InputTests(CheckoutTestCase):
     def test_inputs(self) -> None:
         """The digest follows imported and started code, data and named pages, and nothing else."""

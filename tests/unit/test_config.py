@@ -14,6 +14,7 @@ from raftkv.config import SETTINGS, Address, Limits, NodeConfig, cluster_id_of_p
 from raftkv.errors import ConfigurationError
 from raftkv.persistence.data_directory import Meta, store_meta
 from raftkv.persistence.disk import LocalDisk
+from tests import marks
 
 ORIGINAL = """
 rpcAddr: ":8081"
@@ -320,6 +321,7 @@ class MistakeTests(SynchronousTestCase):
             message = str(self.assertRaises(ConfigurationError, parse_config, data, "f"))
             self.assertRegex(message, r"\Af[,:] line 1[^\n]* in UTF-8\Z")
 
+    @marks.long
     def test_deep_nesting(self) -> None:
         """A file that nests without end is refused like any other wrong file."""
         self.assertRaises(ConfigurationError, parse_config, "[" * 100_000, "f")

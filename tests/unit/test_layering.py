@@ -13,6 +13,7 @@ from typing import ClassVar
 from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv
+from tests import marks
 
 PACKAGE = Path(raftkv.__file__).parent
 
@@ -149,6 +150,7 @@ class LayeringTests(SynchronousTestCase):
         }
         self.assertEqual(upward, set(), "a part may import only lower layers of docs/architecture.md")
 
+    @marks.long
     def test_commands_are_vocabulary(self) -> None:
         """Clients and servers use the formats of commands and results, and not the state machine."""
         vocabulary = {
@@ -176,6 +178,7 @@ class LayeringTests(SynchronousTestCase):
                 used = {module for module in imported_by(path) if module.startswith("raftkv.kvstore.")}
                 self.assertEqual(used - vocabulary, set(), str(path))
 
+    @marks.long
     def test_one_authorization_point(self) -> None:
         """The ports get the store from the authorizer: none of them accepts the unchecked one."""
         for name in ("protocols", "etcd", "web", "daemon/workers"):
@@ -183,6 +186,7 @@ class LayeringTests(SynchronousTestCase):
                 names = {node.name for node in ast.walk(parsed(path)) if isinstance(node, ast.alias)}
                 self.assertEqual(names & {"IKeyValue", "Replica", "LocalAccounts"}, set(), str(path))
 
+    @marks.long
     def test_generator_is_lean(self) -> None:
         """The load generator for raw sockets imports only the standard library, and no client."""
         for name in ("socket_load", "codecs", "generator_process", "measurements", "load"):
@@ -192,6 +196,7 @@ class LayeringTests(SynchronousTestCase):
             self.assertEqual(foreign - {"raftkv"}, set(), str(path))
             self.assertFalse([module for module in used if module.startswith("raftkv.client")], str(path))
 
+    @marks.long
     def test_only_installed_code(self) -> None:
         """The package imports neither the benchmarks nor the tests with their simulator, which are not installed."""
         for path in modules(PACKAGE):
@@ -213,6 +218,7 @@ class LayeringTests(SynchronousTestCase):
             for name in lowest:
                 del remaining[name]
 
+    @marks.long
     def test_no_cycles_of_modules(self) -> None:
         """No modules import each other, directly or through others, not even for type checkers."""
         names = {".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts): path for path in modules(PACKAGE)}
@@ -234,6 +240,7 @@ class LayeringTests(SynchronousTestCase):
             for name in lowest:
                 del remaining[name]
 
+    @marks.long
     def test_parts_without_io(self) -> None:
         """The Raft core and the state machine import neither Twisted nor clocks, randomness, files or sockets (B40)."""
         for name, allowed in self.PURE.items():
@@ -243,6 +250,7 @@ class LayeringTests(SynchronousTestCase):
                 self.assertEqual(foreign - allowed, set(), f"{path.relative_to(PACKAGE)}")
                 self.assertEqual(outside & self.IMPURE, set(), f"{path.relative_to(PACKAGE)}")
 
+    @marks.long
     def test_global_reactor(self) -> None:
         """No module imports the global reactor while it is loaded, which would install one."""
         for path in modules(PACKAGE):
@@ -251,6 +259,7 @@ class LayeringTests(SynchronousTestCase):
                     names = {alias.name for alias in node.names}
                     self.assertNotIn("reactor", names, f"{path.relative_to(PACKAGE)} imports the reactor at the top")
 
+    @marks.long
     def test_top_level(self) -> None:
         """No part imports the entry points, or the fakes."""
         for path in modules(PACKAGE):
@@ -270,6 +279,7 @@ class LayeringTests(SynchronousTestCase):
         self.assertIn("raft", reached)
         self.assertEqual(reached & {"client", "cli", "testing"}, set())
 
+    @marks.long
     def test_short_functions(self) -> None:
         """No function has more than 100 lines: a longer one has stages that can be named."""
         for path in modules(PACKAGE):
@@ -277,6 +287,7 @@ class LayeringTests(SynchronousTestCase):
                 if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
                     self.assertLessEqual((node.end_lineno or 0) - node.lineno + 1, 100, f"{path}: {node.name}")
 
+    @marks.long
     def test_ports_are_built_once(self) -> None:
         """Only ``client_ports`` builds the APIs, so that the simulator and the fakes run what a process runs."""
         built = re.compile(r"(?<!class )\b(?:Api|EtcdApi|Authorizer|RpcService)\(")
@@ -284,6 +295,7 @@ class LayeringTests(SynchronousTestCase):
             [path.name for path in modules(PACKAGE) if built.search(path.read_text())], ["client_ports.py"]
         )
 
+    @marks.long
     def test_contexts_are_built_once(self) -> None:
         """Only ``tls`` builds contexts, so that all parts accept the same files with each version of Python."""
         built = re.compile(
@@ -292,6 +304,7 @@ class LayeringTests(SynchronousTestCase):
         )
         self.assertEqual([path.name for path in modules(PACKAGE) if built.search(path.read_text())], ["tls.py"])
 
+    @marks.long
     def test_no_pickle(self) -> None:
         """No module imports a library that may execute received data (B72)."""
         for path in modules(PACKAGE):
@@ -299,6 +312,7 @@ class LayeringTests(SynchronousTestCase):
             used = {name for name in imported_by(path) if any(f"{name}.".startswith(f"{d}.") for d in dangerous)}
             self.assertEqual(used, set(), str(path))
 
+    @marks.long
     def test_plugin_folder(self) -> None:
         """The folder of the plugin has no __init__.py, which would hide Twisted itself."""
         root = PACKAGE.parent / "twisted"

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.tools.mutants.__main__ import main
 from tests.tools.mutants.catalogue import CHAPTERS, MUTANTS, SUITES
 from tests.tools.mutants.checks import Catch
@@ -34,6 +35,7 @@ def verdict(mutant: Mutant, catch: Catch | None, broken: str = "") -> Verdict:
 
 
 class CatalogueTests(SynchronousTestCase):
+    @marks.long
     def test_fit_the_source(self) -> None:
         """The text that a mutant replaces occurs exactly once in its file, and the result is valid Python."""
         for mutant in MUTANTS:
@@ -126,6 +128,7 @@ class MutantTests(SynchronousTestCase):
         self.assertIn("adapt log-not-synced in tests/tools/mutants/durability.py", str(error))
 
 
+@marks.long
 class RunTests(SynchronousTestCase):
     """Runs trial on a small package, whose one test expects 42."""
 

@@ -9,13 +9,13 @@ import sys
 from collections import Counter
 from contextlib import redirect_stdout
 from pathlib import Path
+from unittest import TestCase
 
-from twisted.trial.runner import TestLoader
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import release_tests, run, tiers
+from tests import marks, run, tiers
 from tests.run import PLANS, parse_verdict, summarize
-from tests.tiers import QUICK, TESTS, cases_in, long_names, modules_of, select
+from tests.tiers import QUICK, TESTS, load, tier_of
 
 SAMPLE = """
 import unittest
@@ -109,48 +109,57 @@ class VerdictTests(SynchronousTestCase):
 class TierTests(SynchronousTestCase):
     """The division of the tests into tiers."""
 
-    def assert_exists(self, name: str, listed_in: str) -> None:
-        remedy = f"there is no test {name}; correct it in {listed_in}"
-        try:
-            found = TestLoader().findByName(name)
-        except AttributeError as error:
-            raise self.failureException(remedy) from error
-        self.assertTrue(found.countTestCases(), remedy)
-
+    @marks.long
     def test_nothing_is_left_out(self) -> None:
-        """Each test is in exactly one tier of ``make test``, ``make long`` or ``make acceptance``."""
-        names = [".".join(path.relative_to(TESTS.parent).with_suffix("").parts) for path in TESTS.rglob("test_*.py")]
-        long = [name for name in names[::2] if not name.startswith("tests.acceptance")]
-        selected = [name for name in names if name.startswith("tests.acceptance") or name in release_tests.ALL]
+        """Each test is in exactly one tier of ``make test``, ``make long``, ``make acceptance`` or ``make planted``."""
+        paths = [path for path in TESTS.glob("acceptance/test_*.py") if "return marked(" in path.read_text()]
+        later = load("tests.tools.planted_bugs", *(f"tests.acceptance.{path.stem}" for path in paths))
+        selected = [test.id() for test in later]
         for tier in (tier for plan in ("test", "long") for step in PLANS[plan] for tier in step):
-            modules = tuple(f"{module}." for module in modules_of(tier))
-            selected += select(tier, [name for name in names if f"{name}.".startswith(modules)], long)
-        self.assertCountEqual(selected, names)
+            selected += tiers.tests_of(tier)
+        folders = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")} - {"acceptance"}
+        self.assertCountEqual(selected, [test.id() for test in load(*(f"tests.{folder}" for folder in folders))])
 
-    def test_long_names(self) -> None:
-        """Each line of the list names unit tests that exist. The quick tests exist too."""
-        for name in long_names():
-            self.assertNotRegex(name, r"^tests\.(acceptance|functional|seeds)\.")
-        for name in (*long_names(), *QUICK["functional"], *QUICK["seeds"]):
-            self.assert_exists(name, "tests/long_tests.txt or tests/tiers.py")
+    def test_marks(self) -> None:
+        """Subclasses inherit marks, unless these name other classes. A test's mark overrides that of its class."""
+
+        class Base(SynchronousTestCase):
+            def test_plain(self) -> None: ...
+
+            @marks.long.only_in("Slow")
+            def test_some(self) -> None: ...
+
+            @marks.sweep
+            def test_sweep(self) -> None: ...
+
+        class Slow(Base): ...
+
+        @marks.long
+        class Marked(Base): ...
+
+        class Heir(Marked): ...
+
+        for case, method, tier in (
+            (Base, "test_plain", "unit"),
+            (Base, "test_some", "unit"),
+            (Slow, "test_some", "long-unit"),
+            (Heir, "test_some", "long-unit"),
+            (Heir, "test_sweep", None),
+        ):
+            self.assertEqual(tier_of(case(method)), tier, f"{case.__name__}.{method}")
+
+    def test_quick_names(self) -> None:
+        """The quick tests with real nodes and with seeds exist."""
+        for name in (*QUICK["functional"], *QUICK["seeds"]):
+            self.assertIsInstance(load(name)[0], TestCase, f"there is no test {name}; correct it in tests/tiers.py")
 
     def test_quick_tests_of_each_package(self) -> None:
         """``make test`` runs some tests of each package."""
         packages = {path.parent.name for path in TESTS.glob("unit/*/test_*.py")}
         quick = {name.split(".")[2] for name in tiers.tests_of("unit")}
-        self.assertEqual(packages - quick, set(), "take a test of each of these out of tests/long_tests.txt")
+        self.assertEqual(packages - quick, set(), "remove the mark from a test of each of these")
 
-    def test_release_names(self) -> None:
-        """Each test that ``make long`` leaves out exists, and ``make acceptance`` or ``make planted`` runs it once."""
-        for name in release_tests.ALL:
-            self.assert_exists(name, "tests/release_tests.py")
-        paths = [path for path in TESTS.glob("acceptance/test_*.py") if "tests.release_tests" in path.read_text()]
-        loaded = TestLoader().loadByNames(
-            ["tests.tools.planted_bugs", *(f"tests.acceptance.{path.stem}" for path in paths)]
-        )
-        expected = TestLoader().loadByNames(release_tests.ALL)
-        self.assertCountEqual(*([test.id() for test in cases_in(suite)] for suite in (loaded, expected)))
-
+    @marks.long
     def test_pytest_collects(self) -> None:
         """pytest, which also creates each class that a module imports, can load all tests."""
         command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-pno:cacheprovider", "--assert=plain"]

@@ -22,7 +22,10 @@ from raftkv.client.environment import client_keywords
 from raftkv.config import load_config, parse_config
 from raftkv.config.config_file import PATH_KEYS
 from raftkv.errors import ConfigurationError
+from tests import marks
 from tests.unit.cli.command_tree import commands
+
+TIER = marks.long
 
 MARK = "abcdef12"
 KEY = f"{MARK}/{MARK:A<34}="

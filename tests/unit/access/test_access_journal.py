@@ -13,12 +13,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.access import access_journal
 from raftkv.access.access_journal import AccessJournal, append_to_file
 from raftkv.errors import Forbidden, Unauthenticated
+from tests import marks
 from tests.support.served_cluster import PASSWORD, ServedClusterTestCase, basic
 
 
 class JournalTests(ServedClusterTestCase):
     size = 1
 
+    @marks.long
     def test_levels(self) -> None:
         """Each level of the audit file includes the previous one."""
         ann = self.user("ann")
@@ -41,6 +43,7 @@ class JournalTests(ServedClusterTestCase):
             self.expect(403, "PUT /v1/kv/planted", ann, body=b"")
         self.assertIn("needs the right write in the namespace default", formatEvent(events[0]))
 
+    @marks.long
     def test_compacted_history(self) -> None:
         """Authors of keys that leave the history stay in the audit file, and changes of the accounts in the trail."""
         ann, bob = self.user("ann"), self.user("bob")
@@ -59,6 +62,7 @@ class JournalTests(ServedClusterTestCase):
         allowed = [(each["user"], each["needs"][0]["key"]) for each in lines[:22]]
         self.assertEqual(allowed, [("ann", "app/none"), ("ann", "app/a"), *[("bob", "app/b")] * 20])
 
+    @marks.long
     def test_size_of_a_line(self) -> None:
         """The line for a large request is shortened, says so, and still has the caller and the first keys."""
         self.node.configure(audit_file="audit")
@@ -70,6 +74,7 @@ class JournalTests(ServedClusterTestCase):
         self.assertEqual((line["user"], line["result"], line["truncated"]), ("ann", "forbidden", True))
         self.assertEqual([each["key"][:2] for each in line["needs"][:2]], ["0\x01", "1\x01"])
 
+    @marks.long
     def test_repeated_refusals(self) -> None:
         """The refusals of a caller are counted, and logged once and then as a sum."""
         with capturedLogs() as events:
@@ -82,6 +87,7 @@ class JournalTests(ServedClusterTestCase):
         (caller,) = self.control("GET /v1/auth/callers?user=anonymous")["callers"]
         self.assertEqual((caller["address"], caller["requests"], caller["refused"]), ("192.0.2.1", 20, 20))
 
+    @marks.long
     def test_no_secrets(self) -> None:
         """B71: changes are logged with their author; secrets are not recorded or echoed, even in the wrong place."""
         self.node.configure(audit_file="audit", audit_level="all")
@@ -107,6 +113,7 @@ class JournalTests(ServedClusterTestCase):
 
 
 class AuditFileTests(SynchronousTestCase):
+    @marks.long
     def test_failure_and_rotation(self) -> None:
         """An unwritable file is reported until it can be written; a rotated one is created again, for its owner."""
         path = Path(self.mktemp()) / "audit"
@@ -140,6 +147,7 @@ class AuditFileTests(SynchronousTestCase):
             self.assertEqual((journal.has_failed, clock.getDelayedCalls()), (completed < 2, []))
 
 
+@marks.long
 class FloodTests(SynchronousTestCase):
     """What one caller does never removes the records of another."""
 

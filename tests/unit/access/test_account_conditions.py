@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from raftkv.kvstore.account_commands import MAX_GRANT_BYTES, MAX_LIST_LENGTH
+from tests import marks
 from tests.support.served_cluster import CONTROL, HASH_SECONDS, PASSWORD, ServedClusterTestCase
 
 ROLE, USER, NAMESPACE = "/v1/auth/roles/app", "/v1/auth/users/bob", "/v1/namespaces/shop"
@@ -135,6 +136,7 @@ class ConditionTests(ServedClusterTestCase):
         self.wait(lambda: self.nodes["n1"].replica.is_ready()[0])
         self.expect(200, f"PUT {ROLE}", body=with_grant(self.role, "a"), peer=CONTROL, node=self.nodes["n1"])
 
+    @marks.long
     def test_faults(self):
         """While leaders crash at any step of simultaneous changes, each acknowledged grant stays."""
         random, acknowledged = Random(1), set()

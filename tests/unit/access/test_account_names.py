@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
+from tests import marks
 from tests.support.served_cluster import PASSWORD, ServedClusterTestCase, basic, bearer, cheap_hash
 
 NAMES = ("Patroni", "system:apiserver", "app+ci@example.org", "*.example.org", "CN=etcd client", "n" * 128)
@@ -13,6 +14,7 @@ class NameTests(ServedClusterTestCase):
     def etcd(self, path: str, status: int = 200, /, **body: object) -> dict:
         return self.control(f"POST /v3/auth/{path}", body, status)
 
+    @marks.long
     def test_names(self) -> None:
         """Such a user and role are created through etcd's API, log in, and are read and removed by their URLs."""
         for name in NAMES:
@@ -35,6 +37,7 @@ class NameTests(ServedClusterTestCase):
             self.etcd("user/add", 400, name=name, options={"no_password": True})
         self.control("PUT /v1/namespaces/Team", {}, 400)
 
+    @marks.long
     def test_short_password(self) -> None:
         """A setting lowers the least length of a password in both APIs, and the refusal names it."""
         refusal = self.etcd("user/add", 400, name="app", password="1234567")

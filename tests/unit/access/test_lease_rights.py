@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftkv.kvstore.commands import error_of_result, keepalive, revoke
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
+from tests import marks
 from tests.support.served_cluster import RpcPeer, ServedClusterTestCase, basic, bearer
 
 
@@ -48,6 +49,7 @@ class FewerRolesTests(ServedClusterTestCase):
         self.assertEqual((shown["keys"], shown["count"]), (["ci/k"], 2))
 
 
+@marks.long
 class ReaderTests(ServedClusterTestCase):
     """A lease of ``app`` with two keys, of which ``dns`` may read one."""
 

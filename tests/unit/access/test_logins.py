@@ -13,6 +13,7 @@ from raftkv.access import passwords
 from raftkv.kvstore import account_commands
 from raftkv.protocols.rpc_port.rpc_messages import GET, WRITE
 from raftkv.transport.connection_facts import ConnectionFacts
+from tests import marks
 from tests.support.served_cluster import (
     CONTROL,
     PASSWORD,
@@ -140,6 +141,7 @@ class CredentialTests(ServedClusterTestCase):
         self.node.configure(tls_mode="plaintext")
         self.expect(200, LOGIN, body=ROOT, peer=plain)
 
+    @marks.long
     def test_new_password(self) -> None:
         """A new password ends the old one and its logins, but not other tokens."""
         token, client = self.user("ann"), RpcPeer(self)
@@ -211,6 +213,7 @@ class GuessingTests(ServedClusterTestCase):
         self.assertEqual(([each[0] for each in seen], len(self.hashed)), ([401], 5))
         self.assertEqual(extract_parameters(passwords._NO_HASH), extract_parameters(passwords.hash_password(PASSWORD)))
 
+    @marks.long
     def test_b87_limit(self) -> None:
         """B87: after five failures under any spelling, even the correct password waits, but only at that address."""
         self.expect(200, SELF, basic("root"))
@@ -269,6 +272,7 @@ class GuessingTests(ServedClusterTestCase):
         self.assertEqual(self.hashed, [])
         self.assertEqual([self.finish(each).status for each in logins], [401] * 65 + [429] * 5)
 
+    @marks.long
     def test_cache(self) -> None:
         """A correct password is hashed once in five minutes, however many requests bring it."""
         self.assertEqual({*self.statuses([basic("root")] * 100), *self.statuses([basic("root")])}, {200})
@@ -344,6 +348,7 @@ class AdministrationTests(ServedClusterTestCase):
         (entry,) = self.control("GET /v1/audit?user=ann&prefix=app/")["entries"]
         self.assertEqual((entry["action"], entry["key"], entry["address"]), ("put", "app/a", REMOTE.host))
 
+    @marks.long
     def test_wrong_types(self) -> None:
         """No value in any field causes an internal error."""
         self.close()

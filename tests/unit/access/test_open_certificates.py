@@ -8,7 +8,10 @@ from raftkv.kvstore.account_commands import set_user
 from raftkv.kvstore.commands import FEATURES_IN_USE, OK, pack_batch, put, set_feature_level
 from raftkv.kvstore.store import Store
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
+from tests import marks
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
+
+TIER = marks.long
 
 UNASSIGNED = replace(REMOTE, user_names=("dns:job.example",))
 COMMON = replace(REMOTE, user_names=("cn:ann",))

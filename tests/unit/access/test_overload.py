@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.access.overload import OverloadControl
 from raftkv.config import Limits
+from tests import marks
 
 CAPACITY = 1000
 STEPS = 100  # in a second
@@ -47,6 +48,7 @@ class OverloadTests(SynchronousTestCase):
                     delays.append(self.now - sent)
         return delays
 
+    @marks.long
     def test_twice_the_capacity(self):
         """For a minute, nearly the capacity is served within two seconds. The refusals end with the overload."""
         delays = self.offer(60, 500, 500, 500, 500)
@@ -56,6 +58,7 @@ class OverloadTests(SynchronousTestCase):
         self.assertLess(self.offer(5, 400, 400)[-1], 0.1)
         self.assertEqual(self.control.refused, refused)
 
+    @marks.long.only_in("OverloadTests")
     def test_slight_overload(self):
         """A queue that grows slowly is bounded too."""
         self.assertLess(max(self.offer(60, 400, 400, 400)), 2)

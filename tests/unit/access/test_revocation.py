@@ -14,11 +14,13 @@ from raftkv.protocols.handshake import client_identity
 from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.transport import scheduler
+from tests import marks
 from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, ServedClusterTestCase, basic, bearer, cheap_hash
 
 STALE = "GET /v1/kv?prefix=app/&consistency=stale"
 
 
+@marks.long
 class OpenRequestTests(ServedClusterTestCase):
     def test_b79_lost_right(self) -> None:
         """B79: a watch that loses its right ends before the next event; other watches continue."""
@@ -99,6 +101,7 @@ class OpenRequestTests(ServedClusterTestCase):
             self.assertEqual((download.aborted, download.value()), (True, b""))
 
 
+@marks.long
 class CrowdTests(ServedClusterTestCase):
     """Changes that concern more open requests than fit into a turn."""
 
@@ -215,6 +218,7 @@ class CrowdTests(ServedClusterTestCase):
 class LaggingNodeTests(ServedClusterTestCase):
     is_closed = False
 
+    @marks.long
     def test_changes_are_in_force_everywhere(self) -> None:
         """B77: an answered grant, revocation or new password holds on a node that has missed it, for each request."""
         self.close()
@@ -256,6 +260,7 @@ class LaggingNodeTests(ServedClusterTestCase):
         self.assertEqual([self.finish(each).status for each in sent], [401, 401, 401, 401, 200])
         self.assertIn(b"event: unauthorized", self.finish(stream).body)
 
+    @marks.long
     def test_max_staleness(self) -> None:
         """Without a leader, a closed node serves stale reads and backups for a while, and its status for ever."""
         self.close()
@@ -278,6 +283,7 @@ class LaggingNodeTests(ServedClusterTestCase):
         self.wait_ready()
         self.expect(200, STALE, ann)
 
+    @marks.long
     def test_replaying_the_open_past(self) -> None:
         """A node without data serves no stranger while it catches up with the time before the closing."""
         self.control("PUT /v1/kv/app/a", b"v")
@@ -324,6 +330,7 @@ class LaggingNodeTests(ServedClusterTestCase):
         self.cluster.start(name)
         self.node = self.nodes[name]
 
+    @marks.long
     def test_restart(self) -> None:
         """A restarted node is not open while its snapshot from before the closing is all that it has applied."""
         self.control("PUT /v1/kv/app/a", b"v")
@@ -334,6 +341,7 @@ class LaggingNodeTests(ServedClusterTestCase):
             self.assertIn(self.ask(line).status, (401, 503), line)
         self.expect(200, "GET /v1/status", peer=CONTROL)
 
+    @marks.long
     def test_restart_of_open_node(self) -> None:
         """An open node reports its status while it restores its snapshot. Stale reads wait for a leader."""
         self.expect(200, "POST /v1/snapshots")

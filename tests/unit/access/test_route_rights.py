@@ -11,6 +11,7 @@ from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import CALL, FORWARDED, GET, WRITE
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.routes import RouteMethod
+from tests import marks
 from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, RpcPeer, ServedClusterTestCase, basic
 
 PUBLIC = {"/", "/dashboard/{name}", "/health/live", "/health/ready", "/openapi.json", "/v1/auth/login", "/version"}
@@ -46,6 +47,7 @@ class RouteTableTests(ServedClusterTestCase):
             public, PUBLIC, "give the route a right, or add it to PUBLIC in tests/unit/access/test_route_rights.py"
         )
 
+    @marks.long
     def test_b69_routes(self) -> None:
         """B69: all routes but the public ones refuse clients without credentials, and users without roles."""
         nobody = self.user("nobody")
@@ -60,6 +62,7 @@ class RouteTableTests(ServedClusterTestCase):
                     if template not in ABOUT_ONESELF:
                         self.expect(403, each, nobody, body=body)
 
+    @marks.long
     def test_cluster_rights_are_separate(self) -> None:
         """No right to the cluster or to keys stands in for another right to the cluster."""
         rights = {"monitor", "operate", "backup"}
@@ -78,6 +81,7 @@ class RouteTableTests(ServedClusterTestCase):
         ):
             self.expect(200, line, self.user(right, "", right))
 
+    @marks.long
     def test_b69_calls(self) -> None:
         """B69: so does the RPC port; a user without roles can only ask for the leader."""
         self.user("nobody")
@@ -93,6 +97,7 @@ class RouteTableTests(ServedClusterTestCase):
             put = commands.put(b"k", b"v")
             self.assertEqual(commands.error_of_result(put, client.ask(WRITE, (put,), 0)[0]).code, code)
 
+    @marks.long
     def test_b92_no_rights_of_the_node(self) -> None:
         """B92: a request without credentials has the rights of ``anonymous``, also if it is local or forwarded."""
         self.user("app", "read")
@@ -110,6 +115,7 @@ class RouteTableTests(ServedClusterTestCase):
                 ):
                     self.expect(401, line, *claims, peer=peer, node=node)
 
+    @marks.long
     def test_refusal_reveals_nothing(self) -> None:
         """A 401 names neither node nor leader, and does not make a browser ask for a password."""
         for line in ("GET /get?key=k", "GET /v1/status"):
@@ -118,6 +124,7 @@ class RouteTableTests(ServedClusterTestCase):
             self.assertEqual(headers[b"WWW-Authenticate"], b'Bearer realm="raftkv"')
 
 
+@marks.long
 class KeyRightTests(ServedClusterTestCase):
     def test_b68_open_ended_ranges(self) -> None:
         """B68: a range that begins at a permitted key and leaves the grant is refused as a whole."""
@@ -211,6 +218,7 @@ class KeyRightTests(ServedClusterTestCase):
             self.control(f"PUT {path}", {"requests_per_second": None})
 
 
+@marks.long
 class NamespaceRouteTests(ServedClusterTestCase):
     is_closed = False
 

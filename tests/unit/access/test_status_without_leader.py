@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from tests import marks
 from tests.support.served_cluster import CONTROL, ServedClusterTestCase
+
+TIER = marks.long
 
 DIAGNOSIS = ("/v1/status", "/metrics", "/v1/cluster", "/v1/cluster/status", "/v1/auth/self")
 

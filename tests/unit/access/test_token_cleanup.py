@@ -11,7 +11,10 @@ from raftkv.kvstore.account_commands import add_token
 from raftkv.kvstore.commands import OK
 from raftkv.server.environment import Environment
 from raftkv.server.replica import Replica
+from tests import marks
 from tests.support.served_cluster import PASSWORD, REMOTE, ServedClusterTestCase, bearer
+
+TIER = marks.long
 
 LIMIT = 100
 HOUR = 3600

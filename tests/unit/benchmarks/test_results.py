@@ -20,6 +20,7 @@ from benchmarks.peers import Etcd, RaftKV
 from benchmarks.results import Session, updated
 from benchmarks.runs import Contestant, Lengths, Runs, Sample, failover_seconds
 from benchmarks.workloads import BRIEF, WORKLOADS, Measure, Workload, chosen, quick, shortened
+from tests import marks
 
 ROOT = Path(__file__).resolve().parents[3]
 RATE = Measure(figure="per_second", better="higher")
@@ -179,6 +180,7 @@ class SessionTests(SynchronousTestCase):
 class ShownTests(SynchronousTestCase):
     """Tables, pages, charts."""
 
+    @marks.long
     def test_everything_draws(self) -> None:
         """Each workload can be shown as a table, JSON and valid SVG, with one or several contestants."""
         from xml.etree import ElementTree

@@ -16,6 +16,7 @@ from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.errors import AnswerNotKept, NoLeader, OutcomeUnknown
 from raftkv.testing import MemoryStore
+from tests import marks
 from tests.functional.processes import require_package
 from tests.support.released.catalogue import RELEASED
 
@@ -473,6 +474,7 @@ class OutputTests(ApplyTestCase):
         self.assertEqual(sizes, [])
 
 
+@marks.long
 class LimitTests(ApplyTestCase):
     def test_operations(self):
         """The node accepts 1,023 changes. For one more, both ways out are named, and the second one works."""
@@ -609,6 +611,7 @@ replicas:
         more = {"start": "2026-01-02", "opens": "12:30", "primary": primary, "replicas": ({**primary, "host": "no"},)}
         self.assertEqual(self.read(Settings), Settings(**self.EXPECTED, **more))
 
+    @marks.long
     def test_pydantic(self):
         """Likewise with dates and nested models, also if the model is strict."""
         require_package("pydantic")

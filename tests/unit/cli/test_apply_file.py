@@ -13,6 +13,7 @@ from raftkv.cli.apply_file import MAX_ALIAS_BYTES, MAX_DEPTH, values_in
 from raftkv.cli.failures import Failure
 from raftkv.cli.import_dumps import INCOMPLETE_MARK
 from raftkv.config import SETTINGS
+from tests import marks
 
 
 def read(text, name="f"):
@@ -260,5 +261,6 @@ class PythonValueTests(WithoutLibyaml, ValueTests):
     """The same with a PyYAML that was built without libyaml."""
 
 
+@marks.long
 class PythonMistakeTests(WithoutLibyaml, MistakeTests):
     """The same with a PyYAML that was built without libyaml."""

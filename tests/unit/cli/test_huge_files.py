@@ -15,6 +15,7 @@ from raftkv.config.config_file import check_file
 from raftkv.errors import ConfigurationError
 from raftkv.offline.accounts_file import read_accounts_file
 from raftkv.offline.etcd_accounts import read_passwords
+from tests import marks
 
 MIB = 2**20
 
@@ -38,6 +39,7 @@ class HugeFileTests(SynchronousTestCase):
         self.assertEqual((done.exit_code, done.stderr.count("\n")), (1, 1), (arguments, done.exception))
         return done.stderr
 
+    @marks.long
     def test_read_whole(self):
         """Each command that needs an input whole stops at the limit, and names it."""
         self.write_huge(b"")
@@ -72,6 +74,7 @@ class HugeFileTests(SynchronousTestCase):
             self.write_huge(beginning)
             self.assertLess(self.peak_bytes(lambda: self.error_of("import", self.nowhere, self.path)), 5 * MIB)
 
+    @marks.long
     def test_valid_dump(self):
         """No format of a dump is kept in memory."""
         records = [{"key": "a2V5", "flags": 0, "value": "////" * 5000}] * 300
@@ -98,6 +101,7 @@ class HugeFileTests(SynchronousTestCase):
             self.assertIn("more than 1 MiB", str(check_file(str(self.path)).mistakes[0]))
             self.assertIn("more than 1 MiB", str(self.assertRaises(ConfigurationError, read_accounts_file, self.path)))
 
+    @marks.long
     def test_valid_yaml(self):
         """Comments do not count against that limit, and a file of accounts may exceed it."""
         self.path.write_text(f"  # {'x' * 1000}\n" * 1100 + "raft: {nodeID: n1, dataDir: data}")

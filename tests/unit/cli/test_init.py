@@ -17,6 +17,7 @@ from raftkv.cli import main
 from raftkv.config import NodeConfig, load_config
 from raftkv.offline.accounts_file import initial_commands
 from raftkv.transport.certificate_files import names_of, read_certificates, read_key
+from tests import marks
 
 ROOT = Path(__file__).resolve().parents[3]
 HOSTS = ("a.example", "b.example", "c.example")
@@ -106,6 +107,7 @@ class FirstRunTests(InitTestCase):
         self.assertEqual({(self.folder / name).stat().st_mode & 0o777 for name in keys}, {0o600})
         self.assertEqual(len({self.files()[name] for name in keys}), len(keys))
 
+    @marks.long
     def test_bad_hosts(self) -> None:
         """A bad host or proxy is named, and nothing is written."""
         names = ("b:8080", "root@b", "https://b", "b,c", "b c", "../b", "", "bü", "*.b", "b..c", "b-", "b\n", "b=c")
@@ -129,6 +131,7 @@ class FirstRunTests(InitTestCase):
         self.assert_refused("give another --dir", *HOSTS)
 
 
+@marks.long
 class LaterRunTests(InitTestCase):
     """A folder with three nodes."""
 

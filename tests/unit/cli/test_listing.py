@@ -7,7 +7,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.client.fakecluster import FakeCluster
+
+TIER = marks.long
 
 
 class ListingTests(SynchronousTestCase):

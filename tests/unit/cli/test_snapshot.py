@@ -35,6 +35,7 @@ from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
+from tests import marks
 from tests.functional.processes import RAFTKV, environment
 
 OLD = "ab" * 16
@@ -561,6 +562,7 @@ class SaveTests(DownloadTestCase):
         self.save()
         self.assertEqual(self.file.stat().st_mode & 0o777, 0o600)
 
+    @marks.long
     def test_terminated(self) -> None:
         """SIGTERM leaves no incomplete file."""
         _Handler.is_written.clear()

@@ -20,6 +20,7 @@ from raftkv.offline import etcd_export
 from raftkv.offline.archive_replay import StoredFile
 from raftkv.offline.etcd_snapshot import open_etcd_snapshot
 from raftkv.persistence.disk import LocalDisk
+from tests import marks
 from tests.support.served_cluster import cheap_hash
 from tests.unit.offline.backups import BCRYPT_HASH, apply, random_store, write_backup
 
@@ -71,6 +72,7 @@ class ToEtcdTests(SynchronousTestCase):
             )
         self.assertEqual(self.output.stat().st_mode & 0o777, 0o600)
 
+    @marks.long
     def test_memory(self):
         """Neither the values, nor the keys of leases, nor the history stay in memory."""
         self.change(commands.grant(1000, 7))

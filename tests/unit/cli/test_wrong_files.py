@@ -18,6 +18,7 @@ from raftkv.config import load_config
 from raftkv.errors import ConfigurationError
 from raftkv.persistence.log_segment import SEGMENT_MAGIC
 from raftkv.snapshot import log_archive, snapshot_format
+from tests import marks
 from tests.unit.offline.etcd_files import EtcdDatabase
 
 
@@ -94,6 +95,7 @@ class SecretFileTests(SynchronousTestCase):
         folder.mkdir()
         self.enterContext(chdir(folder))
 
+    @marks.long
     def test_not_quoted(self):
         """Each command reports the mistake without showing the secret."""
         node = "raft: {nodeID: n1, dataDir: data}\n"

@@ -7,10 +7,12 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client import CertificateRefused, NotReached
+from tests import marks
 from tests.support.tlsproxy import Authority, Proxy
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 
+@marks.long.only_in("Blocking", "Deferred")
 class AddressTests(FlavouredTestCase):
     """A cluster with a proxy in front, which has another address, or TLS."""
 
@@ -57,6 +59,7 @@ class AddressTests(FlavouredTestCase):
         self.use(self.client_of(f"http://[::1]:{self.proxy(host='::1')}"))
         self.use(self.client_of(f"https://[::1]:{self.proxy('::1', host='::1')}", tls=self.trusting))
 
+    @marks.long
     def test_refused(self) -> None:
         """An unknown CA, a wrong host name and a port without TLS are named, and nothing was sent."""
         for port, options, reason in (

@@ -12,6 +12,7 @@ from raftkv import errors
 from raftkv.client import Deleted, KVClient, Record, ValueNotText, Written
 from raftkv.kvstore.commands import put
 from raftkv.server.state.leader_tasks import Compaction
+from tests import marks
 from tests.unit.client.fakes import FixedRandom
 from tests.unit.client.onenode import OneNode
 from tests.unit.server.fakes import FakeNode
@@ -76,6 +77,7 @@ class ApiTests(SynchronousTestCase):
         self.assertEqual(values, ["old"] * 10)
         self.assertEqual(self.node.store.revision, 310)
 
+    @marks.long
     def test_any_key_and_value(self) -> None:
         """Every key that is UTF-8 and every value come back as they went."""
         for key in ("a/b", "a//b/", "..", ".", "a%2Fb", "ä €𝄞", "?x=1#y", "+ &", "\n\x00", "k" * 4096):

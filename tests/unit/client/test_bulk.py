@@ -15,6 +15,7 @@ from twisted.internet.task import Clock
 
 from raftkv import errors
 from raftkv.client import Counter, Fence, Increment, NativeClient
+from tests import marks
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
 from tests.unit.client.native_cases import AgreementTestCase
 
@@ -22,6 +23,7 @@ ITEMS = {f"k{number:04}": str(number) for number in range(600)}
 LINES = [json.dumps({"key": key, "value": value}) for key, value in ITEMS.items()]
 
 
+@marks.long.only_in("Blocking", "Deferred")
 class BulkTests(FlavouredTestCase):
     """The flavours."""
 
@@ -80,6 +82,7 @@ class BulkTroubleTests(FlavouredTestCase):
         self.assertIsInstance(call.exception(10), errors.OutcomeUnknown)
 
 
+@marks.long
 class CallerThreadTests(FlavouredTestCase):
     """The blocking client."""
 
@@ -172,6 +175,7 @@ class BothPortsTests(AgreementTestCase):
         self.turns()
         self.assertEqual((taken < 3000, self.node.held_commands), (True, 0))
 
+    @marks.long
     def test_abandoned_import(self) -> None:
         """Nothing is logged if the garbage collector ends an import, as at the end of a process."""
         silent: Any = SimpleNamespace(connect=lambda factory: Deferred())

@@ -14,6 +14,7 @@ from raftkv.client import ClientCounters, Event, Put, Record, StaleCache, ValueN
 from raftkv.client.programs import cache_program
 from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore.commands import put
+from tests import marks
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
 from tests.unit.client.http_case import ClientTestCase
 
@@ -81,6 +82,7 @@ class ContentTests(CacheTestCase):
         everything = self.cache("")
         self.assertEqual((len(everything), everything["k2499"]), (2500, "2499"))
 
+    @marks.long
     def test_changes(self) -> None:
         """Puts and deletes arrive, and a program can wait for its own writes, also of other keys."""
         flags = self.cache()
@@ -196,6 +198,7 @@ class TroubleTests(CacheTestCase):
         self.cluster.wait_for(lambda: bool(contents))
         self.assertEqual(contents, [{"b": "1", "c": "1", "d": "1"}])
 
+    @marks.long
     def test_age(self) -> None:
         """If the cluster was not heard for longer than ``max_stale``, reads fail until it is heard again."""
         self.set("flags/a", "1")
@@ -219,6 +222,7 @@ class TroubleTests(CacheTestCase):
         self.cluster.forget_plans()
         self.cluster.wait_for(lambda: read_if_fresh() == "1")
 
+    @marks.long
     def test_no_cluster(self) -> None:
         """If the cluster does not answer at the start, the error says so, and the same object can be started later."""
         for _ in range(100):
@@ -243,6 +247,7 @@ class TroubleTests(CacheTestCase):
         self.assertEqual((len(self.cache()), len(refused)), (0, 1))
 
 
+@marks.long.only_in("Blocking")
 class HistoryTests(CacheTestCase):
     """How a cache recognises its cluster, with nodes that report a history and nodes that do not."""
 
@@ -433,6 +438,7 @@ class BlockingThreadTests(CacheTestCase):
 
     driver_class = BlockingDriver
 
+    @marks.long
     def test_whole_revisions(self) -> None:
         """Every reader sees whole revisions, and never goes back."""
         self.set("flags/a", "0")
@@ -477,6 +483,7 @@ class BlockingThreadTests(CacheTestCase):
         self.assertEqual([call.args[0] for call in backoff.call_args_list[:3]], [1, 2, 3])
         self.wait(flags, self.set("flags/a", "1"))
 
+    @marks.long
     def test_close_in_a_callback(self) -> None:
         """A callback can close the client, although closing waits for the cache that runs the callback."""
         client, closed = self.make(), []

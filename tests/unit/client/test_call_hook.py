@@ -17,6 +17,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import errors
 from raftkv.client import Put, Transaction, sync
 from raftkv.testing import MemoryStore
+from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours
 from tests.unit.client.native_cases import A, NativeTestCase
@@ -58,6 +59,7 @@ class HookTests(FlavouredTestCase):
             "put_many:1 keys.next:1 keys.next:1 get:1 update:2 lock.enter:1 lock.leave:1",
         )
 
+    @marks.long
     def test_keepalives(self) -> None:
         """Keepalives during a call are neither reported nor counted."""
         holder = self.enter(self.make().semaphore("s", 1, ttl=600))

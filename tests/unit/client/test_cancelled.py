@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.client import KVClient, aio
 from raftkv.client.programs.call_runner import CallRunner
 from raftkv.errors import RaftKVError
+from tests import marks
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.fakes import A, B, FakeTreq
 
@@ -130,6 +131,7 @@ class AsyncioCancelTests(SynchronousTestCase):
 class DeferredCancelTests(SynchronousTestCase):
     """Calls begin, are answered, lost and cancelled in random order."""
 
+    @marks.long
     def test_random_histories(self) -> None:
         """Once all calls have ended, nothing is held and no timer runs."""
         for seed in range(100):

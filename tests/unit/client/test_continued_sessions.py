@@ -9,6 +9,7 @@ from dataclasses import make_dataclass
 
 from raftkv.client import NativeClient, process, session
 from raftkv.errors import OutcomeUnknown
+from tests import marks
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.native_cases import A, NativeTestCase
 
@@ -53,6 +54,7 @@ class SessionTests(FlavouredTestCase):
             self.make(**options)
         self.assertEqual(self.block(), (first, "2"), "none of them has taken it")
 
+    @marks.long
     def test_unknown_outcome(self):
         """A session ends with its client if a write has timed out, or was pending at the close."""
         self.cluster.plan("hang")

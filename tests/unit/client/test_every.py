@@ -32,6 +32,7 @@ from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.periodic_program import Schedule
 from raftkv.kvstore import commands
 from raftkv.testing import MemoryStore
+from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, DeferredDriver, awaited, in_all_flavours
 from tests.unit.client.logged_case import LoggedTestCase
@@ -792,6 +793,7 @@ class CalendarTests(SynchronousTestCase):
             self.assertTrue(has_run.wait(GUARD_SECONDS))
         self.assertEqual(set(pauses), {MINUTE})
 
+    @marks.long
     def test_years(self) -> None:
         """Each day of a year has one run, also if summer time skips midnight, or moves ``at`` past it."""
         for zone in ("Europe/Berlin", "America/Havana", "America/Nuuk", "Australia/Lord_Howe", "Pacific/Kiritimati"):

@@ -21,6 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.client import ElectedService, Fence, KVClient, LockHeld, LockNotHeld, Put
 from raftkv.kvstore import commands
 from raftkv.testing import MemoryStore
+from tests import marks
 from tests.unit.client import native_cases
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import BlockingDriver, DeferredDriver, awaited, in_all_flavours
@@ -98,6 +99,7 @@ class FencingTestCase(LoggedTestCase):
         ]
 
 
+@marks.long.only_in("Blocking", "Deferred")
 class BlockTests(FencingTestCase):
     """Locks, semaphores and campaigns."""
 

@@ -17,6 +17,7 @@ from raftkv.client.calls import Calls
 from raftkv.client.handles import CallsHandle
 from raftkv.client.key_calls import KeyCalls
 from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN
+from tests import marks
 
 # The blocking client first: it must not need an event loop either.
 WITHOUT_TWISTED = """
@@ -80,6 +81,7 @@ class FlavourTests(SynchronousTestCase):
         )
         self.assertEqual((done.stdout, done.stderr), ("not_applied\nnot_applied\n[]\n", ""))
 
+    @marks.long
     def test_reactor_that_never_runs(self) -> None:
         """A program that calls a client for Twisted and never runs the reactor is warned, and told what to use."""
         program = "from raftkv.client import KVClient; KVClient('http://127.0.0.1:1').set('k', 'v')"

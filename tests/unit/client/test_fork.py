@@ -21,6 +21,7 @@ from raftkv.client import KVClient, NativeClient, aio, sync
 from raftkv.client.programs import cache_program
 from raftkv.client.runtime import Flag
 from raftkv.errors import BadRequest, Conflict, Forbidden, LockNotHeld, RaftKVError
+from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
 from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, FlavouredTestCase
 from tests.unit.client.forking import Child
@@ -295,6 +296,7 @@ else:
 """
 
 
+@marks.long
 class TwistedForkTests(SynchronousTestCase):
     """A fork before the reactor runs."""
 

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client.sync import KVClient
+from tests import marks
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.fakes import Sent
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -186,6 +187,7 @@ class CancelledTests(ClientTestCase):
             self.error_of(taking, errors.OutcomeUnknown)
 
 
+@marks.long.only_in("Asyncio", "Deferred")
 class AnyMomentTests(FlavouredTestCase):
     """A caller that is cancelled at some moment around the grant."""
 

@@ -27,6 +27,7 @@ from raftkv.client import (
     exists,
     missing,
 )
+from tests import marks
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 
@@ -320,6 +321,7 @@ class TroubleTests(FlavouredTestCase):
                 self.assertEqual(len(self.cluster.seen), 2)
                 self.assertNotEqual(self.cluster.seen[0].node, self.cluster.seen[1].node)
 
+    @marks.long
     def test_writes(self) -> None:
         """B63: a write whose answer is lost is applied once, and gets the answer of its first attempt."""
         for place in range(len(self.WRITES)):
@@ -382,6 +384,7 @@ class TroubleTests(FlavouredTestCase):
         self.run_call(lambda: self.client.get("k"))
         self.assertEqual(sum(seen.line == "PUT /v1/kv/k" for seen in self.cluster.seen[4:]), 1)
 
+    @marks.long
     def test_many_at_once(self) -> None:
         """B63: hundreds of calls at once, from threads in the blocking flavour, are each applied once."""
         client = self.make(max_connections=8, timeout=60)

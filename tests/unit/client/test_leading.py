@@ -25,6 +25,7 @@ from raftkv.client.fencing import SCOPES
 from raftkv.client.programs import call_runner, grants, lead_program
 from raftkv.client.retry import RetryPolicy
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.client.flavour_drivers import (
     AsyncioDriver,
     BlockingDriver,
@@ -168,6 +169,7 @@ class LeadTests(LeadingTestCase):
         for value, expected in (((), socket.gethostname()), (("",), ""), (("me",), "me")):
             self.assertEqual(self.run_call(partial(self.election.lead, self.plain(work), *value)), expected)
 
+    @marks.long
     def test_stops(self) -> None:
         """Each request to stop ends it, whatever the cleanup raises. Only a failed cleanup is logged."""
         for stop, (error, is_deposed) in itertools.product(STOPS[self.is_blocking :], CLEANUPS):
@@ -189,6 +191,7 @@ class LeadTests(LeadingTestCase):
             if stop != "close" or error is not ZeroDivisionError:
                 self.assertEqual(len(self.lines), bool(error) and stop != "close", (stop, error, self.lines))
 
+    @marks.long
     def test_last_write(self) -> None:
         """It renews the lease during the cleanup, whose fenced write succeeds, and then resigns."""
 
@@ -313,6 +316,7 @@ class RunTests(LeadingTestCase):
         self.cluster.wait_for(lambda: first.is_leader)
         self.assertEqual(self.lines, [])
 
+    @marks.long
     def test_waiting_candidate(self) -> None:
         """A candidate that stops leaves the queue, also right after its start."""
         leader = self.run_in_background()
@@ -449,6 +453,7 @@ class ThreadTests(LeadingTestCase):
             self.election.lead(self.counted(work), "me")
         self.assertEqual(len(self.terms), 2)
 
+    @marks.long
     def test_interrupted(self) -> None:
         """``lead`` resigns at whichever moment a signal handler raises, and leaves no fence behind."""
         for moment in itertools.count():

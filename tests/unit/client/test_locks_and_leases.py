@@ -10,6 +10,7 @@ from raftkv import errors
 from raftkv.client import Fence, Leader, LockInfo
 from raftkv.client.programs import lock_program
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
@@ -63,6 +64,7 @@ class LeaseTests(FlavouredTestCase):
         self.assertIsNone(self.run_call(lambda: self.client.get("a")))
         self.assertFalse(lease.lost)
 
+    @marks.long
     def test_kept_alive(self) -> None:
         """A lease is kept alive although responses are lost."""
         lease = self.enter(self.client.lease(3))
@@ -95,6 +97,7 @@ class LeaseTests(FlavouredTestCase):
         self.run_call(lambda: self.client.revoke_lease(lease))
         self.assertFalse(self.leave(lease, ValueError))
 
+    @marks.long
     def test_end_without_contact(self) -> None:
         """A block that ends while no node answers says so, but not in place of an error of its body."""
         client = self.make(timeout=1.0)
@@ -107,6 +110,7 @@ class LeaseTests(FlavouredTestCase):
         for block in blocks[2:]:
             self.fails(errors.RequestTimeout, self.leaving(block))
 
+    @marks.long.only_in("Asyncio", "Deferred")
     def test_no_contact(self) -> None:
         """B62: without contact a lease counts as lost once its time is over since the last sign of life was sent."""
         lease = self.enter(self.client.lease(SHORT))
@@ -184,6 +188,7 @@ class RegistrationTests(FlavouredTestCase):
         self.leave(registration)
         self.assertIsNone(self.value())
 
+    @marks.long
     def test_newer_registration(self) -> None:
         """A newer registration of the same key stays, whatever happens to the older one; the older one returns once
         the key is free."""
@@ -211,6 +216,7 @@ class RegistrationTests(FlavouredTestCase):
         self.leave(registration)
         self.assertIsNone(self.value())
 
+    @marks.long
     def test_lease_ends_before_the_key_is_set_again(self) -> None:
         """If the lease ends between the check of the key and the write, the key is set with a new lease."""
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT))
@@ -224,6 +230,7 @@ class RegistrationTests(FlavouredTestCase):
         self.cluster.wait_for(lambda: self.cluster.store.get(b"worker/7") is not None)
         self.leave(registration)
 
+    @marks.long
     def test_never_deleted_meanwhile(self) -> None:
         """A registration whose responses are lost is not revoked: the key stays once it is there."""
         registration = self.enter(self.client.register("worker/7", "here", ttl=SHORT, timeout=SHORT))
@@ -332,6 +339,7 @@ class LockTests(FlavouredTestCase):
             holder = asked.result(10)
         self.run_call(holder.release)
 
+    @marks.long.only_in("Asyncio", "Deferred")
     def test_given_up(self) -> None:
         """A request that is cancelled while it waits leaves the queue."""
         if self.driver_class.__name__ == "BlockingDriver":
@@ -354,6 +362,7 @@ class LockTests(FlavouredTestCase):
         self.fails(errors.LockNotHeld, self.leaving(lock))
         self.assertFalse(self.run_call(lambda: self.client.unlock("l")).released)
 
+    @marks.long.only_in("Deferred")
     def test_had_after_a_wait(self) -> None:
         """B62: a lock that was waited for is believed in only from a sign of life on, for it may be old already."""
         holder = self.enter(self.client.lock("l", ttl=60))

@@ -18,6 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio, sync
 from raftkv.testing import MemoryStore
+from tests import marks
 from tests.unit.client import test_bulk, test_cache, test_keys, test_locks_and_leases, test_watches
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import DRIVERS
@@ -64,7 +65,11 @@ def in_memory(case: Any, flavour: str) -> type:
 
     own = {"new_cluster": lambda _: MemoryControls(), "new_client": new_client, "__module__": __name__}
     members = vars(case.__base__)
-    omitted = {name for name, one in members.items() if callable(one) and NEEDS_NETWORK.search(inspect.getsource(one))}
+    omitted = {
+        name
+        for name, one in members.items()
+        if inspect.isfunction(one) and NEEDS_NETWORK.search(inspect.getsource(one))
+    }
     if not omitted:
         return type(case.__name__, (case,), own)
     kept = {name: one for name, one in members.items() if name not in omitted}  # trial would find inherited tests
@@ -89,6 +94,7 @@ class MemoryTestCase(SynchronousTestCase):
         self.addCleanup(self.client.close)
 
 
+@marks.long
 class StoreTests(MemoryTestCase):
     """What only the store in memory does."""
 

@@ -15,6 +15,7 @@ from twisted.web.client import ResponseNeverReceived
 
 from raftkv import errors
 from raftkv.client import KVClient, NativeClient, NotReached, UnexpectedAnswer, UnexpectedWriteAnswer
+from tests import marks
 from tests.unit.client.fakecluster import Trouble
 from tests.unit.client.fakes import A, B, C, FakeTreq, FixedRandom, Sent
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -226,6 +227,7 @@ class NativeOutcomeTests(SynchronousTestCase):
         return error
 
 
+@marks.long
 class FlavouredOutcomeTests(FlavouredTestCase):
     """Each flavour, over sockets. The last answer asks for more patience than there is, so that no time passes."""
 

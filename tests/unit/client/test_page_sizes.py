@@ -17,6 +17,7 @@ from raftkv.client.deferred.http_transport import HTTPTransport
 from raftkv.client.http_connections import Connections
 from raftkv.kvstore import commands
 from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS
+from tests import marks
 from tests.unit.client.fakes import Sent
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.http_case import ClientTestCase
@@ -321,6 +322,7 @@ class DecodingTests(ClientTestCase):
             self.assertIn("kvs[9]", str(self.error_of(self.page(*self.plain, wrong), UnexpectedAnswer)))
 
 
+@marks.long
 class LargeValueTests(FlavouredTestCase):
     """Values of which two exceed the limit of a response, which is lowered here, after small ones."""
 
@@ -363,6 +365,7 @@ class LargeValueTests(FlavouredTestCase):
         self.fails(errors.AnswerNotKept, lambda: self.client.transaction(success=operations))
 
 
+@marks.long
 class BudgetTests(FlavouredTestCase):
     """Large values after small ones, which the client cannot foresee."""
 

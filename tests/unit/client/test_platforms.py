@@ -9,7 +9,10 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv
+from tests import marks
 from tests.unit.client.fakecluster import FakeCluster
+
+TIER = marks.long
 
 NOT_ON_MACOS = "time.CLOCK_BOOTTIME socket.TCP_KEEPIDLE socket.SO_PEERCRED select.epoll os.fdatasync"
 NOT_ON_WINDOWS = (

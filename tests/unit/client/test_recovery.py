@@ -17,6 +17,7 @@ from raftkv.client.remedies import REMEDIES, Remedy, remedy_of
 from raftkv.client.reporting import Reporter
 from raftkv.client.retry import Backoff, RetryPolicy
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.client.fakecluster import Request
 from tests.unit.client.fakes import FakeResponse
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -137,6 +138,7 @@ class LeadTests(RefusalTestCase):
         self.assertIsInstance(self.lead().exception(20), errors.Unauthenticated)
         self.assertEqual(self.warnings, ["lead() of the election 'e' has ended with Unauthenticated: no token"])
 
+    @marks.long
     def test_refused_while_waiting(self) -> None:
         """A candidate that was never elected outlasts every refusal, in ``lead`` and in a campaign without a limit."""
         other = self.make()
@@ -493,6 +495,7 @@ class TimingTests(ClientTestCase):
         self.successResultOf(first)
         return leaders, leaders.__anext__()
 
+    @marks.long
     def test_outage_is_logged(self) -> None:
         """A cache and an observer log the cause of each outage that is longer than a call, once."""
         warnings = collect_warnings(self, self.client)

@@ -7,8 +7,11 @@ from typing import Any
 
 from raftkv.client import Conflict, Put, Transaction, exists
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.client.flavour_drivers import in_all_flavours
 from tests.unit.client.logged_case import LoggedTestCase
+
+TIER = marks.long
 
 
 class ChangeTests(LoggedTestCase):

@@ -18,6 +18,7 @@ from raftkv.client.runtime import Flag
 from raftkv.client.sync import waiting
 from raftkv.client.sync import worker as worker_module
 from raftkv.client.sync.runtime import BlockingRuntime, _SocketPipe, run
+from tests import marks
 from tests.unit.client.fakes import A, FakeTreq
 
 
@@ -175,6 +176,7 @@ class RuntimeTests(SynchronousTestCase):
         waiting.wake_callers([first, last], may_block=True)
         self.assertIsNone(last.get_nowait())
 
+    @marks.long  # it can fail only on Python 3.11, with which .ci/run runs "make long"
     def test_missed_limits(self) -> None:
         """A wait ends also if its time is over before it begins, as when the thread loses its processor."""
         self.patch(waiting, "_MAX_WAIT_FOR_CALLERS_SECONDS", 1e-9)

@@ -6,7 +6,10 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.seeds.client_calls import KINDS, run_seed
+
+TIER = marks.long
 
 
 class SeedTests(SynchronousTestCase):

@@ -11,10 +11,12 @@ from raftkv import errors
 from raftkv.client import ClientClosed, SemaphoreFull
 from raftkv.client.programs.semaphore_program import SemaphoreProgram
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
+from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 
+@marks.long.only_in("Deferred")
 class SemaphoreTests(FlavouredTestCase):
     """The semaphore ``s``. Its leases are so long that no keepalive is due."""
 
@@ -109,6 +111,7 @@ class SemaphoreTests(FlavouredTestCase):
         self.fails(errors.LockNotHeld, lambda: self.client.set("k", "v", lock=holder))
         self.fails(errors.LockNotHeld, self.leaving(holder))
 
+    @marks.long
     def test_deleted_keys(self) -> None:
         """If the queue is deleted, its holder learns of the loss, and its waiter joins again."""
         holder, waiting = self.hold(ttl=3), self.wait()
@@ -133,6 +136,7 @@ class SemaphoreTests(FlavouredTestCase):
             self.assert_queue(slot)
             self.run_call(slot.release)
 
+    @marks.long
     def test_imported_over_holder(self) -> None:
         """A holder whose key has lost its lease keeps its slot. The waiter gets it after the release."""
         holder, waiting = self.hold(), self.wait(ttl=1)
@@ -173,6 +177,7 @@ class SemaphoreTests(FlavouredTestCase):
         error = self.fails(errors.Conflict, self.entering(self.hold(2)))
         self.assertIn("call semaphore() again for each task or thread", str(error))
 
+    @marks.long
     def test_restored(self) -> None:
         """Waits continue in a cluster that has lost the queue."""
         _holders, waiters = [self.hold(2), self.hold(2)], [self.wait(2), self.wait_behind(2)]

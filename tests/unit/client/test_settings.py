@@ -27,6 +27,7 @@ from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.reporting import Reporter
 from raftkv.kvstore import commands
+from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, in_all_flavours
@@ -618,6 +619,7 @@ class WriteTests(SynchronousTestCase):
         self.write(low="5")
         self.assertEqual((self.running.changed, self.running.ignored), ({"low": 5}, {}))
 
+    @marks.long
     def test_any_writes(self) -> None:
         """After any writes, the settings are valid, and if all stored values are valid together, it has those."""
         texts = st.sampled_from([None, None, "0", "1", "5", "13", "15", "20", "on", "5O", "", "null", "[]"])

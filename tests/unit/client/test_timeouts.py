@@ -15,6 +15,7 @@ from raftkv.client.calls import Calls
 from raftkv.client.key_calls import KeyCalls
 from raftkv.client.programs.lock_program import ElectionProgram
 from raftkv.client.programs.watch_program import WatchProgram
+from tests import marks
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.onenode import OneNode
 from tests.unit.client.rpcnet import RpcNetwork
@@ -66,6 +67,7 @@ class TimeoutTests(FlavouredTestCase):
             with self.assertRaises(errors.BadRequest):
                 self.client.watch(timeout=wrong)
 
+    @marks.long
     def test_lock(self) -> None:
         """A lock can be waited for longer than its requests may take otherwise, in one request."""
         holder = self.enter(self.client.lock("l"))

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from raftkv import errors
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.client import native_cases
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.logged_case import LoggedTestCase
@@ -30,12 +31,14 @@ class UpdateTests(FlavouredTestCase):
         self.assertEqual([record.text for record in records], list("12345678"))
         self.assertEqual(records[-1], self.run_call(lambda: self.client.get_record("n")))
 
+    @marks.long.only_in("Blocking", "Deferred")
     def test_no_competition(self) -> None:
         """Concurrent updates of one key by one client need one attempt each."""
         calls = [self.driver.start(lambda: self.client.update("n", plus_one, timeout=120)) for _ in range(200)]
         self.assertEqual(sorted(int(call.result(120).text) for call in calls), list(range(1, 201)))
         self.assertEqual(sum(seen.line == "PUT /v1/kv/n" for seen in self.cluster.seen), 200)
 
+    @marks.long.only_in("Deferred")
     def test_nested(self) -> None:
         """An update within the function of another one does not wait for that one."""
 
@@ -224,6 +227,7 @@ class BothPortsTests(native_cases.AgreementTestCase):
         self.assertEqual(self.successResultOf(later).text, "1")
         self.cancel(stuck)
 
+    @marks.long
     def test_closed(self) -> None:
         """Closing the client ends a queue of any length."""
         self.node.hold = True

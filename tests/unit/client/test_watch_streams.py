@@ -20,6 +20,7 @@ from raftkv.client.sync import KVClient
 from raftkv.client.sync.runtime import BlockingRuntime
 from raftkv.common.key_text import base64_text, decode_key, is_text, key_fields
 from raftkv.errors import BadRequest, Compacted
+from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.client.fake_pipes import FakePipe, get, run
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -95,6 +96,7 @@ class CutTests(SynchronousTestCase):
         found = [(run(stream.piece()), len(pipe.pieces)) for _ in range(4)]
         self.assertEqual(found, [(b"abc", 2), (b"d", 1), (b"e", 0), (b"", 0)])
 
+    @marks.long
     @seeded(100)
     @given(st.lists(st.binary(min_size=1, max_size=20), max_size=5), CUTS)
     def test_chunks(self, chunks: list[bytes], cuts: list[int]) -> None:
@@ -110,6 +112,7 @@ class CutTests(SynchronousTestCase):
                 problem = str(error)
             self.assertEqual((body, problem[: len(reason) or None]), (b"".join(chunks), reason))
 
+    @marks.long
     @seeded(200)
     @given(st.lists(st.sampled_from([b"\r", b"\n", b"\r\n", b"data:", b"id: ", "é😀".encode(), b"\xff"])), CUTS)
     def test_messages(self, parts: list[bytes], cuts: list[int]) -> None:
@@ -131,6 +134,7 @@ class CutTests(SynchronousTestCase):
         self.assertEqual(parse(cut(data, cuts)), whole)
         self.assertEqual(parse([bytes([byte]) for byte in data]), whole)
 
+    @marks.long
     @seeded(60)
     @given(
         st.lists(st.lists(CHANGES, min_size=1, max_size=3), max_size=3),

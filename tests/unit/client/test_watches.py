@@ -8,6 +8,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client import ClientClosed, Event, Put, Record
+from tests import marks
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 
@@ -108,6 +109,7 @@ class WatchTests(WatchingTestCase):
 class BrokenWatchTests(WatchingTestCase):
     """A watch during failures."""
 
+    @marks.long
     def test_broken_during_a_batch(self) -> None:
         """If a stream ends right after a batch, the outage counts from then, and not from the start of the stream."""
         watch = self.watch(max_outage=1.0)

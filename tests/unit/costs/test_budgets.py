@@ -8,7 +8,10 @@ from functools import cache
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.unit.costs import budgets, client_calls
+
+TIER = marks.long
 
 _ADVICE = "Remove the work, or run 'python -m tests.unit.costs.budgets' and give the reason in the commit."
 _costs = cache(budgets.measure)

@@ -6,7 +6,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.transport.scheduler import Scheduler
 from raftkv.web.http import http_server
+from tests import marks
 from tests.unit.costs.bursts import ConnectedCrowd, growing_turns
+
+TIER = marks.long
 
 
 class BurstTests(SynchronousTestCase):

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.unit.costs.sweep import growing, reason_for
+
+TIER = marks.long
 
 KEYS = "/v1/kv[^/]|/v1/kv/k|/v1/txn|KV/|RPC r"
 

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import commands
 from raftkv.kvstore.history import History
 from raftkv.server import replica
+from tests import marks
 from tests.support.served_cluster import CONTROL
 from tests.unit.costs.crowded_node import CrowdedNode, SmallJobs
 
@@ -67,6 +68,7 @@ class TurnTests(SynchronousTestCase):
             self.assertEqual(found.get("kvs", [found])[0]["value"], "v")
             self.assertLessEqual(max(steps.values()), 2)
 
+    @marks.long
     def test_many_namespaces(self):
         """Their list and their metrics are complete, and made in several turns."""
         case, made, document = self.case, Counter(), replica.namespace_document

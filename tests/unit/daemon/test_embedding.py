@@ -22,6 +22,7 @@ from raftkv.client import KVClient
 from raftkv.daemon.process_memory import ProcessMemory
 from raftkv.embedding import EmbeddedNode, embed_node
 from raftkv.errors import ConfigurationError, InvariantViolation
+from tests import marks
 
 
 class EmbeddingTests(TestCase):
@@ -44,6 +45,7 @@ class EmbeddingTests(TestCase):
         async with KVClient(f"http://{node.http_addr}") as client:
             return (await client.set("key", "value")).revision
 
+    @marks.long
     @inlineCallbacks
     def test_service(self) -> Any:
         """A node runs as one of the application's services, on free ports, and keeps its data."""
@@ -76,6 +78,7 @@ class EmbeddingTests(TestCase):
         raft = {"nodeID": "n1", "dataDir": self.folder, "bindAddr": "127.0.0.1:0", "engine": "lmdb"}
         self.assertIn("/bin/false", str(self.assertRaises(ConfigurationError, self.make_node, raft=raft)))
 
+    @marks.long
     @inlineCallbacks
     def test_failure(self) -> Any:
         """A node that cannot continue stops itself and reports the error. The reactor runs on."""
@@ -96,6 +99,7 @@ class EmbeddingTests(TestCase):
         yield Deferred.fromCoroutine(self.use(successor))
         yield successor.stopService()
 
+    @marks.long
     @inlineCallbacks
     def test_process_is_untouched(self) -> Any:
         """Signal handlers, the garbage collector and the reactor's clock remain the application's."""

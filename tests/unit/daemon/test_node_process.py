@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.daemon.log_writer import LogWriter
 from raftkv.daemon.node_process import EXIT_FATAL, Supervisor
 from raftkv.errors import InvariantViolation, StorageError
+from tests import marks
 
 # The wall clock is turned back by an hour while a timer runs. Twisted takes time.time when it is imported.
 STEP = """
@@ -88,6 +89,7 @@ class ClockTests(SynchronousTestCase):
         """A timer fires in time although the wall clock was turned back by an hour (B31)."""
         self.assertEqual(self.run_step(monotonic=True, limit=20), "fired")
 
+    @marks.long
     def test_the_test_bites(self) -> None:
         """The same timer never fires by the wall clock, so the test above tests something."""
         self.assertEqual(self.run_step(monotonic=False, limit=0.5), "stuck")

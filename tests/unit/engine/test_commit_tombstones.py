@@ -12,8 +12,11 @@ from raftkv.engine.commit_files import write_commit
 from raftkv.kvstore import Store, overlay
 from raftkv.kvstore.commands import delete, put
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
+from tests import marks
 from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore.helpers import apply
+
+TIER = marks.long
 
 KEYS = [*map(bytes, product(b"-dp", repeat=4))]  # a letter for each commit: unchanged, deleted, or put
 

@@ -15,11 +15,13 @@ from raftkv.kvstore.commands import delete_range, put
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.snapshots import engine_jobs
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.simulator.features import FIRST_ENGINE_SEED
 from tests.simulator.simulation import run_seed
 from tests.unit.engine.engine_test_case import EngineTestCase
 
 
+@marks.long
 class PowerCutTests(EngineTestCase):
     def test_each_step(self) -> None:
         """B111: after a power cut at any step of commits, snapshots and conversions, a start has all keys."""
@@ -69,6 +71,7 @@ class PowerCutTests(EngineTestCase):
 
 
 class FullDiskTests(EngineTestCase):
+    @marks.long
     def test_overlay_at_its_limit(self) -> None:
         """B112: while commits lack space, reads continue and writes end at the limit; then commits resume."""
         self.begin(engine_overlay_bytes=10_000)
@@ -84,6 +87,7 @@ class FullDiskTests(EngineTestCase):
         self.assert_has(self.acknowledged)
         self.assertLessEqual(len(self.disk.names("engine")), 3)
 
+    @marks.long
     def test_snapshot_of_the_leader(self) -> None:
         """The leader's snapshot ends the alarm about a failed one, although no later write makes another one due."""
         for engine in ("rocksdb", "memory"):
@@ -135,6 +139,7 @@ class FullDiskTests(EngineTestCase):
         self.advance(5)
         self.assertEqual(self.write(5), "")
 
+    @marks.long
     def test_long_delete(self) -> None:
         """A delete that fills the overlay does not slow down for a commit, since that commit waits for the delete."""
         self.begin(engine_overlay_bytes=10_000)
@@ -164,6 +169,7 @@ class FullDiskTests(EngineTestCase):
         self.until(lambda: replica.driver.failure)
 
 
+@marks.long
 class DamageTests(EngineTestCase):
     def repair(self, nodes: int) -> None:
         self.begin(nodes)
@@ -258,6 +264,7 @@ class DamageTests(EngineTestCase):
         self.assertEqual(len(self.disk.names("commits")), 2)
 
 
+@marks.long
 class SeedTests(SynchronousTestCase):
     def test_mixed_engines(self) -> None:
         """B114: clusters with mixed engines pass all checks under all faults, also with accounts and backups."""

@@ -9,7 +9,10 @@ from itertools import count
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine import table_folders
+from tests import marks
 from tests.unit.engine.engine_stores import real_engine
+
+TIER = marks.long
 
 VALUE_BYTES = 50_000
 MIB = 1024 * 1024

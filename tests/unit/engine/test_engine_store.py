@@ -18,6 +18,7 @@ from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.snapshot.snapshot_format import SnapshotHead
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore import (
     accounts_test_case,
@@ -67,6 +68,7 @@ class EngineLife(test_twin.Life):
                 apply(self.other, *commands, at_ms=at_ms)
 
 
+@marks.long
 class SimulatedTwinTests(test_twin.TwinTests):
     def setUp(self) -> None:
         super().setUp()
@@ -79,11 +81,13 @@ class SimulatedTwinTests(test_twin.TwinTests):
         return EngineLife(rng, SimulatedEngine(MemoryDisk()), 0.06)
 
 
+@marks.long
 class RocksTwinTests(SimulatedTwinTests):
     def make_life(self, rng: random.Random) -> EngineLife:
         return EngineLife(rng, real_engine("rocksdb", self.mktemp()), 0.025)
 
 
+@marks.long
 class LmdbTwinTests(SimulatedTwinTests):
     def make_life(self, rng: random.Random) -> EngineLife:
         self.patch(lmdb_buckets, "BUCKET_BYTES", 30)

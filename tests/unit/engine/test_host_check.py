@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine.engine_directory import check_host
 from raftkv.errors import ConfigurationError
+from tests import marks
 from tests.unit.engine.engine_stores import real_engine
 
 
@@ -27,6 +28,7 @@ class RocksHostTests(SynchronousTestCase):
         self.patch(os, "link", link)
         self.patch(self.engine, "run", lambda job, is_cancelled: job(self.engine))
 
+    @marks.long
     def test_suitable(self) -> None:
         """The trial leaves nothing, and those of a killed start do not disturb it."""
         self.engine.disk.make_folder("engine")

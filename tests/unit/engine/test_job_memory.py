@@ -15,8 +15,11 @@ from raftkv.kvstore.commands import grant, put, transaction
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
 from raftkv.kvstore.snapshot_memory import memory_bytes
 from raftkv.snapshot.snapshot_file import SnapshotReader, open_reader
+from tests import marks
 from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore.helpers import apply
+
+TIER = marks.long
 
 MIB = 1024 * 1024
 

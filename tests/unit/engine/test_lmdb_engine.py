@@ -20,6 +20,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.engine import lmdb_buckets, table_folders
 from raftkv.errors import CorruptData, NoRoom, StorageError
+from tests import marks
 
 if find_spec("lmdb") is None:
     skip = "lmdb is not installed"  # trial skips all tests of this module
@@ -53,6 +54,7 @@ class LmdbTableTests(SynchronousTestCase):
         self.assertEqual({key: table.get(key) for key in values}, values)
         self.assertEqual(list(table.items(b"", None)), sorted(values.items()))
 
+    @marks.long
     def test_any_table(self) -> None:
         """B110: each table keeps its records, whichever one the next derives from, with keys around LMDB's limit."""
         self.write_random_tables()
@@ -72,6 +74,7 @@ class LmdbTableTests(SynchronousTestCase):
         self.assert_table("b", {**self.values, b"new": b"value"})
         self.assert_table("a", self.values)
 
+    @marks.long
     def test_any_table_on_full_disk(self) -> None:
         """The same holds while deleted buckets are hidden, removed later, and their pages become holes."""
         self.patch(self.engine.disk, "free_bytes", lambda: self.random.choice((0, 1000, 50_000)))
@@ -132,6 +135,7 @@ class LmdbTableTests(SynchronousTestCase):
             self.engine.remove(previous)
         self.assertEqual(dict(table.items(b"", None)), self.values)
 
+    @marks.long
     def test_replaced_values_stay_on_disk(self) -> None:
         """After a commit that did not count, neither reading the earlier table nor the next write holds all values."""
         values = {b"%03d" % number: self.random.randbytes(20_000) for number in range(200)}
@@ -145,6 +149,7 @@ class LmdbTableTests(SynchronousTestCase):
         self.assertEqual(dict(table.items(b"", None)), values)
         self.assert_table("d", values)
 
+    @marks.long
     def test_small_address_space(self) -> None:
         """With little address space, the limit of the database is smaller."""
         engine = f"{lmdb_engine.__name__}.LmdbEngine({self.engine.disk.root!r})"
@@ -180,6 +185,7 @@ class LmdbTableTests(SynchronousTestCase):
         self.assert_table("a", self.values)
         self.assert_table("c", self.values | {b"0001": b"new"})
 
+    @marks.long
     def test_failed_readers(self) -> None:
         """Processes that end while they read, like failed snapshots on a full disk, do not use up LMDB's readers."""
         table, database = self.engine.open("a"), lmdb_engine._open_database(str(self.data.parent), 0)
@@ -200,6 +206,7 @@ class LmdbTableTests(SynchronousTestCase):
         self.assertLess(sizes[-1], 1.2 * sizes[5])
         self.assertEqual(dict(exported.items(b"", None)), self.values)
 
+    @marks.long
     def test_damage(self) -> None:
         """B113: with a flipped bit in the structure or the records of any page, reads are right or report damage."""
 

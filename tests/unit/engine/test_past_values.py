@@ -21,6 +21,7 @@ from raftkv.kvstore.work_steps import complete
 from raftkv.snapshot.snapshot_file import SnapshotReader, SnapshotWriter, open_reader
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore.helpers import apply, snapshot
 
@@ -84,6 +85,7 @@ class LargeValuesTestCase(SynchronousTestCase):
         self.assertEqual(self.store.count(b"k", b"l", self.before), len(KEYS))
 
 
+@marks.long
 class MemoryTests(LargeValuesTestCase):
     def replace(self, *batch: Command) -> None:
         """Apply commands, commit twice, restart, export and ingest."""
@@ -139,6 +141,7 @@ class MemoryTests(LargeValuesTestCase):
         self.assertEqual([record and record[0] for record in change[1:]], [value_of(KEYS[1]), value_of(KEYS[0])])
 
 
+@marks.long
 class LmdbMemoryTests(LargeValuesTestCase):
     def make_engine(self) -> StorageEngine:
         return real_engine("lmdb", self.mktemp())
@@ -151,6 +154,7 @@ class LmdbMemoryTests(LargeValuesTestCase):
         self.assert_past_is_readable()
 
 
+@marks.long
 class ReadTests(LargeValuesTestCase):
     def assert_reads_little(self, work: Callable[[], object]) -> Any:
         self.read.clear()

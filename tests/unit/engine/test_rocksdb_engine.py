@@ -19,6 +19,7 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.commands import delete, in_session, pack_batch, put
 from raftkv.kvstore.commit_chunks import SUMS, CommitView, OverlayRecords, chunk_kind, overlay_of
 from raftkv.snapshot.snapshot_file import SnapshotInfo
+from tests import marks
 from tests.unit.engine.engine_stores import Commits, head_of
 from tests.unit.kvstore.helpers import apply
 
@@ -61,6 +62,7 @@ class TableTests(SynchronousTestCase):
         commits.commit(store)
         self.assertEqual((commits.open().get(b"a"), commits.open().get(b"b")[0]), (None, b"2"))
 
+    @marks.long
     def test_damage(self) -> None:
         """B113: with a flipped bit in any file, or a truncated or missing file, a read fails or is right."""
         detected = 0
@@ -102,6 +104,7 @@ class TableTests(SynchronousTestCase):
         self.assertRaises(CorruptData, base.prefetch(keys))
         self.assertRaises(CorruptData, base.get, b"a")
 
+    @marks.long
     def test_damage_in_compaction(self) -> None:
         """B113: a compaction reports a damaged block that no read has touched."""
         [path] = Path(self.root).glob("engine/a/*.sst")
@@ -165,10 +168,12 @@ class JobProcessTests(SynchronousTestCase):
         self.commits.commit(self.store)
         self.job = partial(export_snapshot, "job", self.commits.newest)
 
+    @marks.long
     def test_result(self) -> None:
         """A job has the same result in a child process."""
         self.assertEqual(self.engine.run(self.job), self.commits.export())
 
+    @marks.long
     def test_iterator(self) -> None:
         """The child fetches the items of an iterator; an error of the iterator ends it."""
         apply(self.store, put(b"k", b"w"))
@@ -183,6 +188,7 @@ class JobProcessTests(SynchronousTestCase):
         self.commits.install("long", run("long", iter([[], chunks[sums : sums + 2], chunks[sums + 2 :]])))
         self.assertEqual(self.commits.open().digest(), self.store.digest())
 
+    @marks.long
     def test_error(self) -> None:
         """It also has the same error."""
         self.engine.remove(self.commits.newest.table)

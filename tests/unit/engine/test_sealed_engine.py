@@ -17,6 +17,7 @@ from raftkv.kvstore.commands import delete, put
 from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.offline.archive_replay import StoredFile, read_snapshot
 from raftkv.persistence.file_cipher import NO_KEYS, Keyring
+from tests import marks
 from tests.unit.engine.engine_stores import Commits, real_engine
 from tests.unit.kvstore.helpers import apply, snapshot
 from tests.unit.persistence.sample_keys import CANARY, WRONG, keys
@@ -79,6 +80,7 @@ class RocksTests(SynchronousTestCase):
             self.assertRaises(KeyUnavailable, read_commit, self.engine.disk, self.commits.newest.info, keyring)
             self.assertRaises(KeyUnavailable, SealedEngine(self.stored, keyring).open, self.commits.newest.table)
 
+    @marks.long.only_in("RocksTests")
     def test_past_values(self) -> None:
         """Large replaced values are read from encrypted commits and snapshots, across changes of the table's key."""
         store, twin, rng = Store(OverlayRecords), Store(), random.Random(1)
@@ -101,6 +103,7 @@ class RocksTests(SynchronousTestCase):
         self.assertEqual(read_snapshot(place, lambda *_: None, self.stored)[1].get(b"a"), store.get(b"a"))
         self.assertEqual([*map(self.has_canary, disk.names("engine"))], [False, False])
 
+    @marks.long
     def test_child(self) -> None:
         """A child process reads and writes with the keys."""
         store = Store(OverlayRecords)

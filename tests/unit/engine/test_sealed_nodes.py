@@ -19,8 +19,11 @@ from raftkv.offline.directory_inspection import inspect
 from raftkv.persistence.data_directory import load_existing_meta
 from raftkv.server.state import encryption_check
 from raftkv.testing.disk import PowerLoss
+from tests import marks
 from tests.unit.engine.engine_test_case import EngineTestCase
 from tests.unit.persistence.sample_keys import CANARY, WRONG, has_canary, keys
+
+TIER = marks.long
 
 
 class SealedNodeTestCase(EngineTestCase):

@@ -13,6 +13,7 @@ from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import PREFIX_BYTES
 from raftkv.etcd.response_memory import FREE_BYTES, EncodedResponse
 from raftkv.kvstore import account_commands, commands
+from tests import marks
 from tests.unit.etcd.etcd_model import BY_NAME
 from tests.unit.etcd.simulated_etcd import EtcdTestCase
 
@@ -190,10 +191,12 @@ class SwapTests(BatchTestCase):
             self.assertEqual(short, self.outcome(build, exists=exists), (number, exists))
             patch.restore()
 
+    @marks.long
     def test_like_any_transaction(self) -> None:
         """Response and effect are those of the general path, in this shape and near it."""
         self.check_variants()
 
+    @marks.long
     def test_like_any_transaction_with_accounts(self) -> None:
         """The same holds when the rights of a write are checked."""
         self.cluster.starts_empty = False  # switches off the reference store, which has no accounts

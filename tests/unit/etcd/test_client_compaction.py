@@ -7,8 +7,11 @@ from dataclasses import replace
 from raftkv.errors import Overloaded
 from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.etcd.simulated_etcd import EtcdTestCase
 from tests.unit.server.trio import NAMES
+
+TIER = marks.long
 
 
 class ClientCompactionTests(EtcdTestCase):

@@ -7,7 +7,10 @@ from base64 import b64encode
 from dataclasses import replace
 
 from raftkv.kvstore import account_commands, commands
+from tests import marks
 from tests.support.served_cluster import PASSWORD, REMOTE, ServedClusterTestCase, bearer
+
+TIER = marks.long
 
 CERTIFIED = replace(REMOTE, user_names=("cn:installer",))
 

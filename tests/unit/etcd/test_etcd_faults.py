@@ -9,6 +9,7 @@ from typing import Any
 
 from raftkv.etcd.etcd_errors import UNAVAILABLE, EtcdError
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.etcd.etcd_model import BY_NAME, EtcdModel, RandomRequests, comparable
 from tests.unit.etcd.simulated_etcd import ALL_KEYS, EtcdTestCase
 from tests.unit.server.trio import NAMES
@@ -65,6 +66,7 @@ class FirstRevisionTests(FaultTestCase):
         state = self.replica(self.node).state()
         self.assertEqual((state.ticket_count, state.lease_count), (0, 0))
 
+    @marks.long
     def test_faults(self) -> None:
         """B103: beside faults and writes of raftkv's API, no client sees revision 0 or writes revision 1."""
         answered = 0
@@ -82,6 +84,7 @@ class FirstRevisionTests(FaultTestCase):
         self.assertGreater(answered, 5 * SEEDS)
 
 
+@marks.long
 class ModelTests(FaultTestCase):
     """Random requests at random nodes, and a watch that resumes after faults."""
 
@@ -165,6 +168,7 @@ class ModelTests(FaultTestCase):
             self.assertGreater(self.outcomes["Txn"], 40)
 
 
+@marks.long
 class LeaseAndLockTests(FaultTestCase):
     """Leases and locks through faults."""
 

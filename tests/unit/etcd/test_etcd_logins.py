@@ -7,9 +7,12 @@ from raftkv.etcd.etcd_calls import CallContext
 from raftkv.kvstore import account_commands
 from raftkv.kvstore.callers import Caller
 from raftkv.kvstore.commands import OK, UNAUTHENTICATED
+from tests import marks
 from tests.support.served_cluster import PASSWORD, REMOTE, ServedClusterTestCase, bearer, cheap_hash
 from tests.unit.etcd.etcd_model import BY_NAME
 from tests.unit.etcd.simulated_etcd import ClientStream
+
+TIER = marks.long
 
 TTL = 8
 KEY = {"key": "YXBwL2E="}  # app/a

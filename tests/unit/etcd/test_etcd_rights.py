@@ -14,8 +14,11 @@ from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.callers import CONTROL_USER, Caller
 from raftkv.kvstore.rights import Grant
 from raftkv.transport.connection_facts import ConnectionFacts
+from tests import marks
 from tests.unit.etcd.etcd_model import BY_NAME
 from tests.unit.etcd.simulated_etcd import ALL_KEYS, ANY_REQUEST, EtcdTestCase
+
+TIER = marks.long
 
 DENIED = "etcdserver: permission denied"
 APP = Grant("default", b"app/", b"app0", ("read", "write"))

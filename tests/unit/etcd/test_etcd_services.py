@@ -8,6 +8,7 @@ from typing import Any
 
 from raftkv.config import Limits
 from raftkv.kvstore import Store, commands
+from tests import marks
 from tests.unit.etcd.simulated_etcd import ALL_KEYS, ClientStream, EtcdTestCase
 from tests.unit.server.trio import NAMES
 
@@ -27,6 +28,7 @@ class KeyTests(EtcdTestCase):
         operations = [commands.put(b"%04d" % number, b"%04d" % (count - number)) for number in range(count)]
         self.native(*(commands.transaction((), operations[first : first + 100]) for first in range(0, count, 100)))
 
+    @marks.long
     def test_many_long_ranges(self) -> None:
         """Of simultaneous long ranges, those that do not fit into memory wait."""
         self.fill(2500)
@@ -34,6 +36,7 @@ class KeyTests(EtcdTestCase):
         self.wait(lambda: all(calls))
         self.assertEqual([len(each["kvs"]) for (each,) in calls], [2500] * 6)
 
+    @marks.long
     def test_pages_of_old_revision(self) -> None:
         """Only the first page of an old revision counts the range, and a compaction still ends the pages."""
         self.fill(1000)
@@ -75,6 +78,7 @@ class KeyTests(EtcdTestCase):
         for request in ({"success": puts(129)}, {"success": [{"request_txn": {"failure": full}}]}, deep):
             self.assert_fails(3, "too many operations in txn request", "Txn", **request)
 
+    @marks.long
     def test_long_ranges(self) -> None:
         """Ranges of many steps are complete and sorted, need no entry in the log, and have a limit together."""
         self.fill(1300)
@@ -87,6 +91,7 @@ class KeyTests(EtcdTestCase):
         self.assert_fails(8, "read the range with a limit", "Txn", success=[{"request_range": ALL_KEYS}] * 3)
         self.assertEqual(self.replica(self.node).state().applied_index, index)
 
+    @marks.long
     def test_without_leader(self) -> None:
         """A node that is cut off serves only serializable reads, unless the client requires a leader."""
         self.native(commands.put(b"k", b""))
@@ -106,6 +111,7 @@ class KeyTests(EtcdTestCase):
 class LeaseTests(EtcdTestCase):
     """The Lease service."""
 
+    @marks.long
     def test_life(self) -> None:
         """A lease lives while it is renewed, and its loss is no error."""
         lease = self.call("LeaseGrant", TTL=3).ID
@@ -197,6 +203,7 @@ class WatchTests(EtcdTestCase):
         created, cancelled = self.watch({"start_revision": 2}).responses
         self.assertEqual((created.created, cancelled.canceled, cancelled.compact_revision), (True, True, 3))
 
+    @marks.long
     def test_progress(self) -> None:
         """A progress request has one answer, after all events. Only watches that ask get regular reports."""
         self.native(*[commands.put(b"k", b"")] * 3)
@@ -209,6 +216,7 @@ class WatchTests(EtcdTestCase):
         self.assertEqual(found, [(2, 3, 2), (-1, 3, 0), (0, 3, 0)])
         self.assertEqual(len(future.responses), 1)
 
+    @marks.long
     def test_large_revision(self) -> None:
         """A revision is one message, or fragments on request."""
         self.native(*(commands.put(b"%d" % number, bytes(4000)) for number in range(300)))
@@ -226,6 +234,7 @@ class WatchTests(EtcdTestCase):
         found = sorted((len(each.events), [error.code for error in each.ends if error]) for each in streams)
         self.assertEqual((found, member.encoded_event_bytes), ([(0, [14]), (0, [14]), (600, [])], 0))
 
+    @marks.long
     def test_slow_client(self) -> None:
         """Events wait for a slow client. If it stops reading, the stream ends with 14."""
         stream = self.watch({})
@@ -363,6 +372,7 @@ class FreeLockTests(EtcdTestCase):
         self.wait(lambda: outcomes)
         self.assertEqual(str(outcomes[0]), self.EXPIRED)
 
+    @marks.long
     def test_long_command(self) -> None:
         """No node reports a lock whose lease has expired while the request waited for a long command."""
         leader = self.node

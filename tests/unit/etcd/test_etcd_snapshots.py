@@ -15,6 +15,7 @@ from raftkv.offline.etcdctl_files import without_padding
 from raftkv.persistence.disk import LocalDisk
 from raftkv.server.snapshots.snapshot_backups import MAX_OPEN_BACKUPS
 from raftkv.transport.connection_facts import ConnectionFacts
+from tests import marks
 from tests.unit.etcd.etcd_model import BY_NAME
 from tests.unit.etcd.simulated_etcd import ClientStream, EtcdTestCase
 from tests.unit.server.trio import NAMES
@@ -78,6 +79,7 @@ class SnapshotCallTests(EtcdTestCase):
         self.assertIsNone(self.finish(stream))
         self.assertEqual(len(self.restored(stream).get(b"large")[0]), 5000)
 
+    @marks.long
     def test_clients_that_leave(self):
         """A client that leaves, before or after the first message, releases its place among the open backups."""
         streams = [self.begin_stalled() for _ in range(MAX_OPEN_BACKUPS)]

@@ -7,10 +7,13 @@ from pathlib import Path
 
 from raftkv.kvstore import Store, account_commands, commands
 from raftkv.offline.accounts_file import initial_commands
+from tests import marks
 from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, bearer
 from tests.unit.etcd.etcd_model import BY_NAME
 from tests.unit.etcd.simulated_etcd import ALL_KEYS
 from tests.unit.etcd.tenant_test_case import LEASES, GatewayCall, GrpcCall, TenantTestCase
+
+TIER = marks.long
 
 DENIED = "7 permission denied"
 MOVED = "9 the etcd_namespace of the user has changed"

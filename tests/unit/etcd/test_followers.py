@@ -8,6 +8,7 @@ from typing import Any
 from raftkv.errors import NoLeader
 from raftkv.etcd.etcd_errors import OUT_OF_RANGE, UNAVAILABLE
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.etcd.simulated_etcd import EtcdTestCase
 from tests.unit.server.trio import NAMES
 
@@ -140,6 +141,7 @@ class ReportedStateTests(FollowerTestCase):
         self.assertIsInstance(errors[0], NoLeader)
 
 
+@marks.long
 class NoLeaderTests(FollowerTestCase):
     """Watches, and calls that require a leader."""
 

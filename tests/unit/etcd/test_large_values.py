@@ -6,7 +6,10 @@ from dataclasses import replace
 
 from raftkv.etcd import sorted_ranges, watch_service
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.etcd.simulated_etcd import EtcdTestCase
+
+TIER = marks.long
 
 ALL = {"key": b"k", "range_end": b"l"}
 

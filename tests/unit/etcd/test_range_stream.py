@@ -12,6 +12,7 @@ from raftkv.config import Limits
 from raftkv.etcd.etcd_messages import METHODS, RANGE_STREAM
 from raftkv.kvstore import commands, page_cache
 from raftkv.web.http.http_server import FAREWELL_SECONDS, STOP_TIMEOUT_SECONDS
+from tests import marks
 from tests.simulator.kubernetes.guarantees import merged_parts
 from tests.simulator.ports.grpc_client import ClientConnection
 from tests.unit.daemon.workers.memory_worker import WorkerServer
@@ -61,6 +62,7 @@ class ResultTests(StreamTestCase):
         self.serve(watch_buffer_bytes=64)
         self.patch(page_cache, "PAGE_LOOKS", 4)
 
+    @marks.long
     def test_like_range(self):
         """Together, the parts are the response of Range, and each has the form that Kubernetes needs."""
         random, most_parts = Random(1), 0
@@ -115,6 +117,7 @@ class SlowReaderTests(StreamTestCase):
             self.client.h2.increment_flow_control_window(2**16, each.number)
         self.run_for(0.1)
 
+    @marks.long.only_in("WorkerTests")
     def test_constant_memory(self):
         """The node holds one part until the client reads. Later writes are not visible."""
         self.run_for(30)
@@ -126,6 +129,7 @@ class SlowReaderTests(StreamTestCase):
         self.assertEqual((merged.header.revision, merged.count, merged.more), (len(KEYS), len(KEYS), False))
         self.assertEqual(self.client.call(RANGE, **ALL, revision=len(KEYS)).status[0], 8)
 
+    @marks.long
     def test_many_readers(self):
         """Streams wait for each other's memory, and all are completed."""
         streams = [self.stream, *[self.client.call(RANGE_STREAM, key=b"k", range_end=b"k10") for _ in range(15)]]
@@ -141,6 +145,7 @@ class SlowReaderTests(StreamTestCase):
         self.read_on()
         self.assertEqual((self.stream.status, keys_of(self.stream)), (COMPACTED, KEYS[:3]))
 
+    @marks.long.only_in("WorkerTests")
     def test_steady_reader(self):
         """A client whose library leaves the window closed for longer than ``limits.idleTimeout`` gets all records."""
         self.run_for(3 * Limits().idle_timeout_seconds)
@@ -180,6 +185,7 @@ class SlowReaderTests(StreamTestCase):
         self.run_for(0.1)
         self.assertEqual(self.memory.unread_bytes(), 0)
 
+    @marks.long.only_in("WorkerTests")
     def test_stop(self):
         """A stopping node completes its streams, and one that was on its way."""
         self.server.site.drain()
@@ -203,6 +209,7 @@ class WorkerTests(SlowReaderTests):
     make_server = WorkerServer
 
 
+@marks.long
 class RightsTests(TenantTestCase):
     """A tenant's stream at a follower, which waits for its reader after the first parts."""
 

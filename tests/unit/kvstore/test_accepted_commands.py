@@ -11,7 +11,10 @@ from raftkv.kvstore import account_commands, commands
 from raftkv.kvstore.commands import Command
 from raftkv.kvstore.store_restorer import Restorer
 from raftkv.protocols.rpc_port.command_rules import CommandRules
+from tests import marks
 from tests.unit.kvstore.accounts_test_case import CONTROL, AccountsTestCase, on_prefix
+
+TIER = marks.long
 
 ELEMENTS = (*range(-2, 10), 1000, 2**63 - 1, 2**64 - 1, -(2**63), 1.0, -1.0, None, True, False, b"", b"b", "a", (), {})
 OPERATIONS = (

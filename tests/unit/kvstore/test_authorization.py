@@ -38,6 +38,7 @@ from raftkv.kvstore.commands import (
     unlock,
 )
 from raftkv.kvstore.rights import AccessRole, Grant, Permissions
+from tests import marks
 from tests.unit.kvstore.accounts_test_case import (
     BOUNDS,
     KEYS,
@@ -55,6 +56,7 @@ def covered(command: Command, right: str) -> set[bytes]:
 
 
 class RequiredRightsTests(AccountsTestCase):
+    @marks.long
     def test_b67_effects_and_results(self) -> None:
         """A command changes only keys and locks in its required rights, and reveals nothing about others (B67)."""
         rng = random.Random(67)

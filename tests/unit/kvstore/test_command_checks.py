@@ -30,6 +30,7 @@ from raftkv.kvstore.commands import (
     transaction,
     unlock,
 )
+from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.kvstore.command_strategies import FENCED, PLAIN
 
@@ -144,6 +145,7 @@ class CheckingTests(SynchronousTestCase):
         self.checker.check(command)
         self.refuse(transaction([], [command]), "nested transactions")
 
+    @marks.long
     @SETTINGS
     @given(PLAIN | FENCED)
     def test_what_is_let_in_can_be_applied(self, command: Command) -> None:
@@ -154,6 +156,7 @@ class CheckingTests(SynchronousTestCase):
             return
         Store().apply(1, pack_batch(0, 0, [command]))
 
+    @marks.long
     @SETTINGS
     @given(PLAIN | FENCED, st.lists(st.integers(0, 6), max_size=4), ODD)
     def test_what_is_twisted_is_let_in_only_if_it_can_be_applied(
@@ -228,6 +231,7 @@ NESTED = st.recursive(
 
 
 class OverlapTests(SynchronousTestCase):
+    @marks.long
     @SETTINGS
     @given(st.builds(lambda operations: transaction([], operations), st.lists(NESTED, max_size=4)))
     def test_against_the_keys_themselves(self, command: Command) -> None:

@@ -21,6 +21,7 @@ from raftkv.kvstore.commands import (
     transaction,
 )
 from raftkv.kvstore.deleted_records import DeletedRecords
+from tests import marks
 
 
 class StoreTestCase(SynchronousTestCase):
@@ -41,6 +42,7 @@ class DeletedRecordsTests(StoreTestCase):
         ]
         return sum(350 + len(key) + len(value) * (len(value) < 1024) for key, value in olds)
 
+    @marks.long
     def test_follows(self):
         """It has the deletes of all sizes of revisions, without large values and compacted revisions."""
         deleted, rng = DeletedRecords(lambda: self.store), self.rng

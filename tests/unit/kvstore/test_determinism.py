@@ -10,6 +10,9 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv
+from tests import marks
+
+TIER = marks.long
 
 SCRIPT = """
 import hashlib, random

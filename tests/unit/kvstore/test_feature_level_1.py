@@ -56,6 +56,7 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.work_steps import complete
+from tests import marks
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 
@@ -248,6 +249,7 @@ class PutTests(LevelTestCase):
         self.assertEqual(self.store.digest(), digest)
 
 
+@marks.long
 class AlarmTests(LevelTestCase):
     """The alarms of etcd's API."""
 

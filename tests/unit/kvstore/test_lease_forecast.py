@@ -11,6 +11,7 @@ from raftkv.kvstore import Store, account_commands, commands
 from raftkv.kvstore.callers import NODE_AUTHOR
 from raftkv.kvstore.commands import OK, grant, keepalive, lock, pack_batch, put, unlock
 from raftkv.kvstore.lease_forecast import LeaseForecast
+from tests import marks
 
 
 def draw_command(rng: random.Random) -> Any:
@@ -26,6 +27,7 @@ def draw_command(rng: random.Random) -> Any:
 
 
 class ForecastTests(SynchronousTestCase):
+    @marks.long
     def test_random_logs(self) -> None:
         """Each forecast result is the one that the entry gets, also from the middle of a long entry."""
         certain = paused = 0

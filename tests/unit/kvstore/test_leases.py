@@ -22,6 +22,7 @@ from raftkv.kvstore.commands import (
     transaction,
 )
 from raftkv.kvstore.work_steps import STEP_KEYS
+from tests import marks
 from tests.support.executed_lines import executed_lines
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
@@ -187,6 +188,7 @@ class ManyLeasesTests(SynchronousTestCase):
         deadlines = self.store._leases_and_locks.leases.deadlines
         self.assertLess(len(deadlines._heap) + len(deadlines._old), 200)
 
+    @marks.long
     def test_order(self) -> None:
         """Leases end in the order of deadlines and numbers, also if the leader checks them between two steps."""
         chance, store = Random(1), Store()

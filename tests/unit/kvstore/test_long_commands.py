@@ -16,6 +16,7 @@ from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.kvstore.work_steps import complete
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.unit.engine.engine_stores import Commits, head_of
 from tests.unit.kvstore.helpers import apply, snapshot
 from tests.unit.kvstore.long_entries import TEAM, fingerprint, key_of, payloads
@@ -55,6 +56,7 @@ class ShortRangeTests(SynchronousTestCase):
             self.assertEqual(Store().begin(1, payload) is not None, fits, (operations, times))
 
 
+@marks.long
 class RandomLogTests(SynchronousTestCase):
     def test_as_earlier_releases(self) -> None:
         """Results, digests and snapshots are those of revision fb1ed04, which applies each entry at once."""

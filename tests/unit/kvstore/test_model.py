@@ -9,10 +9,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import Restorer, Store, commands, snapshot_chunks
 from raftkv.kvstore import ordered_keys as keys_module
 from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, Command, delete, expire_sessions, in_session, put
+from tests import marks
 from tests.simulator.reference_store import ReferenceStore
 from tests.simulator.store_queries import difference
 from tests.support.property_tests import seeded
 from tests.unit.kvstore.helpers import apply, restore, snapshot
+
+TIER = marks.long
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d/1", b"d/2", b"\xff"]) | st.binary(min_size=1, max_size=1)
 EXPECTED = st.sampled_from([ANY, ANY, EXISTS, ABSENT]) | st.integers(1, 20)

@@ -25,6 +25,7 @@ from raftkv.kvstore.commands import (
     unlock,
 )
 from raftkv.kvstore.lease_rights import lease_refusal
+from tests import marks
 from tests.unit.kvstore.accounts_test_case import (
     CONTROL,
     KEYS,
@@ -54,6 +55,7 @@ class NamespaceTestCase(AccountsTestCase):
 
 
 class SeparationTests(NamespaceTestCase):
+    @marks.long
     def test_b97_three_stores(self) -> None:
         """Three namespaces answer like three stores, whatever the bounds of ranges; only numbers differ (B97)."""
         rng = random.Random(97)
@@ -105,6 +107,7 @@ class SeparationTests(NamespaceTestCase):
 
 
 class LimitTests(NamespaceTestCase):
+    @marks.long
     def test_never_exceeded(self) -> None:
         """No mix of commands in one entry exceeds a quota, and the quota can be reached."""
         rng, inside = random.Random(3), self.namespace("a", max_keys=4, max_bytes=16)

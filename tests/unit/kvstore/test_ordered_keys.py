@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import ordered_keys as keys_module
 from raftkv.kvstore import prefix_end
 from raftkv.kvstore.ordered_keys import OrderedKeys
+from tests import marks
 from tests.support.property_tests import seeded
 
 SETTINGS = seeded(60)
@@ -54,6 +55,7 @@ class SmallBlocks(SynchronousTestCase):
 
 
 class OrderedKeysTests(SmallBlocks):
+    @marks.long
     @SETTINGS
     @given(st.lists(KEYS, max_size=200), st.lists(st.tuples(KEYS, st.none() | KEYS), max_size=5))
     def test_toggling(self, toggled: list[bytes], ranges: list[tuple[bytes, bytes | None]]) -> None:
@@ -69,6 +71,7 @@ class OrderedKeysTests(SmallBlocks):
             self.assertEqual(keys.count(start, end), len(expected(present, start, end)))
         self.check_shape(keys)
 
+    @marks.long
     @SETTINGS
     @given(st.sets(KEYS, max_size=60), st.integers(1, 20), st.lists(KEYS, max_size=60))
     def test_extending(self, present: set[bytes], step: int, toggled: list[bytes]) -> None:
@@ -83,6 +86,7 @@ class OrderedKeysTests(SmallBlocks):
         self.assertEqual(flat(keys), expected(present))
         self.check_shape(keys)
 
+    @marks.long
     @SETTINGS
     @given(st.sets(KEYS, max_size=60), st.lists(KEYS, max_size=60), st.lists(KEYS, max_size=60))
     def test_sharing(self, first: set[bytes], second: list[bytes], third: list[bytes]) -> None:
@@ -100,6 +104,7 @@ class OrderedKeysTests(SmallBlocks):
             self.assertEqual([key for block in blocks for key in block], then)
             keys.unshare()
 
+    @marks.long
     @SETTINGS
     @given(st.randoms(use_true_random=True))
     def test_shared_blocks_read_between_changes(self, rng) -> None:
@@ -152,6 +157,7 @@ class OrderedKeysTests(SmallBlocks):
                 for portion in portions:
                     keys.extend(portion)
 
+    @marks.long
     @SETTINGS
     @given(st.lists(KEYS, max_size=200), st.lists(st.tuples(KEYS, st.none() | KEYS), max_size=5))
     def test_backwards(self, toggled: list[bytes], ranges: list[tuple[bytes, bytes | None]]) -> None:
@@ -165,6 +171,7 @@ class OrderedKeysTests(SmallBlocks):
             self.assertEqual(back, expected(present, start, end)[::-1])
             self.check_shape(keys)
 
+    @marks.long
     @SETTINGS
     @given(st.lists(KEYS, max_size=200), st.lists(st.tuples(KEYS, st.none() | KEYS), min_size=1, max_size=20))
     def test_counting(self, toggled: list[bytes], ranges: list[tuple[bytes, bytes | None]]) -> None:

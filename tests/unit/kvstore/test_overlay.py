@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import overlay as overlay_module
 from raftkv.kvstore.digest import Record
 from raftkv.kvstore.overlay import Overlay
+from tests import marks
 
 
 class DictionaryBase(dict[bytes, Record]):
@@ -33,6 +34,7 @@ class DictionaryBase(dict[bytes, Record]):
 
 
 class OverlayTests(SynchronousTestCase):
+    @marks.long
     def test_like_a_dictionary(self) -> None:
         """B110: records, ranges and counts do not depend on commits, whether they succeed, fail or still run."""
         self.patch(overlay_module, "_FIRST_RUN_KEYS", 1)

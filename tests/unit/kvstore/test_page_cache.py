@@ -13,6 +13,7 @@ from raftkv.kvstore import commands as c
 from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.kvstore.history import History
 from raftkv.kvstore.page_cache import Encoding, PageCache
+from tests import marks
 from tests.unit.kvstore.helpers import apply
 
 KEYS = [b"ns%02d" % number for number in range(40)]
@@ -64,6 +65,7 @@ class PageCacheTests(SynchronousTestCase):
                 return
             start = start[:skipped] + page.next
 
+    @marks.long
     def test_like_the_store(self):
         """That holds after any change, at any revision, and between the steps of a transaction that may be undone."""
         self.patch(page_cache, "PAGE_RECORDS", 12)

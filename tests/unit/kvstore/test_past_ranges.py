@@ -12,6 +12,7 @@ from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.kvstore.store_restorer import StartRestorer
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.support.executed_lines import executed_lines
 from tests.unit.engine.engine_stores import Commits
 from tests.unit.kvstore.helpers import apply, snapshot
@@ -28,6 +29,7 @@ def restarted(store):
     return restorer.finish()
 
 
+@marks.long
 class ModelTests(SynchronousTestCase):
     """Blocks and segments are small, so that some keys go back through their versions and others do not."""
 

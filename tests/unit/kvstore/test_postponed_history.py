@@ -13,6 +13,7 @@ from raftkv.kvstore import Store, history, snapshot_chunks, store_restorer
 from raftkv.kvstore.commands import OK, Command, compact, delete, delete_range, get, pack_batch, put, transaction
 from raftkv.kvstore.snapshot_chunks import END, HISTORY
 from raftkv.kvstore.store_restorer import StartRestorer
+from tests import marks
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 KEYS = [b"%02d" % number for number in range(12)]
@@ -43,6 +44,7 @@ class PostponedHistoryTests(SynchronousTestCase):
         self.store = Store()
         apply(self.store, *[put(b"key", b"%d" % number) for number in range(28)], put(b"gone", b"v"), delete(b"gone"))
 
+    @marks.long
     def test_like_a_complete_restore(self) -> None:
         """Writes, transactions with past reads, and compactions have the same effect at any point of the loading."""
         for module in (history, store_restorer):
@@ -120,6 +122,7 @@ class PostponedHistoryTests(SynchronousTestCase):
         self.patch(store_restorer, "POSTPONED_CHUNKS", 4)
         self.assertEqual(steps_left(start(snapshot(self.store))), 4)
 
+    @marks.long
     def test_memory_of_compaction(self) -> None:
         """A compaction that has waited for the history does not keep the records of a large delete twice."""
         self.patch(snapshot_chunks, "CHUNK_CHANGES", 500)

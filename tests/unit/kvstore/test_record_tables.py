@@ -6,6 +6,7 @@ from raftkv.kvstore import Store, records, snapshot_chunks
 from raftkv.kvstore.commands import delete, put
 from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.kvstore.record_tables import RecordTable, ShardedRecordTable
+from tests import marks
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 
@@ -26,6 +27,7 @@ class LargeStoreTests(SynchronousTestCase):
         for each in (store, restore(snapshot(store))):
             self.assertEqual(max(map(len, each.records._by_key._tables)), 50)
 
+    @marks.long
     def test_small_dictionaries_grow_at_different_times(self) -> None:
         """Their sizes spread over most of a doubling."""
         table = ShardedRecordTable(RecordTable())

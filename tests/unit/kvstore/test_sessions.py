@@ -21,6 +21,7 @@ from raftkv.kvstore.commands import (
     in_session,
     put,
 )
+from tests import marks
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 
@@ -193,6 +194,7 @@ class RowTests(SynchronousTestCase):
         self.numbers[numbers] += random.choice((1, 1, 1, 1, 1, 1, 0, -1, 3, SESSION_WINDOW + 5))
         return in_session(client, max(0, self.numbers[numbers]), inner)
 
+    @marks.long
     def test_as_if_each_came_alone(self) -> None:
         """Results, state and digest do not depend on how commands are grouped into entries."""
         for seed in range(60):

@@ -12,6 +12,7 @@ from raftkv.errors import InvariantViolation
 from raftkv.kvstore import Restorer, SnapshotError, Store, snapshot_chunks
 from raftkv.kvstore.commands import delete, expire_sessions, in_session, put, transaction
 from raftkv.kvstore.snapshot_chunks import CHUNK_BYTES, END, HEADER, HISTORY, MARKS, RECORDS, SESSIONS
+from tests import marks
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 
@@ -206,6 +207,7 @@ class RestoreTests(SynchronousTestCase):
             self.refuse([*self.chunks[: n + 1], *self.chunks[n:]])
         self.refuse([*self.chunks, self.chunks[-1]])
 
+    @marks.long
     def test_every_bit(self) -> None:
         """A snapshot with a flipped bit is refused."""
         self.patch(snapshot_chunks, "CHUNK_RECORDS", 1000)

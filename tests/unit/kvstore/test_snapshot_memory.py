@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import Restorer, Store
 from raftkv.kvstore.commands import EXISTS, compact, delete_range, grant, in_session, put
 from raftkv.kvstore.snapshot_memory import memory_bytes, most_memory_bytes
+from tests import marks
 from tests.unit.kvstore.helpers import apply
 
 COUNT = 4000
@@ -29,6 +30,7 @@ class MemoryTests(SynchronousTestCase):
         finally:
             tracemalloc.stop()
 
+    @marks.long
     def test_restored_records(self):
         """A restored record has one object for its two equal revisions, as a written one has."""
         restorer = Restorer()
@@ -42,6 +44,7 @@ class MemoryTests(SynchronousTestCase):
         size_bytes, _ = self.measure(put(b"key", bytes(100_000)), *[put(b"key", None, EXISTS)] * 100)
         self.assertLess(size_bytes, 300_000)
 
+    @marks.long
     def test_deleted_records(self):
         """So has a deleted one. Else a node that was full before a large delete could not start after it."""
         restorer = Restorer()
@@ -50,6 +53,7 @@ class MemoryTests(SynchronousTestCase):
         _, created, modified, _, _ = restorer.finish().get(b"key/00001000", COUNT)
         self.assertIs(created, modified)
 
+    @marks.long
     def test_estimate(self):
         """The estimate is near the memory, whatever the state consists of."""
         cases = {

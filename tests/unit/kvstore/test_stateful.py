@@ -38,6 +38,7 @@ from raftkv.kvstore.commands import (
     sorted_range,
     transaction,
 )
+from tests import marks
 from tests.simulator.reference_store import ReferenceStore
 from tests.simulator.store_queries import Moment, PageQuery, answer_of, difference
 from tests.support.property_tests import seeded
@@ -53,6 +54,8 @@ from tests.unit.kvstore.command_strategies import (
     WRITES_IN_TXN,
 )
 from tests.unit.kvstore.helpers import apply, restore, snapshot
+
+TIER = marks.long
 
 CHOSEN = st.integers(1, 30)  # leases, some of which are numbers of tickets, or will be reached by the counter
 

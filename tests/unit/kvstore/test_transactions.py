@@ -45,6 +45,7 @@ from raftkv.kvstore.commands import (
     range_of,
     transaction,
 )
+from tests import marks
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 
@@ -58,6 +59,7 @@ class TransactionTests(SynchronousTestCase):
         self.assertEqual(status, OK)
         return bool(succeeded)
 
+    @marks.long.only_in("test_engine_store")
     def test_answers_are_bounded(self) -> None:
         """The result of a transaction is limited in size; a larger one undoes the whole transaction."""
         apply(self.store, *(put(b"v/%d" % n, b"x" * 1024 * 1024) for n in range(4)))

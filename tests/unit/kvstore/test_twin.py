@@ -14,11 +14,14 @@ from raftkv.interfaces import Command
 from raftkv.kvstore import Restorer, SnapshotView, Store, history, records, snapshot_chunks
 from raftkv.kvstore import ordered_keys as keys_module
 from raftkv.kvstore.commands import compact, expire, in_session
+from tests import marks
 from tests.simulator.client_operations import MIXES, Operations, SharedKnowledge
 from tests.simulator.history import ClientOperation, OperationHistory
 from tests.simulator.reference_store import ReferenceStore
 from tests.simulator.store_queries import Moment, Query, answer_of, difference, past_difference
 from tests.unit.kvstore.helpers import apply, snapshot
+
+TIER = marks.long
 
 
 class Life:

@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import Restorer, Store, history
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.store_restorer import StartRestorer
+from tests import marks
 from tests.support.executed_lines import executed_lines
 from tests.unit.kvstore.helpers import apply, snapshot
 
@@ -42,6 +43,7 @@ class BusyKeyTests(SynchronousTestCase):
                 for revision in (1, 250):
                     self.assertLess(executed_lines(lambda s=store, r=revision: s.get(b"k", r)), 500)
 
+    @marks.long
     def test_random_writes(self):
         """Each revision reads as when it was current, after failed transactions, compactions and restarts."""
         rng, store, states = Random(1), Store(), {}

@@ -16,6 +16,7 @@ from raftkv.raft.messages import Message
 from raftkv.server.replica import Replica
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings, ProcessConnections
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.unit.persistence.sample_keys import keys
 
@@ -102,6 +103,7 @@ class MembershipTestCase(SynchronousTestCase):
         return " ".join([*sorted(configuration.voters), *(f"+{name}" for name in learners)])
 
 
+@marks.long
 class ChangeTests(MembershipTestCase):
     """Members are added, promoted, demoted and removed."""
 
@@ -233,6 +235,7 @@ class ChangeTests(MembershipTestCase):
         self.assertEqual((answer.outcome, self.leader()), ("not_applied", leader))
 
 
+@marks.long
 class RemovalTests(MembershipTestCase):
     """Nodes that are members no more."""
 
@@ -292,6 +295,7 @@ class RemovalTests(MembershipTestCase):
         self.assertEqual(self.replica(follower).identity.incarnation, "cd" * 16)
 
 
+@marks.long
 class WipedTests(MembershipTestCase):
     """Nodes whose disks were emptied, and that come back under their old names."""
 
@@ -466,6 +470,7 @@ class JoinTests(MembershipTestCase):
         self.cluster.start("n4")
         self.wait(lambda: self.roles() == "n1 n2 n3 n4")
 
+    @marks.long
     def test_learns_by_snapshot(self) -> None:
         """A node that joins late begins with a snapshot."""
         self.tearDown()

@@ -10,6 +10,7 @@ from raftkv.offline.archive_audit import archived_entries
 from raftkv.offline.archive_replay import StoredFile
 from raftkv.snapshot.log_archive import TAIL, ArchiveFolder
 from raftkv.testing.disk import MemoryDisk, MemoryFile
+from tests import marks
 from tests.support.executed_lines import executed_lines
 from tests.unit.offline.archive_test_case import OLD, BackupTestCase, quietly
 
@@ -116,6 +117,7 @@ class SkippedFilesTests(AgedTestCase):
         """A file from before the backup costs only the few lines that list it."""
         self.assertLess(self.lines_of_restore(before=100, since=2) - self.lines_of_restore(before=1, since=2), 99 * 15)
 
+    @marks.long
     def test_work_for_later_files(self) -> None:
         """Ten times as many files since the backup cost at most ten times as much."""
         fixed, few, many = (self.lines_of_restore(before=1, since=since) for since in (1, 21, 201))

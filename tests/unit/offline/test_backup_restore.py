@@ -28,6 +28,7 @@ from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.unit.offline.archive_test_case import OLD, BackupTestCase, entry_at, quietly
 
@@ -152,6 +153,7 @@ class ReplayTests(BackupTestCase):
         self.assert_refused(CorruptData, f"/archive/{later}", "entries 4 to 5", base=self.snapshot(2), revision=17)
         self.assert_at(self.rebuild_state(revision=6), 3)
 
+    @marks.long
     def test_every_flipped_bit(self) -> None:
         """Damage anywhere in a file, or in its length, is refused, with the file and an offset in it."""
         name = self.archived(1, 3)
@@ -223,6 +225,7 @@ class ReplayTests(BackupTestCase):
         self.archived(1, 1, entries=[entry_at(1, commands=[(99, 0)])])
         self.assertRaises(InvariantViolation, self.rebuild_state)
 
+    @marks.long
     def test_facts_of_a_large_state(self) -> None:
         """The records from before the history are verified without being kept in memory."""
         store = Store()
@@ -399,6 +402,7 @@ class NewClusterTests(BackupTestCase):
             self.restore("n1", disk=disk)
             self.assertIsNotNone(load_meta(disk))
 
+    @marks.long
     def test_power_loss(self) -> None:
         """B44: a loss of power at any step leaves a directory that is whole, or that a start refuses or finds empty."""
         outcomes = {"refused": 0, "whole": 0, "empty": 0}

@@ -18,8 +18,11 @@ from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import HardState
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.testing.disk import MemoryDisk, PowerLoss
+from tests import marks
 from tests.unit.offline.survivor_test_case import PEERS, SETTINGS, SurvivorTestCase, recover
 from tests.unit.server.replica_test_case import ReplicaTestCase
+
+TIER = marks.long
 
 
 class RecoveryTests(SurvivorTestCase):

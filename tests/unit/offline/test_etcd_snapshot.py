@@ -17,6 +17,7 @@ from raftkv.offline.archive_replay import StoredFile
 from raftkv.offline.etcd_import import import_state
 from raftkv.offline.etcd_snapshot import REVISION, open_etcd_snapshot
 from raftkv.persistence.disk import LocalDisk
+from tests import marks
 from tests.unit.offline.etcd_files import PAGE_BYTES, EtcdDatabase, meta_page, with_checksum
 
 
@@ -78,6 +79,7 @@ class EtcdSnapshotTests(SynchronousTestCase):
         with self.opened(self.database.image()) as source:
             self.assertEqual((source.revision, dict(source.records(""))), (1026, self.database.records))
 
+    @marks.long
     def test_large_file(self):
         """Each stage of an import reports its progress, and none holds the values in memory."""
         for number in range(400):
@@ -163,6 +165,7 @@ class EtcdSnapshotTests(SynchronousTestCase):
             self.path.write_bytes(meta_page(0, root=2, pages=3, transaction=2) + self.image[PAGE_BYTES:])
             self.assertIn("has changed", str(self.assertRaises(CorruptData, list, source.records(""))))
 
+    @marks.long
     def test_fuzz(self):
         """A file with random numbers in it is refused, or gives a closed state that a node can load."""
         random, refused = Random(1), 0

@@ -13,7 +13,10 @@ from raftkv.offline.archive_replay import StoredFile
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.unit.offline.archive_test_case import BackupTestCase
+
+TIER = marks.long
 
 LENGTH = 12
 

@@ -18,6 +18,9 @@ from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.raft.ready import Write
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from raftkv.testing.worker import ClockWorker
+from tests import marks
+
+TIER = marks.long
 
 SETTINGS = LogSettings(segment_bytes=4096, max_batch_bytes=2048, zero_ahead_bytes=512)
 

@@ -17,6 +17,7 @@ from raftkv.persistence.log_segment import HEADER_BYTES, log_identity, segment_n
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
 from raftkv.raft.messages import Entry
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.unit.persistence.sample_logs import IDENTITY, SETTINGS, entries, open_log
 
 FIRST = f"{LOG_FOLDER}/{segment_name(1)}"
@@ -61,6 +62,7 @@ class DamageTests(SynchronousTestCase):
         log.close()
         return found
 
+    @marks.long
     def test_flipped_bits(self) -> None:
         """B41: a bit that flips anywhere in synced records yields the whole log or refusal, never less or other."""
         refused = 0
@@ -80,6 +82,7 @@ class DamageTests(SynchronousTestCase):
             self.assertEqual(self.recover(bytes(image)), self.whole)
             self.assertEqual(self.disk.read(FIRST), self.image)
 
+    @marks.long
     def test_truncations(self) -> None:
         """B41: a file cut short yields a prefix that ends with a batch, or refusal."""
         prefixes = [None, *(self.whole[:count] for count in self.counts)]

@@ -31,6 +31,7 @@ from raftkv.persistence.segmented_log import LOG_FOLDER, SegmentedLog
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import Entry, HardState
 from raftkv.testing.disk import MemoryDisk, PowerLoss
+from tests import marks
 from tests.unit.persistence.sample_logs import DIRECTORY_SETTINGS as SETTINGS
 from tests.unit.persistence.sample_logs import entries, prepare
 
@@ -57,6 +58,7 @@ class DirectoryTests(SynchronousTestCase):
         error = self.assertRaises(ConfigurationError, prepare, self.disk, cluster_id="c2")
         self.assertIn("belongs to cluster c1, but raft.peers stands for cluster c2; ", str(error))
 
+    @marks.long
     def test_interrupted(self) -> None:
         """B44: a directory whose making lost the power at any step is made again, and complete then."""
         for step in range(200):
@@ -192,6 +194,7 @@ class HardStateTests(SynchronousTestCase):
             self.disk.crash(random.Random(seed))
             self.assertEqual(self.newest(), read)
 
+    @marks.long
     def test_flipped_bits(self) -> None:
         """B1: a bit that flips anywhere never takes a vote back."""
         state = HardState(term=7, voted_for="b")

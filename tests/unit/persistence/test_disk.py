@@ -21,6 +21,7 @@ from raftkv.persistence import disk
 from raftkv.persistence import disk as disk_module
 from raftkv.persistence.disk import DirectoryLocked, LocalDisk, copying_file_system, file_system, overwrite_in_place
 from raftkv.testing.disk import MemoryDisk, PowerLoss
+from tests import marks
 
 MOUNTS = """\
 22 1 0:20 / / rw,relatime shared:1 - ext4 /dev/root rw
@@ -311,6 +312,7 @@ class LocalDiskTests(DiskContract, SynchronousTestCase):
         file.forget_cached()
         self.assertEqual(calls, [(0, 0, os.POSIX_FADV_DONTNEED)])
 
+    @marks.long
     def test_lock_survives_a_fork(self) -> None:
         """The lock stays with a daemon when the process that took it has exited."""
         root = os.path.join(self.mktemp(), "data")

@@ -23,6 +23,7 @@ from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import verify_file
 from raftkv.testing.disk import MemoryDisk, PowerLoss
+from tests import marks
 from tests.unit.persistence.sample_keys import CANARY, WRONG, has_canary, keys
 from tests.unit.persistence.sample_logs import REPAIR_SETTINGS as SETTINGS
 from tests.unit.persistence.sample_logs import snapshot
@@ -146,6 +147,7 @@ class EncryptedLogTests(SynchronousTestCase):
             self.assertRaises(KeyUnavailable, LogRepair, disk, IDENTITY, snapshot=None, settings=settings)
             self.assertEqual(before, disk.on_medium())
 
+    @marks.long
     def test_flipped_bits(self) -> None:
         """B99: a flipped bit in the label, a header or a payload is damage, and a peer repairs it."""
         for offset in (*range(8, 150, 7), *range(HEADER_BYTES, HEADER_BYTES + 100, 2)):
@@ -184,6 +186,7 @@ class EncryptedLogTests(SynchronousTestCase):
         disk.replace(FIRST, data[: old.start] + b"".join(pieces) + data[old.end :])
         self.assertIn("was changed", str(self.assertRaises(DamagedLog, Directory, disk, keys("k1"))))
 
+    @marks.long
     def test_torn_writes(self) -> None:
         """B99: a power loss at any step of enabling, rotating and disabling keeps all synced entries, and older
         programs are locked out while a key is needed.

@@ -18,6 +18,7 @@ from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.raft.ready import Write
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
+from tests import marks
 from tests.unit.persistence.sample_logs import IDENTITY, STORAGE_SETTINGS, entries, prepare
 from tests.unit.raft.cluster import configuration
 
@@ -321,6 +322,7 @@ class LogSizesTests(SynchronousTestCase):
                 self.assertLess(told - there, overwritten * (EXTENT_BYTES + 5100))
                 self.assertEqual(sizes.last_index, last)
 
+    @marks.long
     def test_bounded(self) -> None:
         """The memory depends on the size of the log, not on the number of entries."""
         sizes = LogSizes(0)

@@ -21,6 +21,7 @@ from raftkv.persistence.log_survey import survey_log
 from raftkv.persistence.segmented_log import LOG_FOLDER, SegmentedLog, create_log
 from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.unit.persistence.sample_logs import REPAIR_SETTINGS as SETTINGS
 from tests.unit.persistence.sample_logs import snapshot
 
@@ -304,6 +305,7 @@ class RepairTests(LogCase):
         self.assertEqual({"repaired", "damaged"}, outcomes)
 
 
+@marks.long
 class HistoryTests(LogCase):
     """Logs with a past, damaged anywhere."""
 

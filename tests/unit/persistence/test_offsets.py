@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.persistence.log_repair import LogRepair
+from tests import marks
 from tests.unit.persistence.offsets import (
     IDENTITY,
     SETTINGS,
@@ -22,6 +23,7 @@ SMALL = ((b"one", b"two" * 40), (b"three" * 150, bytes(300)), (b"end", b"x" * 50
 class OffsetTests(SynchronousTestCase):
     """The outcome of a flipped bit or a truncated file in a small log."""
 
+    @marks.long
     def test_offsets(self) -> None:
         """B41, B42: a flipped bit yields the whole log, its repair or a refusal; a truncation also a prefix that ends
         with a batch; wrong data never."""

@@ -20,6 +20,7 @@ from raftkv.persistence.segmented_log import create_log
 from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import snapshot_name
 from raftkv.testing.disk import MemoryDisk
+from tests import marks
 from tests.unit.engine.engine_test_case import EngineTestCase
 from tests.unit.persistence.sample_logs import IDENTITY, SETTINGS, entries, open_log
 
@@ -57,6 +58,7 @@ class NodeTests(EngineTestCase):
             self.replica().snapshotter.take()
             self.advance(0.1)
 
+    @marks.long
     def test_ignored_and_kept(self) -> None:
         """A new node starts beside other files, and they outlast its restarts, snapshots and changes of the engine."""
         disk = MemoryDisk("n1")

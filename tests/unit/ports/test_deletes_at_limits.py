@@ -7,9 +7,12 @@ import json
 from raftkv import errors
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
+from tests import marks
 from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.unit.ports.paths_test_case import PathsTestCase
 from tests.unit.ports.request_paths import KV, OK, Request, delete, put
+
+TIER = marks.long
 
 KEY, PREFIX, END = "app/a", b"app/b", b"app/c"
 DELETES = (

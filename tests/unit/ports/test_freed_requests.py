@@ -12,11 +12,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.kvstore import Store, commands
 from raftkv.web.http2.http2_frames import RST_STREAM, frame
 from raftkv.web.prometheus_metrics import _Durations
+from tests import marks
 from tests.support.reference_cycles import forget_garbage, freeze, frozen_cycles
 from tests.support.served_cluster import CONTROL, REMOTE, ServedClusterTestCase
 from tests.unit.daemon.workers.memory_worker import ClientSocket
 from tests.unit.ports.every_request import EveryRequest, Sent
 from tests.unit.web.api_test_case import request
+
+TIER = marks.long
 
 #: The modules whose objects belong to one client.
 PER_CLIENT = (
@@ -126,6 +129,7 @@ class FollowerTests(ServedClusterTestCase):
         """The clients leave before the responses."""
         self.assert_freed(self.send, lambda: None)
 
+    @marks.sweep
     def test_cut_off_later(self) -> None:
         """Known clients leave while the cluster works on their requests."""
         self.assert_freed(
@@ -146,6 +150,7 @@ class FollowerTests(ServedClusterTestCase):
         """The clients do not read their responses."""
         self.assert_freed(lambda sent: self.send(sent, room_bytes=1), lambda: self.pause(2))
 
+    @marks.sweep
     def test_incomplete(self) -> None:
         """The end of each request never arrives."""
 
@@ -155,16 +160,19 @@ class FollowerTests(ServedClusterTestCase):
 
         self.assert_freed(send, lambda: self.advance(70), at_once=True)
 
+    @marks.sweep
     def test_unauthenticated(self) -> None:
         """The token is wrong."""
         self.requests.token = self.requests.token[:-4] + "AAAA"
         self.assert_freed(self.send, lambda: self.advance(2), at_once=True)
 
+    @marks.sweep
     def test_forbidden(self) -> None:
         """The user has no rights."""
         self.operate("PUT", "/v1/auth/users/ops", {"roles": []})
         self.assert_freed(self.send, lambda: self.advance(2), at_once=True)
 
+    @marks.sweep
     def test_revoked(self) -> None:
         """The user loses its rights during streams and waits."""
 
@@ -175,11 +183,13 @@ class FollowerTests(ServedClusterTestCase):
 
         self.assert_freed(self.send, revoke)
 
+    @marks.sweep
     def test_too_many_connections(self) -> None:
         """The ports are full."""
         object.__setattr__(self.node.api.limits, "max_connections", 1)  # as a reload does
         self.assert_freed(self.send, lambda: self.advance(5), at_once=True)
 
+    @marks.sweep
     def test_no_leader(self) -> None:
         """The node has lost the other members."""
         self.expect(200, "GET /v1/kv/k", f"Authorization: Bearer {self.requests.token}")

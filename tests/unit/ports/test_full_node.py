@@ -9,6 +9,7 @@ from raftkv.etcd import kv_service
 from raftkv.kvstore import commands
 from raftkv.protocols.framing import pack
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
+from tests import marks
 from tests.unit.ports.connections import RpcClient
 from tests.unit.ports.full_node_test_case import (
     ALL,
@@ -29,6 +30,7 @@ from tests.unit.web.grpc_test_case import RANGE, WATCH, message
 TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
+@marks.long
 class RangeTests(FullNodeTestCase):
     def test_whole_or_refused(self):
         """A range without a limit is refused with the advice to page, in any order, in a transaction and as JSON."""
@@ -93,6 +95,7 @@ class RangeTests(FullNodeTestCase):
         self.assertLess(max(sizes), LEFT_BYTES)
 
 
+@marks.long
 class UnprotectedTests(FullNodeTestCase):
     setting_bytes = 0
 
@@ -101,6 +104,7 @@ class UnprotectedTests(FullNodeTestCase):
         self.assertEqual(len(self.call(RANGE, **ALL).responses()[0].kvs), KEYS)
 
 
+@marks.long
 class EmbeddedTests(UnprotectedTests):
     setting_bytes = -1
     is_embedded = True
@@ -246,6 +250,7 @@ class WatchTests(FullNodeTestCase):
         self.assertEqual([len(events) for events in found], [KEYS] * 4)
         self.assertEqual((found[0][0].prev_kv.value, found[0][-1].HasField("prev_kv")), (VALUE, False))
 
+    @marks.long
     def test_with_room(self):
         """A node with room sends all previous values."""
         self.memory.size_bytes = 2**33

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from raftkv.kvstore import commands
 from raftkv.web.http2.http2_frames import DEFAULT_WINDOW_BYTES, MAX_31_BITS
+from tests import marks
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase
 from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports.connections import GrpcClient, connect
 from tests.unit.web.api_test_case import request
 from tests.unit.web.grpc_test_case import message
+
+TIER = marks.long
 
 MIB = 2**20
 TURNS = 24

@@ -13,6 +13,7 @@ from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Lane, Place
 from raftkv.web.http import grpc_connection
 from raftkv.web.http2.http2_frames import PING
+from tests import marks
 from tests.support.served_cluster import REMOTE, RpcPeer, ServedClusterTestCase
 from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports import request_paths
@@ -46,6 +47,7 @@ def resign(key, *, count=1, otherwise=""):
     )
 
 
+@marks.long
 class RefusalTests(PathsTestCase):
     """The node has decided that it is overloaded."""
 
@@ -410,6 +412,7 @@ class LateKeepaliveTests(ServedClusterTestCase):
         self.assertEqual(self.read_after(2, leave), [None])
 
 
+@marks.long
 class UnreadCallTests(GrpcTestCase):
     """Two connections, whose input the node reads some time after it was sent."""
 

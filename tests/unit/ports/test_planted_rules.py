@@ -8,6 +8,7 @@ from types import FunctionType
 from raftkv.errors import BadRequest
 from raftkv.kvstore import command_checks, commands
 from raftkv.protocols.rpc_port.rpc_messages import CALL, WRITE
+from tests import marks
 from tests.unit.ports.connections import GrpcClient
 from tests.unit.ports.paths_test_case import HARMLESS, PathsTestCase
 from tests.unit.ports.request_paths import (
@@ -89,17 +90,20 @@ class PlantedRuleTests(PathsTestCase):
         self.wait(lambda: client.exchange() or stream.data or stream.status)
         return stream.responses()[0].cancel_reason
 
+    @marks.long
     def test_key(self):
         """A key is refused in writes, reads and transactions."""
         key = "app/x/y/z"
         requests = (put(key), put_in_session(key, "c"), get(key), delete(key), swap(key), transaction([key]))
         self.assert_refused_everywhere(command_checks.checked_key, key.encode(), *requests)
 
+    @marks.long
     def test_value(self):
         """A value is refused in puts and transactions."""
         requests = (put("app/b", b"no"), swap("app/b", "no"), transaction(["app/b"], "no"))
         self.assert_refused_everywhere(command_checks.checked_value, b"no", *requests, compare_value("app/b", "no"))
 
+    @marks.long
     def test_bound(self):
         """The bound of a range is refused at either end, and as a prefix."""
         requests = (delete_range("app/x", "app/z"), delete_range("app/m", "app/x"), transaction(["app/b"], "", "app/x"))
@@ -124,10 +128,12 @@ class PlantedRuleTests(PathsTestCase):
         self.assertEqual(EtcdCall(self, self.node, self.header).outcomes(read_range(start, "app/z")), [OK])
         self.assertEqual(self.watch_by_etcd(key=start.encode()), "")
 
+    @marks.long
     def test_name(self):
         """The name of a lock is refused."""
         self.assert_refused_everywhere(command_checks.checked_name, b"app/job", lock("app/job"))
 
+    @marks.long
     def test_time_to_live(self):
         """A time to live is refused for leases, keys and locks."""
         requests = (grant(60), put_with_ttl("app/b"), lock("app/job"))

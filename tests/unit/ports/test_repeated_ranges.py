@@ -6,6 +6,7 @@ from itertools import product
 
 from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.kvstore import commands, page_cache
+from tests import marks
 from tests.support.served_cluster import RpcPeer
 from tests.unit.ports.connections import GrpcClient
 from tests.unit.ports.paths_test_case import PathsTestCase
@@ -33,6 +34,7 @@ class RepeatedRangeTests(PathsTestCase):
         peer.call("login", token=header.split()[-1], **login)
         return peer
 
+    @marks.long
     def test_like_a_transaction(self):
         """With any options and during writes, a range has the fields that it has in a transaction."""
         self.patch(page_cache, "PAGE_RECORDS", 4)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from raftkv import errors
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import CALL
+from tests import marks
 from tests.unit.ports.connections import GrpcClient, RpcClient
 from tests.unit.ports.paths_test_case import HARMLESS, NAMESPACE_RATE, USER_RATE, PathsTestCase
 from tests.unit.ports.request_paths import (
@@ -167,6 +168,7 @@ CASES = {
 }
 
 
+@marks.long
 class RefusalTests(PathsTestCase):
     """A test for each row of the table."""
 
@@ -199,6 +201,7 @@ for _name, _case in CASES.items():
     setattr(RefusalTests, f"test_{_name}", _test)
 
 
+@marks.long
 class BatchTests(PathsTestCase):
     """Which requests share a write."""
 

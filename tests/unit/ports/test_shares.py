@@ -9,6 +9,7 @@ from raftkv.kvstore import commands
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.raft.node import RaftNode
 from raftkv.server.requests import proposals
+from tests import marks
 from tests.support.served_cluster import CONTROL
 from tests.unit.ports.connections import GrpcClient
 from tests.unit.ports.paths_test_case import HARMLESS, NAMESPACE_RATE, USER_RATE, PathsTestCase
@@ -19,6 +20,7 @@ KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 HOUR_MS = 3_600_000
 
 
+@marks.long
 class ReserveTests(PathsTestCase):
     """The namespace ``greedy`` has used up a limit of 140. So ``default`` has a reserve of 14, one for each path."""
 
@@ -131,6 +133,7 @@ class OpenClusterTests(PathsTestCase):
             for command in (increment, commands.transaction([], [], [increment])):
                 self.assertEqual(isinstance(self.write([command]), errors.LimitReached), is_refused, command)
 
+    @marks.long
     def test_lease_that_remains(self):
         """A key cannot be replaced if its lease has another key, and so would not end."""
         self.write([commands.put(b"second", b"", lease=self.node.replica.state().get(b"0")[4])])
@@ -147,6 +150,7 @@ class OpenClusterTests(PathsTestCase):
         patch.restore()
 
 
+@marks.long
 class AllowanceTests(PathsTestCase):
     """Another user has used up the rate of the namespace, which is one request in 1000 seconds."""
 

@@ -23,10 +23,13 @@ from raftkv.server.slow_requests import (
 )
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.http_connection import HttpConnection
+from tests import marks
 from tests.support.served_cluster import REMOTE
 from tests.unit.ports.connections import GrpcClient
 from tests.unit.ports.paths_test_case import PathsTestCase
 from tests.unit.ports.request_paths import KV, LEASE, OK, PATHS, EtcdCall, Request, Rpc, get, put, swap
+
+TIER = marks.long
 
 
 class SlowRequestTestCase(PathsTestCase):

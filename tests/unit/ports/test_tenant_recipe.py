@@ -12,6 +12,7 @@ from raftkv.access.reads import turn_budget
 from raftkv.config import Limits
 from raftkv.kvstore import commands as c
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
+from tests import marks
 from tests.functional.manual_commands import blocks, guide
 from tests.functional.processes import ROOT
 from tests.support.served_cluster import CONTROL
@@ -136,6 +137,7 @@ class RecipeTests(PathsTestCase):
                 f"add a test for the {row} to tests/unit/ports/test_tenant_recipe.py",
             )
 
+    @marks.long
     def test_memory(self):
         """Small keys are refused early, and all that the limits allow fits into 70 % of the stated memory."""
         self.assertFalse(self.fill(KEYS_IN_A_SECOND))
@@ -146,6 +148,7 @@ class RecipeTests(PathsTestCase):
         stated_bytes = number(re.search(r"each node (\d+ GiB)", text)[1])
         self.assertLess(TENANTS * tenant_bytes + 4 * history()[0] + 1024 * MIB, 0.7 * stated_bytes)
 
+    @marks.long
     def test_cpu_time(self):
         """No burst of transactions visits the keys of a second, whether each is within the limit or not."""
         self.assertTrue(self.fill(19_000))
@@ -163,6 +166,7 @@ class RecipeTests(PathsTestCase):
             self.assert_short(api, *[txn([], failing_delete(within))] * 20)
             self.assert_short(api, *[txn([], failing_delete(END))] * 4)
 
+    @marks.long
     def test_removal(self):
         """A tenant at its quota can delete all keys at once, or revoke their lease, in the work of a second."""
         keys = quotas().get("max_keys", 2 * KEYS_IN_A_SECOND) - 3
@@ -200,6 +204,7 @@ class RecipeTests(PathsTestCase):
             patch.restore()
             self.assertEqual((turns[0], len(reads)), (1, 20), api.module)
 
+    @marks.long
     def test_history(self):
         """Large overwrites and small keys leave the revisions of others, at a pace that lasts for five minutes."""
         revision = self.put_of_other()
@@ -214,6 +219,7 @@ class RecipeTests(PathsTestCase):
             self.assertTrue(0 < TENANTS * 300 * pace < history()[0], pace)
         self.assertEqual(history()[1], 0)
 
+    @marks.long
     def test_limits_on_leases_and_watches(self):
         """The tenant is refused long before the limits of the cluster."""
         results = self.write([c.grant(60_000)] * (Limits().max_leases // TENANTS))

@@ -14,6 +14,7 @@ from raftkv.access import passwords
 from raftkv.protocols.rpc_port.rpc_messages import CALL
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Place
+from tests import marks
 from tests.support.served_cluster import PASSWORD, REMOTE, ServedClusterTestCase, basic
 from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports.connections import GrpcClient, RpcClient
@@ -32,6 +33,7 @@ class ReadableFile:
         self.fileno = near.fileno
 
 
+@marks.long
 class LargeRequestTests(ServedClusterTestCase):
     """The node's reactor reads one client beside 100 that always have input."""
 

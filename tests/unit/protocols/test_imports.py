@@ -8,6 +8,9 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv.protocols
+from tests import marks
+
+TIER = marks.long
 
 _FORBIDDEN = {"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle", "jsonpickle", "time", "socket", "os"}
 

@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.protocols.framing import make_unpacker, pack
 from raftkv.protocols.object_weight import ObjectWeight
 from raftkv.protocols.rpc_port.rpc_messages import RPC_LIMITS
+from tests import marks
 
 
 def weight_of(*pieces):
@@ -21,6 +22,7 @@ def weight_of(*pieces):
 class ObjectWeightTests(SynchronousTestCase):
     """:class:`ObjectWeight`."""
 
+    @marks.long
     def test_near_the_real_memory(self):
         """For each kind of value, the unpacker holds at most twice the size of the message and the estimate."""
         for value in ((), ((((0,),),),), {}, {"": {"": {}}}, -20, 2**40, 0.5, b"ab", "ab", "😀" + "a" * 300):

@@ -24,6 +24,7 @@ from raftkv.raft.messages import (
     ReadIndexRequest,
     SnapshotMeta,
 )
+from tests import marks
 from tests.unit.protocols.peer_test_case import SETTINGS, PeerTestCase, RawDialer, hello, members
 
 from .support import identity, warnings
@@ -428,6 +429,7 @@ class HandshakeTests(PeerTestCase):
         self.assertIn("versions 7 to 9", dialer.messages[0][1])
         self.assertFalse(self.dial("a", hello("b", min_version=1, max_version=9)).lost)
 
+    @marks.long
     def test_refused_dialer(self) -> None:
         """A member that refuses connections is dialed again with growing delays, and a limited number of log lines."""
         self.node("b", who=identity("b", "other"))

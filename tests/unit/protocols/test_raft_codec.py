@@ -30,6 +30,7 @@ from raftkv.raft.messages import (
     SnapshotMeta,
     TimeoutNow,
 )
+from tests import marks
 from tests.support.property_tests import seeded
 
 CONFIGURATION = Configuration(
@@ -215,6 +216,7 @@ class RankedTests(SynchronousTestCase):
 class RoundTripTests(SynchronousTestCase):
     """Decoding reverses encoding."""
 
+    @marks.long
     @seeded(200)
     @given(anything)
     def test_round_trip(self, message: Message) -> None:
@@ -328,6 +330,7 @@ class StrictnessTests(SynchronousTestCase):
         ):
             self.assert_refused((16, 5, wrong))
 
+    @marks.long
     @seeded(300)
     @given(values)
     def test_arbitrary_values(self, value: object) -> None:

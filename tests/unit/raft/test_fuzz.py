@@ -25,6 +25,7 @@ from raftkv.raft.node import RaftNode
 from raftkv.raft.quorum import has_quorum
 from raftkv.raft.reads import ForwardedReads
 from raftkv.raft.ready import Role
+from tests import marks
 from tests.unit.raft.cluster import Server, configuration
 from tests.unit.raft.read_rule import ReadCheckedCluster
 
@@ -453,10 +454,12 @@ def run_seeds(kind: type[Fuzz], seeds: tuple[int, int]) -> Iterator[Any]:
 class FuzzTests(SynchronousTestCase):
     """Figure 3 holds after every step of random histories, and progress of writes and reads follows them."""
 
+    @marks.long
     def test_random_histories(self) -> None:
         """No history of losses, crashes, changes and slow disks breaks a property of Figure 3."""
         deque(run_seeds(Fuzz, SEEDS), maxlen=0)
 
+    @marks.long
     def test_lost_entries(self) -> None:
         """Neither does one with damaged logs and old copies, and these count in no majority of the lost term."""
         counts = sum((each.counts for each in run_seeds(LossFuzz, LOSS_SEEDS)), Counter[str]())
@@ -500,14 +503,17 @@ class PlantedReadBugTests(SynchronousTestCase):
         """Any voter confirms its own read, also one of five."""
         self.assert_shortcut_found(lambda members, _, sender: sender in members.voters and not members.is_joint)
 
+    @marks.long
     def test_learner(self) -> None:
         """A learner confirms its own read."""
         self.assert_shortcut_found(lambda members, _, sender: sender in members.learners)
 
+    @marks.long
     def test_new_voters(self) -> None:
         """The new voters of a joint configuration suffice."""
         self.assert_shortcut_found(lambda members, *both: 2 * len(members.voters & {*both}) > len(members.voters))
 
+    @marks.long
     def test_oldest_echo(self) -> None:
         """The echo of the oldest round confirms all rounds."""
 
@@ -520,6 +526,7 @@ class PlantedReadBugTests(SynchronousTestCase):
 
         self.assert_found(LeaderState, "_confirm_reads", wrong)
 
+    @marks.long
     def test_numbers_after_restart(self) -> None:
         """The numbers of requests start at 0 after each restart."""
         right = ForwardedReads.__init__

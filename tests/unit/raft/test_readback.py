@@ -12,12 +12,14 @@ from raftkv.raft.messages import AppendEntries, AppendEntriesResponse, Entry, In
 from raftkv.raft.node import RaftNode
 from raftkv.raft.progress import ProgressState
 from raftkv.raft.ready import EntriesWanted, Role
+from tests import marks
 from tests.unit.raft.cluster import Cluster, configuration, entry, log_of, make_node
 
 
 class TermRunsTests(SynchronousTestCase):
     """The terms of a log in little memory."""
 
+    @marks.long
     def test_against_plain_twin(self) -> None:
         """After any changes every index has the term that a plain list gives it."""
         chance = random.Random(5)

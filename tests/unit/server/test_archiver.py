@@ -22,6 +22,7 @@ from raftkv.persistence.data_directory import HISTORY_FILE
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
+from tests import marks
 from tests.unit.server.replica_test_case import ReplicaTestCase
 
 INTERVAL_SECONDS = 2.0
@@ -200,6 +201,7 @@ class TimingTests(ArchivingTestCase):
         self.failureResultOf(self.replica.backups.archive(), ShuttingDown)
 
 
+@marks.long
 class TroubleTests(ArchivingTestCase):
     """An archive that cannot be written."""
 
@@ -492,6 +494,7 @@ class HistoryTests(ArchivingTestCase):
             return reader.info.head.history_id
 
 
+@marks.long
 class LastAttemptTests(ArchivingTestCase):
     """An archive that is rarely due, when the log cannot wait for it."""
 
@@ -541,6 +544,7 @@ class LastAttemptTests(ArchivingTestCase):
         self.assertGreater(self.replica.status()["first_index"], 20)
 
 
+@marks.long
 class LongIntervalTests(ArchivingTestCase):
     """Neither the interval nor the size of a file is reached."""
 
@@ -559,6 +563,7 @@ class LongIntervalTests(ArchivingTestCase):
         self.assertLessEqual(status["first_index"], status["archived_index"] + 1)
 
 
+@marks.long
 class WithoutArchiveTests(ReplicaTestCase):
     """A node that archives nothing."""
 

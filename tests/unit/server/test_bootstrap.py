@@ -16,6 +16,7 @@ from raftkv.persistence.data_directory import RemovedNode, load_meta, open_direc
 from raftkv.protocols.handshake import client_identity
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.unavailable_node import UnavailableNode
+from tests import marks
 from tests.unit.offline.survivor_test_case import PEERS, SETTINGS, SurvivorTestCase, recover
 from tests.unit.server.replica_test_case import ReplicaTestCase
 
@@ -76,6 +77,7 @@ class FounderTests(FounderTestCase):
         self.assertEqual(self.replica.driver.node.configuration, founders())
 
 
+@marks.long
 class OtherPeersTests(ReplicaTestCase):
     """A used directory under a configuration file that was edited since."""
 
@@ -125,6 +127,7 @@ class RecoveredLearnerTests(RecoveredTests):
     joined = replace(FounderTestCase.joined, configuration_index=7)
 
 
+@marks.long
 class SurveyTests(SurvivorTestCase):
     """Cases in which a node must not found a cluster of one."""
 

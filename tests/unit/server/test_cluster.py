@@ -9,6 +9,7 @@ from typing import Any
 from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import put
 from raftkv.testing.cluster import ClusterSettings
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 
@@ -70,6 +71,7 @@ class AnswerTests(TrioTestCase):
         self.assertEqual([results[0][0] for results in second], [0])
 
 
+@marks.long
 class PowerFailureTests(TrioTestCase):
     """Every node loses its power in the very moment in which a write is answered."""
 
@@ -96,6 +98,7 @@ class PowerFailureTests(TrioTestCase):
         return answered
 
 
+@marks.long
 class SlowDiskTests(TrioTestCase):
     """A node whose disk is always a little behind what is committed."""
 
@@ -140,6 +143,7 @@ class SlowDiskTests(TrioTestCase):
         self.assertEqual(len({self.replica(name).status()["digest"] for name in NAMES}), 1)
 
 
+@marks.long
 class StalledDiskTests(TrioTestCase):
     """A leader whose disk does nothing any more."""
 
@@ -231,6 +235,7 @@ class StoppingTests(TrioTestCase):
         self.assertEqual([answer.outcome for answer in answers], ["unknown"])
 
 
+@marks.long
 class DeterminismTests(TrioTestCase):
     """The states of the three nodes."""
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.server.driver import ANNOUNCEMENT_SECONDS
+from tests import marks
 from tests.support.steady_cluster import ELECTION_TICKS, NETWORK_SECONDS, SteadyClusterTestCase
 from tests.unit.ports.connections import connect
 from tests.unit.web.api_test_case import request
+
+TIER = marks.long
 
 PUT = commands.put(b"k", b"v")
 

@@ -8,10 +8,12 @@ from typing import Any
 from raftkv.errors import OutcomeUnknown
 from raftkv.kvstore import commands
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, LOCK_HELD, OK
+from tests import marks
 from tests.support.served_cluster import ServedClusterTestCase
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 
+@marks.long
 class RepeatTests(ServedClusterTestCase):
     """A user repeats requests at a follower, as after lost responses."""
 
@@ -55,6 +57,7 @@ class EtcdTests(ServedClusterTestCase):
         self.expect(200, f"POST /v1/leases/{lease}/keepalive")
 
 
+@marks.long
 class LongCommandTests(TrioTestCase):
     """Requests wait for a delete of nine seconds."""
 

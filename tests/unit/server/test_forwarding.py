@@ -7,6 +7,7 @@ from dataclasses import replace
 from raftkv.errors import BadRequest, OutcomeUnknown, ProposalDropped
 from raftkv.kvstore.commands import OK, in_session, put
 from raftkv.raft.ready import Role
+from tests import marks
 from tests.unit.raft.cluster import entry, log_of
 from tests.unit.server.proposals_test_case import ProposalsTestCase
 from tests.unit.server.trio import NAMES, TrioTestCase
@@ -175,6 +176,7 @@ class LeaderTests(ProposalsTestCase):
         self.assertEqual(self.proposals.proposed_commands, 1)
 
 
+@marks.long
 class ClusterTests(TrioTestCase):
     """Whole nodes. The version of a key shows how often it was written."""
 

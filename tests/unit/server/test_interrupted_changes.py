@@ -23,6 +23,7 @@ from raftkv.server.state.clock_check import ClockCheck
 from raftkv.server.state.encryption_check import EncryptionCheck
 from raftkv.server.state.resync import Resync
 from raftkv.testing.cluster import ClusterSettings
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 
@@ -73,6 +74,7 @@ class CatchUpTestCase(TrioTestCase):
         self.run_for(10)
 
 
+@marks.long
 class FreedStateTests(CatchUpTestCase):
     def test_readable_while_freed(self):
         """The status, the metrics and all figures of the store work in each turn until the snapshot is loaded."""
@@ -109,6 +111,7 @@ class StopTests(CatchUpTestCase):
         self.run_for(10)
         self.assertEqual(self.stops, [(self.follower, Planted)])
 
+    @marks.long
     def test_replacing_the_state(self):
         """A node stops if it fails between loading a snapshot and reporting it."""
         self.fall_behind()
@@ -116,6 +119,7 @@ class StopTests(CatchUpTestCase):
         self.cluster.network.heal()
         self.assert_follower_stopped()
 
+    @marks.long
     def test_freeing_the_state(self):
         """A node stops if a later step of freeing its state fails, since the snapshot would never be loaded."""
         self.fall_behind()
@@ -124,6 +128,7 @@ class StopTests(CatchUpTestCase):
         self.cluster.network.heal()
         self.assert_follower_stopped()
 
+    @marks.long
     def test_received_snapshot(self):
         """A node stops if it fails to take over a snapshot that is on its disk."""
         self.patch(Resync, "received", broken)
@@ -143,6 +148,7 @@ class StopTests(CatchUpTestCase):
         self.run_in(self.follower, lambda: resync.received(fetched))
         self.assert_follower_stopped()
 
+    @marks.long
     def test_throttle(self):
         """A node stops if it fails at the end of a pause between entries, since it would apply nothing more."""
         answers = iter([lambda: 0.1, broken])

@@ -9,8 +9,11 @@ from twisted.logger import capturedLogs
 
 from raftkv.kvstore.commands import put
 from raftkv.persistence.data_directory import load_existing_meta
+from tests import marks
 from tests.unit.persistence.sample_keys import CANARY, WRONG, has_canary, keys
 from tests.unit.server.trio import NAMES, TrioTestCase
+
+TIER = marks.long
 
 
 class RotationTests(TrioTestCase):

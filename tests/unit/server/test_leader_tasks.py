@@ -28,6 +28,7 @@ from raftkv.kvstore.commands import (
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.state import leader_tasks as housekeeping
 from raftkv.server.state.leader_tasks import Compaction, LeaseExpiry, SessionExpiry
+from tests import marks
 from tests.unit.server.fakes import FakeNode
 
 TTL_SECONDS = 600.0
@@ -341,6 +342,7 @@ class CompactionTests(HousekeepingTestCase):
         self.assertEqual((self.store.compact_revision, self.store.replaced_bytes), (9, 0))
         self.assertEqual(len(self.store.changes_of(9, 0, 100)), 8)
 
+    @marks.long
     def test_memory_of_small_changes(self) -> None:
         """The history of small puts in transactions takes at most twice its limit, and counts alike after a restore."""
         limit_bytes = 2 * 1024 * 1024

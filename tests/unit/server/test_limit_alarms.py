@@ -19,6 +19,7 @@ from raftkv.kvstore import commands as c
 from raftkv.monitoring.alarms import ALARMS
 from raftkv.protocols.rpc_port.rpc_messages import GET
 from raftkv.server.state.leader_tasks import AnswerCleanup
+from tests import marks
 from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.support.served_cluster import ServedClusterTestCase
 from tests.unit.ports.connections import GrpcClient, RpcClient
@@ -174,6 +175,7 @@ class LimitTestCase(ServedClusterTestCase):
         return found and float(found[1])
 
 
+@marks.long
 class AlarmChecks:
     """The test of one entry of ``LASTING``."""
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests import marks
 from tests.support.served_cluster import ServedClusterTestCase
 
 DEFAULT = "X-Label: web-1:42;default"
 SESSION = ("X-Client-Id: c", "X-Request-Seq: 1")
 
 
+@marks.long
 class LabelTests(ServedClusterTestCase):
     is_closed = False
 

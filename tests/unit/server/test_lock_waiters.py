@@ -39,6 +39,7 @@ from raftkv.kvstore.lock_reports import MAX_GRANT_AGE_SECONDS
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.requests.lock_waiters import LockWaiters
 from raftkv.transport import scheduler
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 PATIENCE_SECONDS = 5.0
@@ -670,6 +671,7 @@ class TrioTests(LockTestCase):
         found = [answers[0][1] for _, answers in tokens]
         self.assertEqual((found, len(set(found))), (sorted(found), 3))
 
+    @marks.long
     def test_leader_dies_during_the_wait(self) -> None:
         """A wait on another node survives the end of the leader, and ends when the lock is free."""
         self.hold(ttl_ms=10_000)
@@ -685,6 +687,7 @@ class TrioTests(LockTestCase):
         self.stabilize()
         self.assertEqual(self.replica(self.leader).identity.node_id, self.leader)
 
+    @marks.long
     def test_node_that_is_cut_off(self) -> None:
         """Requests on a disconnected node end, and their tickets expire by cluster time."""
         self.hold()
@@ -705,6 +708,7 @@ class TrioTests(LockTestCase):
         give_up()
         self.until(lambda: self.replica(self.leader).state().ticket_count == 1)
 
+    @marks.long
     def test_repeat_on_another_node(self) -> None:
         """A node that was cut off does not release the lock that its client has acquired through another node."""
         token, away = self.hold(), self.others[0]

@@ -11,7 +11,10 @@ from raftkv.errors import RequestTimeout
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, OK
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
+
+TIER = marks.long
 
 
 class LongEntryTests(TrioTestCase):

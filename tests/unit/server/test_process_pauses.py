@@ -11,7 +11,10 @@ from raftkv.config import NodeConfig
 from raftkv.server import process_pauses
 from raftkv.server.environment import Environment
 from raftkv.server.replica import Replica
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
+
+TIER = marks.long
 
 
 class PauseTests(TrioTestCase):

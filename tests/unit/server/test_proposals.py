@@ -39,6 +39,7 @@ from raftkv.protocols.raft_port.raft_codec import encode
 from raftkv.raft.messages import AppendEntries, Entry, EntryKind
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.requests.write_batches import COMMAND_BYTES
+from tests import marks
 from tests.unit.server.proposals_test_case import ProposalsTestCase
 
 
@@ -277,6 +278,7 @@ class SizeTests(ProposalsTestCase):
         )
         self.assertLess(len(pack(encode(message))), FrameLimits().max_message_bytes)
 
+    @marks.long
     def test_wrapping_counts(self) -> None:
         """Small commands in large wrappings are spread over more entries rather than refused."""
         limits = dataclasses.replace(self.limits, max_pending_writes=10**6, max_batch_commands=10**6)

@@ -17,6 +17,7 @@ from raftkv.persistence.segmented_log import LogSettings
 from raftkv.server.state.resync import SEND_STATE
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.corruption import put_stray_key, put_stray_value
 from tests.unit.server.trio import TrioTestCase
@@ -94,6 +95,7 @@ class FencedTestCase(TrioTestCase):
         return {(status["applied_index"], status["digest"]) for status in statuses}
 
 
+@marks.long
 class FollowerTests(FencedTestCase):
     """A follower whose state is wrong (B38, B40)."""
 
@@ -272,6 +274,7 @@ class FollowerTests(FencedTestCase):
             self.assertRaises(BadRequest, quarantine.compare, claim)
 
 
+@marks.long
 class LeaderTests(FencedTestCase):
     """A leader whose state is wrong."""
 
@@ -380,6 +383,7 @@ class StateRequestTests(FencedTestCase):
         self.until(lambda: quarantine.agreed_index > 16, "a note is taken behind it")
 
 
+@marks.long
 class CompactedTests(FencedTestCase):
     """Nodes that take snapshots and compact their logs all the time."""
 
@@ -416,6 +420,7 @@ class CompactedTests(FencedTestCase):
         self.assertEqual(len(self.digests()), 1)
 
 
+@marks.long
 class TieTests(FencedTestCase):
     """Two nodes with different states, without a majority."""
 
@@ -489,6 +494,7 @@ class TieTests(FencedTestCase):
         self.assertEqual(self.write_much(1, through=right)[0][0][0][0], 0)
 
 
+@marks.long
 class ThirdTests(FencedTestCase):
     """Two of three differ while the third is away."""
 

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from raftkv.etcd.etcd_messages import METHODS, RANGE_STREAM
 from raftkv.kvstore import commands
+from tests import marks
 from tests.simulator.ports.grpc_client import ClientConnection
 from tests.support.served_cluster import CONTROL, RpcPeer, ServedClusterTestCase
 
@@ -41,6 +42,7 @@ class FollowerTestCase(ServedClusterTestCase):
 
 
 class FollowerTests(FollowerTestCase):
+    @marks.long
     def test_pages(self):
         """Pages keep their revision until four times the history has been written, and no longer."""
         page = self.page()
@@ -50,6 +52,7 @@ class FollowerTests(FollowerTestCase):
         self.write_histories(1.2)
         self.page(410, page)
 
+    @marks.long
     def test_reader_leaves(self):
         """The history returns to its limit a minute after the last page."""
         self.page()
@@ -58,6 +61,7 @@ class FollowerTests(FollowerTestCase):
         self.advance(60)
         self.assertEqual(self.leader.replica.state().history_revisions, HISTORY)
 
+    @marks.long
     def test_slow_stream(self):
         """A stream keeps its revision while its client takes nothing for more than a minute."""
         keys, ends = [], []

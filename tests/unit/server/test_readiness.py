@@ -20,6 +20,7 @@ from raftkv.server.readiness import CatchUpCheck
 from raftkv.server.replica import Replica
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.unit.server.logging_test_case import LoggingTestCase
 from tests.unit.server.trio import NAMES, TrioTestCase
@@ -109,6 +110,7 @@ class CatchingUpTests(LoggingTestCase):
         self.assertEqual([f.split()[0] for f in formats], ["applied", "applied", "{node_id}"])
 
 
+@marks.long
 class LoadTests(TrioTestCase):
     """Three nodes that have caught up, and then get much to do."""
 
@@ -162,6 +164,7 @@ class LoadTests(TrioTestCase):
         self.assertEqual(self.not_ready_within(1), set())
 
 
+@marks.long
 class RestartTests(SynchronousTestCase):
     """A cluster of three whose network is slow, and a follower that was away."""
 

@@ -8,7 +8,10 @@ from raftkv.errors import RaftKVError
 from raftkv.interfaces import Position
 from raftkv.interfaces.watches import WatchRequest
 from raftkv.kvstore.commands import lock, put
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
+
+TIER = marks.long
 
 KINDS = ("read", "stale_read", "write", "lock", "watch")
 

@@ -9,6 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from raftkv.errors import Conflict, InvariantViolation, OutcomeUnknown, ShuttingDown, StorageError
 from raftkv.kvstore.commands import in_session, pack_batch, put
 from raftkv.web.metric_descriptions import METRICS
+from tests import marks
 from tests.unit.server.replica_test_case import ReplicaTestCase
 
 
@@ -134,6 +135,7 @@ class DurabilityTests(ReplicaTestCase):
         return taking
 
 
+@marks.long
 class SnapshotTests(ReplicaTestCase):
     """State is written out, the log is cut, and both together are the state again."""
 
@@ -192,6 +194,7 @@ class SnapshotTests(ReplicaTestCase):
         self.failureResultOf(self.replica.snapshotter.take(), Conflict)
 
 
+@marks.long
 class SessionExpiryTests(ReplicaTestCase):
     """Sessions end by a command of the log, an interval after their last write at the earliest."""
 

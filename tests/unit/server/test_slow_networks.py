@@ -19,8 +19,11 @@ from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.features.address_changes import with_real_transport
 from tests.simulator.streams import StreamNetwork
+
+TIER = marks.long
 
 TEN_MEGABITS = 1_250_000
 

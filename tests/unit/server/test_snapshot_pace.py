@@ -17,6 +17,7 @@ from raftkv.server.snapshots import snapshotter
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
+from tests import marks
 from tests.unit.engine.engine_test_case import EngineTestCase
 from tests.unit.server.replica_test_case import ReplicaTestCase
 
@@ -88,6 +89,7 @@ class OverdueTests(PaceTestCase):
 
 
 class FullOverlayTests(PaceTestCase):
+    @marks.long
     def test_delete_can_be_undone(self):
         """A delete that overfills the overlay refuses no write, and the archive has the revision before it."""
         archive = MemoryDisk("archive")
@@ -114,6 +116,7 @@ class FullOverlayTests(PaceTestCase):
         rebuilt = rebuild_state(base=None, archives=[archive], target=target, progress=lambda *_: None)
         self.assertEqual(rebuilt.store.key_count, 80)
 
+    @marks.long
     def test_hanging_commit(self):
         """If the leader's commit hangs, its overlay stops growing, and another node takes the writes."""
         self.begin(3, engine_overlay_bytes=4000, snapshot_threshold_bytes=10**6)
@@ -146,6 +149,7 @@ class FullOverlayTests(PaceTestCase):
         self.assertEqual([type(outcome) for outcome in outcomes], [list] * 5)
 
 
+@marks.long
 class HeldLogTests(PaceTestCase):
     def begin_without_a_follower(self):
         self.begin(3, snapshot_threshold_bytes=5000, history_max_revisions=1)
@@ -241,6 +245,7 @@ class CompactTests(PaceTestCase):
         self.assertEqual(len(self.disk.names("snapshots")), 1)
         self.assert_has(self.acknowledged)
 
+    @marks.long
     def test_earlier_entries_are_gone(self):
         """While writes continue, the earlier entries and snapshots are removed; a restart does not find them again."""
         for nodes, engine in ((1, "memory"), (3, "memory"), (1, "lmdb"), (3, "rocksdb")):

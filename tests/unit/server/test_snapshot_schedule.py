@@ -13,6 +13,7 @@ from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.snapshots.snapshot_schedule import SnapshotSchedule
 from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.testing.cluster import ClusterSettings
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 INTERVAL_SECONDS = 3.0
@@ -68,6 +69,7 @@ class RotaTests(SynchronousTestCase):
         self.assertEqual(rota.seconds_until_turn(1234), INTERVAL_SECONDS)
 
 
+@marks.long
 class StaggeredTests(TrioTestCase):
     """Three nodes under load, whose disks take their time for a snapshot."""
 

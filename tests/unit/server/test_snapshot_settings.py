@@ -10,6 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.kvstore.commands import delete_range, grant, keepalive, put, transaction
 from raftkv.snapshot.snapshot_policy import MIN_LOG_BYTES
+from tests import marks
 from tests.unit.engine.engine_test_case import EngineTestCase
 
 
@@ -37,6 +38,7 @@ class SnapshotSettingsTests(EngineTestCase):
     def taken(self):
         return [self.replica(name).snapshotter.taken for name in self.cluster.names]
 
+    @marks.long
     def test_keepalives(self):
         """Keepalives and time marks do not reach the threshold, alone or beside a write; changes do."""
         self.start(3)
@@ -66,6 +68,7 @@ class SnapshotSettingsTests(EngineTestCase):
         self.advance(3)
         self.assertEqual(self.taken(), [1])
 
+    @marks.long
     def test_once_in_an_interval(self):
         """Two snapshots of a node are an interval apart, also if new leaders move the turns."""
         self.start(3, seconds=2.0)
@@ -94,6 +97,7 @@ class SnapshotSettingsTests(EngineTestCase):
         found = check_cluster(self.replica().local_cluster(), {"n1": self.replica().status()})
         return [f"{each.result}: {each.message}; {each.advice}" for each in found if each.check == "snapshots"]
 
+    @marks.long.only_in("CommitSettingsTests")
     def test_costly_threshold(self):
         """The log, once, and the doctor give the bytes an hour and the remedy, but only while these are many."""
         self.start(history_max_revisions=1000, history_max_bytes=10**7)

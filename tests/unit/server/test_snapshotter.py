@@ -15,9 +15,11 @@ from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.server.snapshots import snapshotter
 from raftkv.snapshot.snapshot_file import SnapshotInfo
+from tests import marks
 from tests.unit.server.replica_test_case import ReplicaTestCase
 
 
+@marks.long
 class CompactionTests(ReplicaTestCase):
     """The log in memory after a snapshot, when it is long."""
 

@@ -8,6 +8,7 @@ from raftkv.errors import CorruptData, Fenced
 from raftkv.kvstore.commands import get, put, transaction
 from raftkv.kvstore.snapshot_chunks import HISTORY, RECORDS
 from raftkv.offline.directory_inspection import inspect
+from tests import marks
 from tests.simulator.features.wrong_snapshots import falsify
 from tests.unit.engine.engine_test_case import EngineTestCase
 
@@ -77,6 +78,7 @@ class StartTests(RepairTestCase):
         self.cluster.start_all()
         self.assert_repaired(fetched=0)
 
+    @marks.long
     def test_from_the_leader(self) -> None:
         """Without an older snapshot, the node raises an alarm and fetches the state, also after a crash meanwhile."""
         for kind in (RECORDS, HISTORY):
@@ -100,6 +102,7 @@ class StartTests(RepairTestCase):
         self.assertIn(name, self.disk.names("snapshots"))
 
 
+@marks.long
 class RunningTests(RepairTestCase):
     def test_value_changes_in_memory(self) -> None:
         """No snapshot or backup is made of a changed value, and the node gets the right one back."""

@@ -17,6 +17,7 @@ from raftkv.kvstore import commands as c
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.testing.cluster import ClusterSettings
+from tests import marks
 from tests.unit.server.limited_test_case import READING, LimitedTestCase
 
 HOUR_MS = 3_600_000
@@ -176,6 +177,7 @@ class TableTestCase(LimitedTestCase):
         self.assertLess(last - first, (first - empty) / 4, sizes)
 
 
+@marks.long
 class TenantChecks:
     """The tests of one entry of ``GROWING``."""
 
@@ -210,6 +212,7 @@ for _subject, _table in GROWING.items():
     globals()[_class] = type(_class, (TenantChecks, TableTestCase), {"table": _table, "__module__": __name__})
 
 
+@marks.long
 class UserTests(TableTestCase):
     """The tables that any user can grow, here in a full cluster."""
 

@@ -11,6 +11,7 @@ from raftkv.kvstore.commands import compact, put
 from raftkv.protocols.handshake import client_identity
 from raftkv.server.unavailable_node import NodeUnavailable, UnavailableNode
 from raftkv.testing.cluster import ClusterSettings
+from tests import marks
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 
@@ -86,6 +87,7 @@ class WatchTests(TrioTestCase):
         for listener in listeners:
             self.assertEqual((listener.begun_at, listener.values, listener.told), (0, [b"0", b"1", b"2"], 3))
 
+    @marks.long
     def test_snapshot_in_place_of_entries(self) -> None:
         """A follower that catches up with a snapshot sends the events of the entries that it had missed."""
         leader = self.stabilize()
@@ -111,6 +113,7 @@ class WatchTests(TrioTestCase):
         else:
             self.assertIsInstance(resumed.error, NoLeader)
 
+    @marks.long
     def test_cut_off_node_begins_no_watch_in_the_past(self) -> None:
         """B54: a node that cannot ask the leader begins no watch without a revision: it does not know where."""
         leader = self.stabilize()

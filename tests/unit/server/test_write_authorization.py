@@ -37,6 +37,7 @@ from raftkv.server.state import token_cleanup
 from raftkv.server.state.initial_accounts import InitialAccounts
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
+from tests import marks
 from tests.unit.kvstore.accounts_test_case import (
     CONTROL,
     on_prefix,
@@ -144,6 +145,7 @@ class ClusterTestCase(TrioTestCase):
         self.run_for(1)
 
 
+@marks.long
 class UpgradeTests(ClusterTestCase):
     def test_anonymous(self) -> None:
         """Without accounts, anonymous may write all keys, but can neither create an account nor use a namespace."""
@@ -158,6 +160,7 @@ class UpgradeTests(ClusterTestCase):
         self.assertEqual(self.replaying_after_restarts(), [False, False])
 
 
+@marks.long
 class ClosedTests(ClusterTestCase):
     app = Caller(1, token_id(bytes(32)), "192.0.2.1")
 
@@ -284,6 +287,7 @@ class ClosedTests(ClusterTestCase):
         self.assertEqual(audit_page(past.store, AuditQuery(), limit=99).entries, entries[:8])
 
 
+@marks.long
 class InitialAccountsTests(ClusterTestCase):
     """A cluster with ``auth.initial``, in which n3 at first runs a program without accounts."""
 

@@ -7,7 +7,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.raft.ready import Role
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+
+TIER = marks.long
 
 
 class DeadLeaderTests(SynchronousTestCase):

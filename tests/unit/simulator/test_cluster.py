@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftkv.errors import RaftKVError
+from tests import marks
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
 
 
@@ -61,6 +62,7 @@ class ClusterTests(ClusterTestCase):
         for answer in answers:
             self.assertTrue(isinstance(answer, RaftKVError) or answer[0] == b"2", answer)
 
+    @marks.long
     def test_isolated_follower(self) -> None:
         """A node that was disconnected does not disturb the leader when it comes back (B6)."""
         leader, (lonely, _) = self.leader(), self.followers()
@@ -82,6 +84,7 @@ class ClusterTests(ClusterTestCase):
         self.assertEqual((0, 6), outcome[0])
 
 
+@marks.long
 class SnapshotTests(ClusterTestCase):
     """Followers that need a snapshot."""
 

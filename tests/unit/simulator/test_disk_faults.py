@@ -12,6 +12,7 @@ from raftkv.kvstore.commands import put
 from raftkv.persistence.data_directory import store_fence
 from raftkv.server.driver import Driver
 from raftkv.testing.disk import SECTOR_BYTES, MemoryDisk
+from tests import marks
 from tests.simulator.allowed_failures import AllowedFailures
 from tests.simulator.checkers import Violation
 from tests.simulator.disk_faults import damage_entry, fail_operations, fill_up, flip_bits
@@ -140,6 +141,7 @@ class BrokenDiskTests(ClusterTestCase):
         violation = self.assertRaises(Violation, self.cluster.clock.advance, 5)
         self.assertEqual("disk error believed", violation.rule)
 
+    @marks.long
     def test_full_disk(self) -> None:
         """A node without a disk reserve stops when its disk is full. It restarts as soon as there is space, and has all
         data."""
@@ -257,6 +259,7 @@ class BrokenDiskTests(ClusterTestCase):
         self.wait(lambda: self.cluster.nodes[damaged].raft is not None)
         self.assertEqual(1, self.cluster.allowed_failures.counts["repaired logs"])
 
+    @marks.long
     def test_flipped_bit_in_a_snapshot(self) -> None:
         """A node with a damaged snapshot starts from the previous one or not at all, but never with a wrong state."""
         for seed in range(20):

@@ -12,7 +12,10 @@ from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import put
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+
+TIER = marks.long
 
 ELECTION_SECONDS = 1.0
 

@@ -16,6 +16,7 @@ from raftkv.raft.disk_condition import DiskRoom
 from raftkv.server import disk_space
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 
 SEGMENT_BYTES = 32 * 1024
@@ -78,11 +79,13 @@ class RemedyTests(SynchronousTestCase):
         self.assertTrue(all_have_it, "all nodes have space and the last write")
         self.assertIsNone(self.cluster.failure)
 
+    @marks.long
     def test_equal_disks(self):
         """The leader learns in time that the followers are full."""
         for seed in range(3):
             self.fill_and_free(seed, 10, 10, 10)
 
+    @marks.long
     def test_write_that_no_follower_could_store(self):
         """If it learns that late, the delete follows a write for which only the leader had space."""
         self.patch(raft_node, "report_condition", lambda state: None)
@@ -98,6 +101,7 @@ class RemedyTests(SynchronousTestCase):
         self.cluster.clock.advance(0.1)
         self.assertEqual([answer.code for answer in answers], ["overloaded", "disk_full"])
 
+    @marks.long
     def test_follower_that_was_full_first(self):
         """A follower that gets no entries, and so no delete, gets the smaller state."""
         for seed in range(2):

@@ -8,8 +8,11 @@ from typing import Any
 from raftkv.kvstore.commands import put
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
+
+TIER = marks.long
 
 
 class PriorityTests(ClusterTestCase):

@@ -7,8 +7,11 @@ from raftkv.monitoring.alarms import ALARMS
 from raftkv.server import driver
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
+
+TIER = marks.long
 
 
 class OldCopyTests(ClusterTestCase):

@@ -16,6 +16,7 @@ from raftkv.raft.reads import ForwardedReads, ReadRounds
 from raftkv.server.node import assemble
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
 from tests.simulator.consistency_checks import check_real_time
@@ -74,12 +75,14 @@ class CostTests(ReadsTestCase):
         self.cluster.clock.advance(0.5)
         return max(each.returned_at - each.invoked_at for each in self.history)
 
+    @marks.long
     def test_three_nodes(self) -> None:
         """Concurrent reads take one round trip on every node of three."""
         self.begin(round_trip=0.1)
         for name in self.cluster.names:
             self.assertApproximates(self.slowest(name), 0.1, 0.005)
 
+    @marks.long
     def test_five_nodes(self) -> None:
         """With five nodes, they take one on the leader and two on a follower."""
         self.begin(5, round_trip=0.1)
@@ -95,6 +98,7 @@ class CostTests(ReadsTestCase):
         self.assertApproximates(len({each.read_round for each in self.sent if type(each) is Heartbeat}), 20, 1)
 
 
+@marks.long
 class ConditionTests(ReadsTestCase):
     """Each situation passes the simulator's check of reads, and fails it with a planted bug."""
 

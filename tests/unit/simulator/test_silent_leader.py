@@ -8,6 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
+from tests import marks
+
+TIER = marks.long
 
 
 def started_cluster(seed: int, *, round_trip_seconds: float = 0.001, lease_reads: bool = False) -> SimulatedCluster:

@@ -12,9 +12,12 @@ from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import put
 from raftkv.raft.ready import Role
 from raftkv.server.replica import Replica
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.faults import draw_network
 from tests.simulator.random_settings import draw_cluster
+
+TIER = marks.long
 
 SEEDS_EACH = 6
 TAKEOVER_SECONDS = 15.0  # a transfer, and where that is lost in the network an election or two

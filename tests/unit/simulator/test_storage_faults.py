@@ -13,7 +13,10 @@ from raftkv.kvstore.commands import delete, put
 from raftkv.server.replica import Replica
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+
+TIER = marks.long
 
 SEGMENT_BYTES = 8192
 

@@ -6,7 +6,10 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.unit.starts.machines import Machines, config_of
+
+TIER = marks.long
 
 PEERS = {f"n{number}": f"n{number}:8082" for number in range(1, 6)}
 

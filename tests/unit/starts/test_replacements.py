@@ -9,6 +9,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from raftkv.kvstore.commands import put
 from raftkv.membership import first_readiness, member_replacement
+from tests import marks
 from tests.unit.starts.machines import NAMES, Machines, config_of
 from tests.unit.starts.replacement_test_case import ReplacementTestCase
 
@@ -16,6 +17,7 @@ from tests.unit.starts.replacement_test_case import ReplacementTestCase
 class ReplacementTests(ReplacementTestCase):
     """Which members lose their votes, and which are removed."""
 
+    @marks.long
     def test_ten_replacements(self) -> None:
         """The new machine may come first or last. Then a failure is tolerated, and the first node can return."""
         self.patch(member_replacement, "ALARM_SECONDS", 10)
@@ -33,6 +35,7 @@ class ReplacementTests(ReplacementTestCase):
         self.join("n1")
         self.assertEqual(machines.keys("n1"), {"first", "last"})
 
+    @marks.long
     def test_slow_source(self) -> None:
         """Listed members keep their votes. If two replacements overlap, a later leader finishes both."""
         machines = self.begin(4)
@@ -46,6 +49,7 @@ class ReplacementTests(ReplacementTestCase):
         self.wait(lambda: len(self.voters()) == 4)
         self.wait_until_replaced()
 
+    @marks.long
     def test_partition_of_five(self) -> None:
         """Five voters stay five, although the source omits the two that are cut off, with and without ``expect``."""
         for expect in (3, 0):
@@ -61,6 +65,7 @@ class ReplacementTests(ReplacementTestCase):
             machines.listed = list
             self.assert_voters_stay(5)
 
+    @marks.long
     def test_useless_source(self) -> None:
         """A source that is empty, or lists only silent or foreign nodes, takes no vote. An answering member stays."""
         machines = self.begin(5, discovery_voters=3)
@@ -73,6 +78,7 @@ class ReplacementTests(ReplacementTestCase):
         self.wait(lambda: "n1" not in self.voters())
         self.assert_voters_stay(4)
 
+    @marks.long
     def test_other_spelling(self) -> None:
         """If the source has other addresses than the members advertise, a silent one may be the silent member's."""
         machines = self.begin(4)
@@ -84,6 +90,7 @@ class ReplacementTests(ReplacementTestCase):
         machines.wipe("n1")
         self.wait_until_replaced()
 
+    @marks.long
     def test_wanted_size(self) -> None:
         """With ``discovery.voters``, two machines may come at once. Three voters remain."""
         self.begin(5, discovery_voters=3).stop("n1", "n2")
@@ -91,6 +98,7 @@ class ReplacementTests(ReplacementTestCase):
         self.machines.stop("n3")
         self.assert_voters_stay(3)
 
+    @marks.long
     def test_founded_with_four(self) -> None:
         """No vote is taken if no voter has joined."""
         machines = self.machines = Machines(0)
@@ -105,6 +113,7 @@ class ReplacementTests(ReplacementTestCase):
         self.machines.start(config_of(name, "discovery"))
         self.wait(lambda: self.members()[name] == "learner")
 
+    @marks.long
     def test_learner_without_replacement(self) -> None:
         """A member that fails while it refills a new disk was not replaced: it raises the alarm, and stays."""
         self.patch(member_replacement, "ALARM_SECONDS", 8)
@@ -120,6 +129,7 @@ class ReplacementTests(ReplacementTestCase):
             self.join("n6")
             self.wait(lambda: "n1" not in self.members())
 
+    @marks.long
     def test_new_disk_replaces_no_other_member(self) -> None:
         """A voter that returns with a new disk does not take the vote of a silent one."""
         machines = self.begin(5)
@@ -129,6 +139,7 @@ class ReplacementTests(ReplacementTestCase):
         self.wait(lambda: "n1" in self.voters())
         self.assert_voters_stay(5)
 
+    @marks.long
     def test_shrunk_by_operator(self) -> None:
         """After two of five voters were removed, replacements leave three, also beside a former member."""
         machines = self.begin(6)
@@ -142,11 +153,13 @@ class ReplacementTests(ReplacementTestCase):
         self.join("n7")
         self.wait_until_replaced()
 
+    @marks.long
     def test_turned_off(self) -> None:
         """With ``discovery.replaceMembers: false``, the silent member keeps its vote."""
         self.begin(4, discovery_replace_members=False).stop("n1")
         self.assert_voters_stay(4)
 
+    @marks.long
     def test_alarm(self) -> None:
         """Without discovery, too, a silent member raises an alarm, which the command in its advice ends."""
         machines = self.machines = Machines(0)
@@ -161,6 +174,7 @@ class ReplacementTests(ReplacementTestCase):
         machines.call(machines.leader(), lambda node: node.change_members({"remove": ["n1"]}))
         self.assertEqual(self.leader().status()["alarms"], [])
 
+    @marks.long
     def test_former_member_holds_nothing_back(self) -> None:
         """A leader that has never met a former member frees its log."""
         machines = self.begin(4, max_snapshots=1, log_cache_bytes=2**16)
@@ -177,6 +191,7 @@ class ReplacementTests(ReplacementTestCase):
         status = self.leader().status()
         self.assertEqual(status["first_index"], status["last_index"] + 1)
 
+    @marks.long
     def test_reused_address(self) -> None:
         """A new machine may have the address of the one that it replaces. That one stays a former member."""
         machines = self.begin()
@@ -189,6 +204,7 @@ class ReplacementTests(ReplacementTestCase):
         machines.stop("n1")
         self.assertFalse(machines.run(5, lambda: self.members()["n1"] != "former"))
 
+    @marks.long
     def test_address_of_an_absent_member(self) -> None:
         """A member that is away can return at a new address, although an old member has got its previous one."""
         machines = self.begin(4)
@@ -204,6 +220,7 @@ class ReplacementTests(ReplacementTestCase):
             machines.run(8)
         machines.settle()
 
+    @marks.long
     def test_power_loss_before_a_join(self) -> None:
         """Followers notice a lost machine later than its successor gets a vote; that is no growth to five voters."""
         machines = self.begin(4)
@@ -223,6 +240,7 @@ class ReplacementTests(ReplacementTestCase):
             self.assertRaisesRegex(Exception, f"is the address of {name}", machines.run, 10)
             machines.errors.clear()
 
+    @marks.long
     def test_former_members_are_removed(self) -> None:
         """The oldest former member is removed if there are too many, and each one after its time."""
         self.patch(member_replacement, "MAX_FORMER", 1)
@@ -237,6 +255,7 @@ class ReplacementTests(ReplacementTestCase):
         machines.settle()
 
 
+@marks.long
 class FirstReadinessTests(ReplacementTestCase):
     """What a tool sees that reads only the health check."""
 

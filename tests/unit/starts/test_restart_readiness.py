@@ -9,7 +9,10 @@ from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership import first_readiness
+from tests import marks
 from tests.unit.starts.machines import NAMES, Machines, config_of
+
+TIER = marks.long
 
 TO_N2, TO_N3 = ("n3", "n2"), ("n2", "n3")  # the node that has an old address, and the node whose address that is
 STALE_NAMES = ({TO_N2}, {TO_N3}, {TO_N2, TO_N3})

@@ -7,9 +7,12 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import marks
 from tests.unit.starts.advice import failures
 from tests.unit.starts.enumeration import Case, all_cases, start
 from tests.unit.starts.machines import NAMES, Machines, config_of
+
+TIER = marks.long
 
 PEERS = {name: config_of(name, "peers") for name in NAMES}
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.cluster_checks import check_cluster
+from tests import marks
 from tests.unit.starts.machines import Machines, config_of
+
+TIER = marks.long
 
 
 class SuccessorTests(SynchronousTestCase):

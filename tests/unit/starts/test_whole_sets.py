@@ -8,8 +8,11 @@ from twisted.logger import capturedLogs, formatEvent
 
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.membership import first_readiness, member_replacement
+from tests import marks
 from tests.unit.starts.machines import NAMES, config_of
 from tests.unit.starts.replacement_test_case import ReplacementTestCase
+
+TIER = marks.long
 
 NEW = ("n4", "n5", "n6")
 
@@ -81,6 +84,7 @@ class WholeSetTests(ReplacementTestCase):
         self.assert_works()
         self.assertEqual(self.voters(), set(NAMES))
 
+    @marks.sweep
     def test_given_up_at_any_moment(self) -> None:
         """The new nodes may be stopped just before they get the votes, or during that change."""
         for tenths in range(0, 16, 3):

@@ -9,8 +9,11 @@ from twisted.internet.protocol import Protocol
 from twisted.trial.unittest import TestCase
 
 from raftkv.transport.dialing import DialingReactor
+from tests import marks
 from tests.functional.processes import free_port, sleep
 from tests.support.reference_cycles import forget_garbage, freeze, frozen_cycles
+
+TIER = marks.long
 
 
 class DialingTests(TestCase):

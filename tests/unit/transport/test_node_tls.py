@@ -18,6 +18,7 @@ from raftkv.transport import certificate_authority, scheduler
 from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.certificate_files import read_certificates, read_key
 from raftkv.transport.tls_connection import TlsRefusal
+from tests import marks
 from tests.unit.transport.wires import KINDS, Client, Port, TlsTestCase
 
 
@@ -167,6 +168,7 @@ class ChangeTests(TlsTestCase):
         self.wait()
         self.assertEqual(self.tls.status()["alarms"], [])
 
+    @marks.long
     def test_b84_revoked(self) -> None:
         """A revoked certificate is refused on all ports, in open, half open, new and resumed connections (B84)."""
         good = Port(self, self.tls, "http").accept(Client(self.user("alice")))

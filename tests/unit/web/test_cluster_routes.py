@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import errors
 from raftkv.config import NodeConfig
 from raftkv.server.client_ports import PortEnvironment, client_ports
+from tests import marks
 from tests.support.fake_node import FakeNode
 from tests.unit.web.api_test_case import GET_STATUS, ApiTestCase
 
@@ -190,6 +191,7 @@ class MetricsTests(ApiTestCase):
         }
         self.assertEqual(families, {"raftkv_pending_commands": ("gauge", 2.0)})
 
+    @marks.long
     def test_labels_are_bounded(self) -> None:
         """Whatever methods and paths clients make up, they make no new time series (B70)."""
         before = len(self.samples())

@@ -6,6 +6,7 @@ import itertools
 from typing import Any
 
 from raftkv.kvstore import Store, commands
+from tests import marks
 from tests.unit.web.api_test_case import ApiTestCase
 
 RAW = "Accept: application/octet-stream"
@@ -133,6 +134,7 @@ class ConditionalWriteTests(ApiTestCase):
         named = (("If-Match", match), ("If-None-Match", none_match))
         return [f"{name}: {value}" for name, value in named if value is not None]
 
+    @marks.long
     def test_every_combination(self) -> None:
         """Each write happens exactly if RFC 9110 says so; else it is 412 with the present revision."""
         lists = ["*", *self.TAGS, *(", ".join(pair) for pair in itertools.combinations(self.TAGS[:5], 2))]
@@ -203,6 +205,7 @@ class ConditionalWriteTests(ApiTestCase):
         self.assert_refused(refused, 400, "bad_request", "limits.maxTransactionOperations")
 
 
+@marks.long
 class CacheControlTests(ApiTestCase):
     """The headers for caches between client and node."""
 

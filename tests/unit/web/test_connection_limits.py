@@ -7,6 +7,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 from raftkv.web.http.http_connection import MAX_KLEIN_REQUESTS
 from raftkv.web.http.http_server import SWEEP_SECONDS
 from raftkv.web.json_documents import MAX_STRUCTURE_BYTES
+from tests import marks
 from tests.unit.web.api_test_case import GET_STATUS, ApiServer, ApiTestCase, parse_responses, request
 
 KIB = 1024
@@ -58,6 +59,7 @@ class UnreadAnswerTests(ApiTestCase):
         self.each(lambda server: server.clock.advance(SWEEP_SECONDS))
         self.assertEqual(sum("dropped {count}" in event for event in events), 2)
 
+    @marks.long
     def test_what_was_read_counts_no_more(self) -> None:
         """Clients that read keep being served, however much it is."""
         for _ in range(10):
@@ -144,6 +146,7 @@ class TurnTests(ApiTestCase):
         self.each(ApiServer.hang_up)
         self.each(lambda server: self.assertEqual(server.clock.getDelayedCalls(), []))
 
+    @marks.long
     def test_documents_full_of_structure(self) -> None:
         """A document of millions of lists, objects, numbers or names is refused before it is parsed."""
         count = MAX_STRUCTURE_BYTES

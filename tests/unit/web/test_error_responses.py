@@ -11,6 +11,7 @@ from raftkv import errors
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import RaftKVError
 from raftkv.web.http.error_responses import STATUS_CODES, SlowRequest, error_response, status_code
+from tests import marks
 from tests.support.fake_node import FOR_ALL_MACHINES
 from tests.unit.web.api_test_case import HOST, ApiTestCase, parse_responses, request
 
@@ -283,6 +284,7 @@ class DocumentErrorTests(ApiTestCase):
             refused = self.ask(method, path, "Content-Encoding: gzip", body=b"x")
             self.assert_refused(refused, 415, "unsupported_media_type", "Content-Encoding", "gzip")
 
+    @marks.long
     def test_large_values(self) -> None:
         """A value may have a mebibyte and no more, in any spelling (B70)."""
         largest = b"v" * 1536 * KIB

@@ -7,6 +7,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.web.api_test_case import ApiServer, Response, WatchApiTestCase, request
 
 
@@ -72,6 +73,7 @@ class GatewayTests(WatchApiTestCase):
             for method in ("GET", "HEAD", "OPTIONS"):
                 self.assertEqual([self.ask(method, target).status for target in targets], statuses)
 
+    @marks.long
     def test_largest_object_of_kubernetes(self) -> None:
         """With the default limits, a transaction stores as large a value as in etcd."""
         for size_bytes, status in ((1_570_000, 200), (1_600_000, 400)):

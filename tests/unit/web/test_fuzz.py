@@ -15,8 +15,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import Limits
 from raftkv.errors import BadRequest
 from raftkv.web.http.request_parser import ChunkedDecoder, parse_headers
+from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.web.api_test_case import HOST, ApiServer
+
+TIER = marks.long
 
 SEEDS = 150
 LIMITS = Limits(max_header_bytes=600, max_value_bytes=300, max_body_bytes=400, max_key_bytes=30)

@@ -13,6 +13,7 @@ from raftkv.kvstore import commands
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.http_server import FAREWELL_SECONDS
 from raftkv.web.http2.http2_frames import MAX_31_BITS, PREFACE
+from tests import marks
 from tests.unit.web.api_test_case import WatchApiTestCase
 from tests.unit.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, H2Client, message, request_headers
 
@@ -242,6 +243,7 @@ class StreamTests(GrpcTestCase):
         self.client.exchange()
         self.assertEqual((large.status, small.status), (None, (0, "")))
 
+    @marks.long
     def test_random_windows(self) -> None:
         """Under changing windows, also negative ones, and resets, every other stream gets its messages in order."""
         for seed in range(10):

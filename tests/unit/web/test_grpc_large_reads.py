@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.web.api_test_case import ApiServer
 from tests.unit.web.grpc_test_case import RANGE, ClientStream, H2Client, message
 
@@ -56,6 +57,7 @@ class LargeReadsTests(SynchronousTestCase):
     def assert_answered(self, streams: list[ClientStream], size_bytes: int) -> None:
         self.assertEqual({(each.status, len(each.data) > size_bytes) for each in streams}, {((0, ""), True)})
 
+    @marks.long
     def test_simultaneous(self) -> None:
         """Keys, ranges and transactions of many times the limit are all answered, on all connections."""
         other = self.connect()

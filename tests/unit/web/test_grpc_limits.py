@@ -12,6 +12,7 @@ from raftkv.etcd.etcd_messages import METHODS
 from raftkv.web.http2 import http2_frames as frames
 from raftkv.web.http2.header_compression import encode_fields
 from raftkv.web.http2.http2_frames import CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, Http2Code, frame
+from tests import marks
 from tests.unit.web.grpc_test_case import PUT, RANGE, WATCH, GrpcTestCase, RecordedCall, message, request_headers
 
 TXN = "/etcdserverpb.KV/Txn"
@@ -70,6 +71,7 @@ class ViolationTests(GrpcTestCase):
                     self.check(data, "", code)
         self.assertEqual(len(logs), 1)
 
+    @marks.long
     def test_floods(self) -> None:
         """Floods of each kind of frame end after about a thousand."""
         self.configure(max_watchers=0)
@@ -95,6 +97,7 @@ class ViolationTests(GrpcTestCase):
         self.client.send_raw(PING * 20)
         self.assert_rejected(self.client, "200 pings per second")
 
+    @marks.long
     def test_expiring_deadlines(self) -> None:
         """Resets of calls that have waited are no flood. Those with deadlines may even be read with their calls."""
         for first in range(1, 6000, 1000):
@@ -143,6 +146,7 @@ class ViolationTests(GrpcTestCase):
         self.client.call(PUT, {f"x{number}": "" for number in range(123)})
         self.assertIsNone(self.client.goaway)
 
+    @marks.long
     def test_fuzz(self) -> None:
         """Random frames, damage, responses and delays raise no exception and leave nothing behind."""
         outcomes = set()
@@ -200,6 +204,7 @@ class ResourceTests(GrpcTestCase):
         self.client.send_raw(put(2023))
         self.assertEqual((len(self.calls), self.client.goaway), (1011, None))
 
+    @marks.long
     def test_ten_thousand_watches(self) -> None:
         """As many streams as the node allows watches leave room for a put, and can end at once."""
         self.api.on_request = lambda call: callable(call.reply) or call.reply.send({})

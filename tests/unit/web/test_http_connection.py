@@ -11,6 +11,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from raftkv.transport.descriptors import ConnectionQuota
 from raftkv.web.http.http_connection import MAX_PIPELINED_BYTES
 from raftkv.web.http.http_server import MAX_REFUSED_CONNECTIONS, SWEEP_SECONDS, ApiSite
+from tests import marks
 from tests.unit.web.api_test_case import HOST, ApiServer, ApiTestCase, parse_responses, request
 
 MIB = 1024 * 1024
@@ -42,6 +43,7 @@ class PersistenceTests(ApiTestCase):
         self.assertEqual([answers[1].json()["value"], answers[4].json()["value"]], ["1", "2"])
         self.each(lambda server: self.assertEqual(len(server.transport.writes), 1))
 
+    @marks.long
     def test_many_pipelined_requests(self) -> None:
         """Thousands of requests in one read do not exhaust the stack."""
         self.assertEqual(self.statuses(self.send((GET + STATUS) * 2000)), [404, 200] * 2000)

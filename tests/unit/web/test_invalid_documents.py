@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.web.api_test_case import ApiServer, parse_responses, request
 
 SEEDS = 600
@@ -120,6 +121,7 @@ class BadDocumentTests(SynchronousTestCase):
             (answer,) = parse_responses(self.ask(self.servers[0], data))
             self.assertEqual((target, answer.status), (target, 200), answer.body)
 
+    @marks.long
     def test_spoiled(self) -> None:
         """Each mistake is refused with a reason, the same on both servers. A refused request leaves the state
         as it was, and nothing that is proposed is malformed."""

@@ -10,6 +10,7 @@ from werkzeug.routing import Map, Rule
 from raftkv.config import Limits
 from raftkv.web import klein_app
 from raftkv.web.routes import Operation
+from tests import marks
 from tests.support.fake_node import FakeNode, ports_of
 from tests.unit.daemon.workers.memory_worker import WorkerServer
 from tests.unit.web.api_test_case import ApiServer, parse_responses, request
@@ -159,6 +160,7 @@ class RouteTableTests(SynchronousTestCase):
         server.connection.dataReceived(request(method, target, body=body))
         return parse_responses(server.received(), [method.encode()])[0]
 
+    @marks.long
     def test_removed_route(self):
         """A route that is not in the application is 404, also for a known caller, and the others still work."""
         for removed in ("/get", "/set", "/delete", "/v1/kv/{key}"):

@@ -14,6 +14,7 @@ from raftkv.errors import LeaseNotFound, NoLeader, OutcomeUnknown, SequenceReuse
 from raftkv.kvstore.commands import QUOTA_EXCEEDED, grant, in_session, put
 from raftkv.web import http_api
 from raftkv.web.http import http_server
+from tests import marks
 from tests.unit.web.api_test_case import ApiServer, ApiTestCase, Transport, parse_responses, request
 
 GET, PUT = request("GET", "/v1/kv/a"), request("PUT", "/v1/kv/a", body=b"1")
@@ -54,6 +55,7 @@ class PlainKeyTests(ApiTestCase):
         self.assertEqual([each.body for each in values], [b"\xff"] * 2)
         self.assertEqual(refusal.error["code"], SequenceReused.code)
 
+    @marks.long
     def test_same_as_the_route(self) -> None:
         """Responses, calls of the store and metrics are those of the route, for any request and outcome."""
         self.each(lambda server: server.key_value.apply(grant(1000), put(b"leased", b"", lease=1)))

@@ -14,6 +14,7 @@ from raftkv.access.reads.continue_tokens import ContinueTokens
 from raftkv.access.reads.range_reads import RangeRequest
 from raftkv.errors import Fenced
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.web.api_test_case import ApiServer, ApiTestCase, Response, request
 
 
@@ -377,6 +378,7 @@ class StreamTests(BigRangeTestCase):
             server.clock.advance(0)
             self.assertEqual(server.clock.getDelayedCalls(), [])
 
+    @marks.long
     def test_the_past_of_a_range_that_has_grown(self) -> None:
         """Keys that were not there then are looked at in small steps too, for the count and for the records."""
         self.apply(*[commands.put(b"n/%05d" % number, b"") for number in range(9_000)])

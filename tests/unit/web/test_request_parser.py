@@ -18,6 +18,7 @@ from raftkv.web.http.request_parser import (
     parse_request_line,
 )
 from raftkv.web.request_parameters import percent_decoded
+from tests import marks
 
 
 def request_line(line: bytes) -> tuple[bytes, bytes, bytes, bytes]:
@@ -150,6 +151,7 @@ class HeaderTests(SynchronousTestCase):
         with self.assertRaises(TooLarge):
             parse_headers(line * MAX_HEADER_LINES + b"A: b")
 
+    @marks.long
     def test_expressions_are_linear(self) -> None:
         """No header takes more steps than it has bytes: a repetition that backtracks would not return (B70)."""
         spaces = b" " * 1_000_000

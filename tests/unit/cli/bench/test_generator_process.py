@@ -12,6 +12,7 @@ from raftkv.cli.bench.generator_process import Begun, GeneratorFailed, Generator
 from raftkv.cli.bench.load import Load
 from raftkv.cli.bench.measurements import Measurements
 from raftkv.cli.bench.socket_load import run_closed_loop
+from tests import marks
 from tests.unit.cli.bench.scripted_server import Server, good
 
 
@@ -73,6 +74,7 @@ class OrdersTests(SynchronousTestCase):
         }
         return Load(**values)
 
+    @marks.long
     def test_move(self) -> None:
         """After a redirection, only the new server gets requests, and responses of the old one still count."""
         second = self.serve()
@@ -95,6 +97,7 @@ class OrdersTests(SynchronousTestCase):
         self.assertGreaterEqual(monitor.latencies, 16)
 
 
+@marks.long
 class GeneratorTests(SynchronousTestCase):
     """A generator as a process."""
 

@@ -27,6 +27,7 @@ from raftkv.etcd.etcd_errors import (
 )
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.network import NetworkSettings
+from tests import marks
 from tests.support.fake_node import ports_of
 from tests.unit.etcd.etcd_model import BY_NAME
 
@@ -195,6 +196,7 @@ class MirrorTests(SynchronousTestCase):
         self.assertEqual(len(self.source.content(b"a/")), 2)
         self.assert_equal()
 
+    @marks.long
     def test_resume(self):
         """A second start copies only the later changes, and no key outside the prefix."""
         self.fill(200)
@@ -209,6 +211,7 @@ class MirrorTests(SynchronousTestCase):
         """Let watches deliver nothing, like a proxy that buffers."""
         self.patch(SimulatedStream, "send", lambda stream, response: True)
 
+    @marks.long
     def test_events_held_back(self):
         """While a watch delivers nothing, a lag of 0 is reported only after puts and deletes are copied."""
         self.hold_back_events()
@@ -225,18 +228,21 @@ class MirrorTests(SynchronousTestCase):
         )
         self.assertIn("proxy", self.retries[0])
 
+    @marks.long
     def test_writes_outside(self):
         """Writes and compactions outside the range end in a lag of 0, without another copy."""
         self.fill(3)
         self.mirror(*[lambda: (self.source.put(b"outside"), self.source.compact())] * 3)
         self.assertEqual((self.copies, self.retries), ([(3, 3)], []))
 
+    @marks.long
     def test_revisions(self):
         """A revision is split only if it does not fit into one transaction."""
         self.mirror(lambda: self.fill(200), lambda: self.source.call("DeleteRange", **prefix_bounds(b"a/")))
         self.assertEqual([len(each) for each in self.transactions], [100, 100, 127, 73])
         self.assert_equal()
 
+    @marks.long
     def test_large_values(self):
         """Transactions are limited in bytes too."""
         for key in (b"a/1", b"a/2", b"a/3"):
@@ -268,6 +274,7 @@ class MirrorTests(SynchronousTestCase):
             self.source.put(b"outside")
         self.source.compact()
 
+    @marks.long
     def test_written_after_the_stop(self):
         """A key that a program has added or changed in the destination is neither deleted nor reverted."""
         self.fill(3)
@@ -277,6 +284,7 @@ class MirrorTests(SynchronousTestCase):
             self.compact_later_revision()
             self.assert_refused(f"'{key.decode()}' was written")
 
+    @marks.long
     def test_deleted_after_the_stop(self):
         """A key that a program has deleted in the destination does not return."""
         self.source.history_id = "first"
@@ -294,6 +302,7 @@ class MirrorTests(SynchronousTestCase):
         for key in keys:
             self.source.put(key)
 
+    @marks.long
     def test_other_source(self):
         """Without a history id, the keys show that the source was bootstrapped again, also to a running mirror."""
         self.fill(3)
@@ -302,6 +311,7 @@ class MirrorTests(SynchronousTestCase):
         self.assert_refused("'b/000'")
         self.assert_refused("'b/x'", lambda: self.bootstrap_source_again(b"1", b"2", b"3"))
 
+    @marks.long
     def test_other_history(self):
         """The history id shows that, even if the source has compacted the revision of the checkpoint."""
         self.source.history_id = "first"
@@ -311,6 +321,7 @@ class MirrorTests(SynchronousTestCase):
         self.compact_later_revision()
         self.assert_refused("another history")
 
+    @marks.long
     def test_checkpoint_without_history(self):
         """A checkpoint of 0.10.0 continues without a new copy, and gets the history id."""
         self.fill(3)
@@ -325,6 +336,7 @@ class MirrorTests(SynchronousTestCase):
         stored = json.loads(self.destination.call("Range", key=self.checkpoint_key()).kvs[0].value)
         self.assertEqual(stored["history_id"], "first")
 
+    @marks.long
     def test_checkpoints(self):
         """The checkpoints of other mirrors are not copied."""
         self.prefixes = {"prefix": b"", "destination_prefix": b""}
@@ -339,6 +351,7 @@ class MirrorTests(SynchronousTestCase):
         self.assertIn("overlap", str(self.assertRaises(MirrorError, self.mirror)))
         self.assertEqual(self.source.content(b""), {})
 
+    @marks.long
     def test_second_process(self):
         """A mirror ends when another one has started, even if it has nothing to write."""
 
@@ -348,6 +361,7 @@ class MirrorTests(SynchronousTestCase):
 
         self.assertIn("another mirror", str(self.assertRaises(MirrorError, self.mirror, start_another)))
 
+    @marks.long
     def test_compacted(self):
         """After a compaction of the source, only the differences are written."""
         self.fill(50)
@@ -359,6 +373,7 @@ class MirrorTests(SynchronousTestCase):
         self.assertEqual(self.copies, [(50, 50), (49, 2)])
         self.assert_equal()
 
+    @marks.long
     def test_refused_key(self):
         """The error names a key that the destination refuses; after its removal, the mirror continues."""
 
@@ -373,6 +388,7 @@ class MirrorTests(SynchronousTestCase):
         self.mirror(intercept=refuse)
         self.assert_equal()
 
+    @marks.long
     def test_leases(self):
         """The copy of a lease has the same keys. It is renewed, restored after a pause, and ends with the original."""
         lease = self.source.call("LeaseGrant", TTL=5).ID
@@ -404,6 +420,7 @@ class MirrorTests(SynchronousTestCase):
         self.destination.put(key, b'{"revision":0,"is_exact":false,"has_leases":true,"owner":"5f3a"}')
         return key, int.from_bytes(hashlib.sha256(b"%b/%d" % (key, lease)).digest()) % 2**53 | 2**31
 
+    @marks.long
     def test_existing_lease_ids(self):
         """A checkpoint of 0.4.0 keeps its lease ids."""
         key, copy = self.unsalted_checkpoint()
@@ -417,6 +434,7 @@ class MirrorTests(SynchronousTestCase):
             self.mirror()
         self.assertEqual(self.copies[2:], [(1, 1), (1, 0)])
 
+    @marks.long
     def test_lease_of_another_tenant(self):
         """An id that stays in use by an invisible lease ends the mirror with advice that helps."""
         key, taken = self.unsalted_checkpoint()
@@ -437,6 +455,7 @@ class MirrorTests(SynchronousTestCase):
         refusals = math.inf
         self.mirror(self.assert_equal, intercept=occupy)
 
+    @marks.long
     def test_refused_watch(self):
         """A watch that the source cancels for a missing right ends the mirror; other cancellations are retried."""
         self.mirror()
@@ -461,6 +480,7 @@ class MirrorTests(SynchronousTestCase):
         (lease,) = side.call("LeaseLeases").leases
         return side.call("LeaseTimeToLive", ID=lease.ID).TTL
 
+    @marks.long
     def test_lease_without_renewals(self):
         """The copy of a lease that is not renewed ends just after the original, also if the mirror is restarted."""
         self.source.put(b"a/1", lease=self.source.call("LeaseGrant", TTL=40).ID)
@@ -472,6 +492,7 @@ class MirrorTests(SynchronousTestCase):
             self.mirror(*[compare] * 14)
         self.assertLess(self.remaining_seconds(self.source), 10)
 
+    @marks.long
     def test_lease_renewed_late(self):
         """The keys of a lease stay in the destination if the original is renewed in its last second."""
         lease = self.source.call("LeaseGrant", TTL=12).ID
@@ -486,6 +507,7 @@ class MirrorTests(SynchronousTestCase):
         self.mirror(*[renew_late] * 30)
         self.assertEqual(self.retries, [])
 
+    @marks.long
     def test_lease_without_readable_key(self):
         """A closed source hides a lease that has lost its keys. That ends no mirror, unlike a refusal for any other."""
         first, second = leases = [self.source.call("LeaseGrant", TTL=ttl).ID for ttl in (9, 600)]
@@ -509,6 +531,7 @@ class MirrorTests(SynchronousTestCase):
         self.source.put(b"a/2", lease=second)
         self.assertIn("permission denied", str(self.assertRaises(EndpointError, self.mirror, intercept=hide)))
 
+    @marks.long
     def test_long_lease(self):
         """A lease at the limit of the destination is copied. For a longer one, the error names key and setting."""
 
@@ -525,6 +548,7 @@ class MirrorTests(SynchronousTestCase):
         self.assertRegex(str(error), "'b/long'.*limits.maxLeaseTTL")
         self.mirror(self.assert_equal)
 
+    @marks.long
     def test_smaller_messages(self):
         """A transaction is also split if the destination's gRPC layer refuses its size."""
 
@@ -537,6 +561,7 @@ class MirrorTests(SynchronousTestCase):
         self.mirror(intercept=limit)
         self.assert_equal()
 
+    @marks.long
     def test_compactions_during_the_copy(self):
         """One pass suffices although the source changes and compacts after each page, inside or outside the range."""
         random = Random(1)
@@ -557,6 +582,7 @@ class MirrorTests(SynchronousTestCase):
             self.mirror(self.assert_equal, intercept=change)
             self.assertEqual((len(self.copies), self.retries), (1, []))
 
+    @marks.long
     def test_short_lived_key_during_the_copy(self):
         """A key that exists only while its page is read is removed, even if the watch delivers nothing."""
         self.hold_back_events()
@@ -572,6 +598,7 @@ class MirrorTests(SynchronousTestCase):
 
         self.mirror(self.assert_equal, intercept=interfere)
 
+    @marks.long
     def test_check_during_a_compaction(self):
         """A comparison whose revision is compacted ends with advice, not with a result."""
         self.fill(40)
@@ -584,6 +611,7 @@ class MirrorTests(SynchronousTestCase):
 
         self.assertIn("pause", str(self.assertRaises(MirrorError, mirrored.compare, self.sleep, compact)))
 
+    @marks.long
     def test_check(self):
         """The comparison reports up to ten differences, including changes that a stopped mirror has not copied."""
         self.fill(3)
@@ -598,6 +626,7 @@ class MirrorTests(SynchronousTestCase):
         )
         self.assertEqual(len(found), 10)
 
+    @marks.long
     def test_killed_at_each_step(self):
         """A mirror that is killed after any of its calls is completed by the next one."""
         for last in itertools.count(1):
@@ -620,6 +649,7 @@ class MirrorTests(SynchronousTestCase):
                 break
         self.assertGreater(last, 15)
 
+    @marks.long
     def test_faults(self):
         """Lost and late calls, kills, dead leaders, compactions and expiring leases leave no difference."""
         random, late = Random(1), []

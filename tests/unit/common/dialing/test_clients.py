@@ -11,6 +11,7 @@ from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
 from raftkv.errors import RequestTimeout
+from tests import marks
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.common.dialing.hosts import FakeDns, silent_port
@@ -94,6 +95,7 @@ class NameTests(FlavouredTestCase):
         self.reason()  # its lookup stands for the slow one of that connection
         self.fails(RequestTimeout, lambda: self.client.set("k", "v", timeout=0.3))
 
+    @marks.long
     def test_failed_steps(self):
         """An error names a failed lookup, and a handshake without a response."""
         self.dns.addresses = []

@@ -10,6 +10,7 @@ from raftkv.common.dialing import host_endpoint
 from raftkv.kvstore import commands
 from raftkv.server import peer_network
 from raftkv.server.peer_network import PeerNetwork
+from tests import marks
 from tests.unit.starts import machines
 from tests.unit.starts.machines import NAMES, Machines, config_of
 
@@ -54,6 +55,7 @@ class NodeTests(SynchronousTestCase):
             [isinstance(each, Exception) for each in results], [False] * len(self.machines.running), results
         )
 
+    @marks.long
     def test_empty_node(self):
         """Nodes found a cluster, and an empty one joins it, although each lookup takes five seconds."""
         self.delays = dict.fromkeys(NAMES, 5.0)
@@ -62,6 +64,7 @@ class NodeTests(SynchronousTestCase):
         self.start("n3", seconds=30)
         self.assert_all_write()
 
+    @marks.long
     def test_slow_name_with_data(self):
         """Two empty nodes found no cluster while they look up the name of the one with data."""
         self.start(*NAMES)
@@ -79,6 +82,7 @@ class NodeTests(SynchronousTestCase):
         self.assertIn("n2:8082 (the host name cannot be resolved)", reason)
         self.assertIn("n3:8082 (the lookup of the host name has not finished)", reason)
 
+    @marks.long
     def test_new_leader_without_dns(self):
         """If the leader dies while DNS is silent, both other nodes accept writes."""
         self.start(*NAMES)
@@ -87,6 +91,7 @@ class NodeTests(SynchronousTestCase):
         self.run_for(8)
         self.assert_all_write()
 
+    @marks.long
     def test_new_owner(self):
         """A last known address that leads to another node is dropped, and the member is found at its new one."""
         self.start(*NAMES)

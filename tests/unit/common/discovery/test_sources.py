@@ -20,6 +20,7 @@ from raftkv.common.discovery.source_model import SourceAccess, SourceFailed, Sou
 from raftkv.common.discovery.source_requests import read_credentials
 from raftkv.config import Address, load_config
 from raftkv.errors import ConfigurationError
+from tests import marks
 from tests.unit.common.discovery.source_servers import NameServer, serve_tcp
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
@@ -131,6 +132,7 @@ class DnsTests(SynchronousTestCase):
         self.server.failing.add("host.kv.test. A")
         self.assertRaisesRegex(SourceFailed, "SERVFAIL", look_up, self.server.source)
 
+    @marks.long
     def test_silent_server(self) -> None:
         """The second name server is asked in time, whatever the system's timeout and search domains are."""
 

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.config import Limits
 from raftkv.errors import DiskFull, OutcomeUnknown
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.daemon.workers.memory_worker import ClientSocket, WorkerServer
 from tests.unit.web.api_test_case import ApiServer, WatchApiTestCase, parse_responses, request
 
@@ -156,6 +157,7 @@ class TunnelTests(SynchronousTestCase):
         server.settle()
         self.assertEqual(server.site.unread.total_bytes, 0)
 
+    @marks.long
     def test_client_that_does_not_read(self) -> None:
         """Neither its responses nor its requests fill the memory of a process, and it can continue."""
         self.start().key_value.apply(commands.put(b"k", b"v" * 1000))

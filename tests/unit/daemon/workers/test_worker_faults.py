@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from raftkv.transport.connection_facts import ConnectionFacts
+from tests import marks
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase, ServedNode
 from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.web.api_test_case import parse_responses, request
@@ -94,6 +95,7 @@ class Client:
         )
 
 
+@marks.long
 class FaultTests(ServedClusterTestCase):
     """Workers die, and leaders are cut off."""
 

@@ -29,9 +29,12 @@ from raftkv.server.memory import memory_monitor
 from raftkv.server.memory.delete_memory import DeleteMemory
 from raftkv.testing.cluster import ClusterSettings, SimulatedCluster, simulated_engine
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine, SimulatedTable
+from tests import marks
 from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.unit.server import trio
 from tests.unit.server.trio import NAMES, TrioTestCase
+
+TIER = marks.long
 
 MIB = 1024 * 1024
 LIMIT_BYTES = 16 * MIB
@@ -190,12 +193,14 @@ class WaysTests(DeleteTestCase):
         self.assertIn("limits.maxMemoryBytes", line)
         self.assertGreaterEqual(self.store.records.tombstones.size, 1000)
 
+    @marks.sweep
     def test_ranges_at_once(self):
         """Deletes that fit one by one are not all in the log before a compaction."""
         self.fill(range(MANY))
         self.repeat([delete_range(key(start), key(start + 500)) for start in range(0, MANY, 500)])
         self.assert_survived()
 
+    @marks.sweep
     def test_single_keys_and_transactions(self):
         """So it is with single keys."""
         self.fill(range(MANY))
@@ -204,12 +209,14 @@ class WaysTests(DeleteTestCase):
         self.repeat([transaction([], [delete(key(number)) for number in part]) for part in parts])
         self.assert_survived()
 
+    @marks.sweep
     def test_revoked_leases(self):
         """Leases at their limit can be revoked together, each in one revision."""
         leases = self.fill_leases(4, 2250)
         self.repeat([*map(revoke, leases)])
         self.assert_survived()
 
+    @marks.sweep
     def test_expired_leases(self):
         """Large leases that expire together end one after another."""
         self.fill_leases(8, 1000)
@@ -268,6 +275,7 @@ class WaysTests(DeleteTestCase):
         self.assertEqual([self.call(command)[2] for _ in range(2)], [most, most])
         self.assert_survived(6500 - most)
 
+    @marks.sweep
     def test_unlike_first_keys(self):
         """The first keys of a range do not stand for the others."""
         self.call(transaction([], [put(b"/%d" % number, b"") for number in range(100)]))
@@ -563,6 +571,7 @@ class SmallFollowerTests(DeleteTestCase):
         self.cluster.start("n3")
         self.assert_survived()
 
+    @marks.sweep
     def test_returns_without_engine(self):
         """Then a mistaken delete is kept, and a lease has no limit."""
         self.cluster.crash("n3", power_loss=False)

@@ -19,8 +19,11 @@ from raftkv.server.memory.delete_memory import DeleteMemory
 from raftkv.server.state import leader_tasks
 from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.cluster.simulated_engine import SimulatedEngine
+from tests import marks
 from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.unit.server.trio import NAMES, TrioTestCase
+
+TIER = marks.long
 
 LIMIT_BYTES = 400_000  # of which 50 keys take 3 %
 GIB = 1024**3

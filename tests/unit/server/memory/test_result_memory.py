@@ -7,6 +7,7 @@ from dataclasses import replace
 from raftkv.config import Limits
 from raftkv.errors import LimitReached, Overloaded, ShuttingDown
 from raftkv.kvstore import commands
+from tests import marks
 from tests.unit.server.proposals_test_case import ProposalsTestCase
 
 READING = commands.transaction([], [commands.delete(b"k"), commands.range_of(b"a", b"z", 10, 0)])
@@ -126,6 +127,7 @@ class LargeAccountTests(ProposalsTestCase):
         self.assertLess([*self.answers].index("other"), [*self.answers].index("399"))
 
 
+@marks.long
 class SmallRecordTests(ProposalsTestCase):
     limits = replace(ProposalsTestCase.limits, max_pending_bytes=2**20)
 

@@ -7,8 +7,11 @@ from raftkv.errors import DiskFull, LimitReached
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.account_commands import remove_namespace
 from raftkv.kvstore.commands import ANSWER_NOT_KEPT, OK, PRECONDITION_FAILED, in_session
+from tests import marks
 from tests.unit.server.limited_test_case import LIMIT_BYTES, READING, LimitedTestCase
 from tests.unit.server.trio import NAMES
+
+TIER = marks.long
 
 COUNTING = c.transaction([], [c.get(b"config"), c.increment(b"n", 1)])
 IDLE_DELETE = c.delete(b"none")

@@ -12,9 +12,12 @@ from raftkv.errors import Compacted, FutureRevision, Overflow
 from raftkv.interfaces.watches import WatchRequest
 from raftkv.kvstore.commands import compact, delete, delete_range, lock, put, transaction
 from raftkv.server.watching import event_delivery, watch_hub, watch_timers
+from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.kvstore.helpers import snapshot
 from tests.unit.server.watching.support import Reader, World, on_key, on_prefix
+
+TIER = marks.long
 
 KEYS = st.sampled_from([b"a", b"a/1", b"a/2", b"a/2/x", b"b", b"b/1", b"c"])
 EDGES = st.sampled_from([b"", b"a", b"a/", b"a/1", b"a0", b"b", b"b/"])

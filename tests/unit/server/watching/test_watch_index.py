@@ -12,6 +12,7 @@ from raftkv.interfaces.watches import WatchReceiver, WatchRequest
 from raftkv.server.watching import watch_index as ranges
 from raftkv.server.watching.watch import ServerWatch
 from raftkv.server.watching.watch_index import RangeTable, WatchIndex
+from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.server.watching.support import on_key, on_prefix
 
@@ -42,6 +43,7 @@ def is_concerned(watch: ServerWatch, key: bytes, *, is_delete: bool) -> bool:
     return in_range and (request.deletes if is_delete else request.puts)
 
 
+@marks.long
 class RangeTableTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.patch(ranges, "_BLOCK_RANGES", 2)
@@ -97,6 +99,7 @@ class RangeTableTests(SynchronousTestCase):
 
 
 class WatchIndexTests(SynchronousTestCase):
+    @marks.long
     def test_as_if_all_were_asked(self) -> None:
         """Keys, prefixes and ranges, of puts and deletes: exactly those that a change concerns are found, once each."""
 

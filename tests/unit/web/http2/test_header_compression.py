@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.web.http2.header_compression import HeaderDecoder, encode_fields, encode_response_head
 from raftkv.web.http2.http2_frames import Http2Code, Http2Error
+from tests import marks
 
 
 class HeaderCompressionTests(SynchronousTestCase):
@@ -33,6 +34,7 @@ class HeaderCompressionTests(SynchronousTestCase):
             block = encoder.encode([(*field, random.random() < 0.1) for field in fields], random.random() < 0.7)
             self.assertEqual(decoder.decode(block), dict(fields))
 
+    @marks.long
     def test_damaged_blocks(self) -> None:
         """A damaged block is refused if the library refuses it, and otherwise has the same fields."""
         random = Random(2)
