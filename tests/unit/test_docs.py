@@ -17,7 +17,7 @@ from raftkv.monitoring.alarms import ALARMS
 from raftkv.web.metric_descriptions import METRICS
 
 ROOT = Path(__file__).resolve().parents[2]
-CONTRIBUTOR_PAGES = [ROOT / "CONTRIBUTING.md", ROOT / "RELEASING.md", ROOT / "tests" / "README.md"]
+CONTRIBUTOR_PAGES = [ROOT / "CONTRIBUTING.md", ROOT / "RELEASING.md", *ROOT.glob("tests/*.md")]
 PAGES = [
     ROOT / "README.md",
     *CONTRIBUTOR_PAGES,
@@ -181,15 +181,15 @@ class ManualTests(SynchronousTestCase):
 
     def test_every_bug_has_a_test(self) -> None:
         """The page of known failures has each number once, in order, and a test names each."""
-        numbers = re.findall(r"^\| B([0-9]+) \|", (ROOT / "docs" / "bugs.md").read_text(), re.MULTILINE)
-        self.assertEqual(numbers, sorted({*numbers, *map(str, range(1, 73))}, key=int), "sort docs/bugs.md")
+        numbers = re.findall(r"^\| B([0-9]+) \|", (ROOT / "tests" / "bugs.md").read_text(), re.MULTILINE)
+        self.assertEqual(numbers, sorted({*numbers, *map(str, range(1, 73))}, key=int), "sort tests/bugs.md")
         tests = "".join(
             path.read_text()
             for path in (ROOT / "tests").rglob("*")
             if path.suffix in (".py", ".txt") and "mutants" not in path.relative_to(ROOT).parts
         )
         named = set(re.findall(r"(?<!field-)\bB([0-9]{1,3})\b", tests))
-        self.assertEqual(set(numbers) - named, set(), "name each of these rows of docs/bugs.md in a test's docstring")
+        self.assertEqual(set(numbers) - named, set(), "name each of these rows of tests/bugs.md in a test's docstring")
 
     def test_no_installation_by_name(self) -> None:
         """No page installs a distribution by its name, which anyone can take until the owner has published."""

@@ -8,16 +8,15 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 TESTS = Path(__file__).resolve().parents[1]
-ROOT = TESTS.parent
 _RULES = re.compile(r'(?<!Invariant)Violation\(\s*"([^"]+)"')
 
 
 class InvariantTests(SynchronousTestCase):
-    """``docs/invariants.md``."""
+    """``tests/invariants.md``."""
 
     def rows(self) -> list[list[str]]:
         """Return the rows of all tables."""
-        lines = (ROOT / "docs" / "invariants.md").read_text().splitlines()
+        lines = (TESTS / "invariants.md").read_text().splitlines()
         rows = [[cell.strip() for cell in line.strip("|").split(" | ")] for line in lines if line.startswith("| ")]
         return [row for row in rows if row[0] not in ("invariant", "---")]
 
@@ -33,9 +32,9 @@ class InvariantTests(SynchronousTestCase):
         sources = "".join(path.read_text() for path in (TESTS / "simulator").rglob("*.py"))
         known = set(_RULES.findall(sources))
         named = {rule for row in self.rows() for rule in re.findall(r"`([^`]+)`", row[2])}
-        self.assertEqual(set(), named - known, "no such checker; correct docs/invariants.md")
+        self.assertEqual(set(), named - known, "no such checker; correct tests/invariants.md")
         # These are not invariants of Raft: an error in a log, and an impossible response.
-        self.assertEqual(set(), known - named - {"logged failure", "session"}, "add these rules to docs/invariants.md")
+        self.assertEqual(set(), known - named - {"logged failure", "session"}, "add these rules to tests/invariants.md")
 
     def test_tests_exist(self) -> None:
         """Each test is defined in the file that the page names."""
@@ -44,6 +43,6 @@ class InvariantTests(SynchronousTestCase):
             self.assertTrue(named, row)
             for name in named:
                 file, _, test = name.partition("::")
-                remedy = f"{name} does not exist; correct docs/invariants.md"
+                remedy = f"{name} does not exist; correct tests/invariants.md"
                 self.assertTrue((TESTS / file).is_file(), remedy)
                 self.assertTrue(not test or f"def {test}(" in (TESTS / file).read_text(), remedy)

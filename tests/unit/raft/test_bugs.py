@@ -1,4 +1,4 @@
-"""Bugs of other systems, by their number in ``docs/bugs.md``, as far as a core can show that it does not have them."""
+"""Bugs of other systems, by their number in ``tests/bugs.md``, as far as a core can show that it does not have them."""
 
 from __future__ import annotations
 
