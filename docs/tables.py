@@ -82,9 +82,9 @@ def as_code(text: str) -> str:
 
 
 def advice_text(alarm: Alarm) -> str:
-    """Return what to do about an alarm: only a link if it takes several steps that Troubleshooting lists."""
+    """Return what to do about an alarm: only a link if Troubleshooting has the remedy."""
     page, _, anchor = alarm.page.partition("#")
-    if page == "troubleshooting.md" and ". " in alarm.advice:
+    if page == "troubleshooting.md":
         return f"see [{anchor.replace('-', ' ').capitalize()}]({alarm.page})"
     return f"{as_code(alarm.advice)} ([details]({alarm.page}))"
 
