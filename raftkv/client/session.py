@@ -4,8 +4,9 @@ Servers record the responses to a client's last 1,024 sequence numbers. So the d
 highest number in use has to stay below that. Otherwise the response to a write that is being retried could be discarded
 while a thousand later writes complete.
 
-A cluster keeps a limited number of sessions, each for an hour. So a new client continues the session of a closed one.
-Otherwise it draws its ID at its first write, since the process may be copied before that, from an image of its memory.
+A cluster keeps a limited number of sessions, each for an hour. So a new client continues the session of one that
+was closed or garbage collected. Otherwise it draws its ID at its first write, since the process may be copied before
+that, from an image of its memory.
 
 Later copies share the ID. So a session that was idle skips a random distance, and the copies use different numbers. A
 copy whose numbers have fallen below the window of another one draws a new ID.
@@ -88,6 +89,11 @@ class ClientSession:
                 break
         self._lowest = self._next  # all lower numbers are released
         self._under_way: set[int] = set()
+
+    def __del__(self) -> None:
+        # A program that makes a client for each request and never closes it would use up the cluster's sessions.
+        if hasattr(self, "_under_way"):  # a signal handler can interrupt the constructor
+            self.close()
 
     def __len__(self) -> int:
         """Return how many numbers are in use."""

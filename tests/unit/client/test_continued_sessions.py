@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import ssl
 import time
@@ -30,6 +31,17 @@ class SessionTests(FlavouredTestCase):
         numbers = [self.block() for _ in range(5)]
         self.assertEqual(numbers, [(numbers[0][0], str(each)) for each in range(1, 6)])
         self.assertEqual(self.run_call(lambda: self.client.get("n")), "5")
+
+    def test_dropped(self):
+        """A client that was not closed leaves its session to the next one when it is garbage collected."""
+        first, _ = self.write(self.new_client())
+
+        def is_left():
+            gc.collect()
+            return first in process.this_process().closed_sessions
+
+        self.cluster.wait_for(is_left)
+        self.assertEqual(self.block(), (first, "2"))
 
     def test_one_at_a_time(self):
         """Only one client gets a session, even if its last one was closed twice."""
