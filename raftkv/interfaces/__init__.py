@@ -6,7 +6,7 @@ may be called before the method returns.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
@@ -516,9 +516,6 @@ class IKeyValue(Interface):
         """Return a record of this node's state; for calls from ``done`` of a :meth:`barrier`. The same as
         ``state().get(key)``.
         """
-
-    def scan(start: bytes, end: bytes | None, limit: int) -> Iterator[tuple[bytes, Record]]:
-        """Yield records of this node's state in key order. The same as ``state().scan(start, end, limit)``."""
 
     def revision() -> int:
         """Return the revision of this node's state."""

@@ -6,7 +6,7 @@ starts and stops these services in order, and reports the status of the node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import cached_property
 from typing import Any, Final, Protocol, runtime_checkable
@@ -412,9 +412,6 @@ class Replica(Service):
 
     def get(self, key: bytes) -> Record | None:
         return self.state_machine.store.get(key)
-
-    def scan(self, start: bytes, end: bytes | None, limit: int) -> Iterator[tuple[bytes, Record]]:
-        return self.state_machine.store.scan(start, end, limit)
 
     def revision(self) -> int:
         return self.state_machine.store.revision

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Any
@@ -181,9 +181,6 @@ class FakeNode:
 
     def get(self, key: bytes) -> Record | None:
         return self.store.get(key)
-
-    def scan(self, start: bytes, end: bytes | None, limit: int) -> Iterator[tuple[bytes, Record]]:
-        return self.store.scan(start, end, limit)
 
     def revision(self) -> int:
         return self.store.revision

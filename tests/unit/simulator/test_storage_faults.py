@@ -109,7 +109,7 @@ class StorageFaultTestCase(SynchronousTestCase):
         for name in self.cluster.names:
             for key, value in self.acknowledged.items():
                 self.assertEqual(self.read(name, key), value)
-            kept = {record[0] for _, record in self.replica(name).scan(b"", None, 1000)}
+            kept = {record[0] for _, record in self.replica(name).state().scan(b"", None, 1000)}
             self.assertEqual(kept & set(self.refused), set())
             self.assertEqual(self.cluster.nodes[name].lives, 1)
         self.assertIsNone(self.cluster.failure)

@@ -257,7 +257,7 @@ class Machines:
         assert self.run(5, lambda: key in self.keys(host)), outcomes
 
     def keys(self, host: str) -> set[str]:
-        return {key.decode() for key, _ in self.node(host).scan(b"", None, 100)}
+        return {key.decode() for key, _ in self.node(host).state().scan(b"", None, 100)}
 
     def are_ready(self, *hosts: str) -> bool:
         return all(self.node(host).is_ready()[0] for host in hosts)
