@@ -3,7 +3,7 @@
 Keys are stored in blocks: sorted lists of some hundred keys each. A write does not change a block; it adds the key to a
 list of changes beside it. When this list is long, or when the block is read, the changes are merged into the block by
 sorting it, which is fast for sorted parts. So many writes share the cost of changing a block, and no step is longer
-than one block. ``docs/decisions/key-value-model.md`` has the measurements.
+than one block. ``docs/decisions/key-value-model.md`` has the alternatives.
 
 A snapshot reads the blocks themselves, and gets a copy of one only before that changes. The copy is a tuple, which the
 garbage collector visits once; with a new list for each block, one collection would visit all keys.
