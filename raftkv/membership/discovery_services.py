@@ -114,7 +114,7 @@ class MemberSearch(Service):
         transport: IPeerTransport,
         finder: NodeFinder,
         clock: IReactorTime,
-        surveyed: Surveyed | None = None,
+        surveyed: Surveyed | None,
     ) -> None:
         self._surveyed = surveyed
         self._cluster_id = cluster_id

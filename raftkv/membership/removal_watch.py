@@ -48,7 +48,7 @@ class RemovalWatch:
         removed: Callable[[], None],
         fatal: Callable[[BaseException], None],
         election_ticks: int,
-        problems: Callable[[], Mapping[str, str]] = dict,
+        problems: Callable[[], Mapping[str, str]],
     ) -> None:
         self.is_removed = False
         self._identity = identity

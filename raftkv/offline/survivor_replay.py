@@ -47,6 +47,9 @@ def opened_log(
         newest_snapshot=lambda: None if newest is None else newest.meta,
         settings=settings,
         progress=lambda done, total: None,
+        release_reserve=lambda log_bytes: False,
+        charge_reserve=lambda size_bytes: None,
+        may_change_users=lambda payload: True,
     )
     recovered = storage.recover()
     storage.start(lambda write_id: None, fail)

@@ -144,7 +144,7 @@ class LoadedLog:
     """
 
     def __init__(
-        self, cache_bytes: int, *, extent_bytes: int = EXTENT_BYTES, may_change_users: Callable[[bytes], bool] = bool
+        self, cache_bytes: int, *, extent_bytes: int = EXTENT_BYTES, may_change_users: Callable[[bytes], bool]
     ) -> None:
         # Tuples, because most entries of a long log are discarded again.
         self._loaded: deque[tuple[int, int, EntryKind, bytes]] = deque()

@@ -134,8 +134,8 @@ class SegmentedLog:
         identity: bytes,
         settings: LogSettings,
         *,
-        release_reserve: Callable[[int], bool] = lambda log_bytes: False,
-        charge_reserve: Callable[[int], object] = bool,
+        release_reserve: Callable[[int], bool],
+        charge_reserve: Callable[[int], object],
     ) -> None:
         self._disk = disk
         self._release_reserve = release_reserve

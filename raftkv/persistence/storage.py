@@ -94,9 +94,9 @@ class Storage:
         newest_snapshot: Callable[[], SnapshotMeta | None],
         settings: LogSettings,
         progress: Progress,
-        release_reserve: Callable[[int], bool] = lambda log_bytes: False,
-        charge_reserve: Callable[[int], object] = bool,
-        may_change_users: Callable[[bytes], bool] = bool,
+        release_reserve: Callable[[int], bool],
+        charge_reserve: Callable[[int], object],
+        may_change_users: Callable[[bytes], bool],
     ) -> None:
         self._disk = disk
         self._release_reserve = release_reserve

@@ -99,7 +99,7 @@ class DiskSpaceMonitor:
         wake: Callable[[], None],
         fatal: Callable[[BaseException], None],
         election_ticks: int,
-        overlay_lacks_room: Callable[[], bool] = bool,
+        overlay_lacks_room: Callable[[], bool],
     ) -> None:
         self._overlay_lacks_room = overlay_lacks_room
         self._node = node

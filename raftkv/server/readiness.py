@@ -45,7 +45,7 @@ class Reachability:
         newer_configuration: NewerConfiguration,
         join_addresses: Sequence[str],
         election_ticks: int,
-        former_members: Callable[[], frozenset[str]] = frozenset,
+        former_members: Callable[[], frozenset[str]],
     ) -> None:
         self._node = node
         self._directory = directory

@@ -60,8 +60,8 @@ class SessionMemory:
         *,
         node: RaftNode,
         store: Callable[[], Store],
-        limit_bytes: Callable[[], int] = int,
-        bytes_until_alarm: Callable[[], int] = int,
+        limit_bytes: Callable[[], int],
+        bytes_until_alarm: Callable[[], int],
     ) -> None:
         self._node = node
         self._store = store

@@ -116,7 +116,7 @@ class Reads:
         limits: Limits,
         full_disk_wait_seconds: float,
         first_context: int,
-        no_leader: Callable[[], NoLeader] = NoLeader,
+        no_leader: Callable[[], NoLeader],
     ) -> None:
         self._node = node
         self._state_machine = state_machine

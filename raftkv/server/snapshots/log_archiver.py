@@ -125,7 +125,7 @@ class Archiver(Service):
         settings: ArchiveSettings,
         may_copy: Callable[[], bool],
         caught_up: Callable[[], object],
-        export: Callable[[int], Deferred[Any]] | None = None,
+        export: Callable[[int], Deferred[Any]] | None,
     ) -> None:
         self._export = export
         self.position: int | None = None

@@ -126,8 +126,8 @@ class Backups:
         directory: SnapshotDirectory,
         calls: BlockingCalls,
         may_give: Callable[[], bool],
-        times_quarantined: Callable[[], int] = lambda: 0,
-        archiver: Archiver | None = None,
+        times_quarantined: Callable[[], int],
+        archiver: Archiver | None,
         reclaimer: SpaceReclaimer,
         wall_seconds: Callable[[], float],
     ) -> None:

@@ -59,9 +59,9 @@ class SnapshotSource:
         calls: BlockingCalls,
         *,
         found: Callable[[int], None],
-        may_send: Callable[[], bool] = lambda: True,
+        may_send: Callable[[], bool],
         fatal: Callable[[BaseException], None],
-        export: Callable[[], Deferred[SnapshotInfo]] | None = None,
+        export: Callable[[], Deferred[SnapshotInfo]] | None,
     ) -> None:
         self._export = export
         self._directory = directory
@@ -110,9 +110,9 @@ class SnapshotSink:
         calls: BlockingCalls,
         *,
         is_wanted: Callable[[SnapshotMeta], bool],
-        check_offer: Callable[[int], None] = lambda size_bytes: None,
-        check_file: Callable[[SnapshotReader], None] = lambda reader: None,
-        received: Callable[[SnapshotMeta], None] = lambda snapshot: None,
+        check_offer: Callable[[int], None],
+        check_file: Callable[[SnapshotReader], None],
+        received: Callable[[SnapshotMeta], None],
         fatal: Callable[[BaseException], None],
     ) -> None:
         self._directory = directory

@@ -114,8 +114,8 @@ class Snapshotter(Service):
         background_work: BackgroundWork,
         settings: SnapshotSettings,
         fatal: Callable[[BaseException], None],
-        is_trusted: Callable[[], bool] = lambda: True,
-        compaction_limit: Callable[[int], int] = lambda index: index,
+        is_trusted: Callable[[], bool],
+        compaction_limit: Callable[[int], int],
     ) -> None:
         self.states = states
         self.must_wait: Callable[[], bool] = bool

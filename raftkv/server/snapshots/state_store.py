@@ -161,7 +161,7 @@ class FileStateStore:
         calls: BlockingCalls,
         clock: IReactorTime,
         max_kept: int,
-        lacks_memory: Callable[[], bool] = bool,
+        lacks_memory: Callable[[], bool],
     ) -> None:
         self.states = directory
         self.max_kept = max_kept

@@ -53,22 +53,13 @@ class LeaderTask:
     """Proposes a command if necessary while this node leads, one at a time; called in the driver's turns.
 
     :param submit: accepts commands, like :meth:`raftkv.server.requests.proposals.Proposals.submit`.
-    :param deletes: bounds the deleted records, for the tasks that delete keys or compact.
     :cvar POSTPONED: the log message for a failed proposal; the next check repeats it.
     """
 
     _log = Logger()
     POSTPONED: ClassVar[str]
 
-    def __init__(
-        self,
-        *,
-        node: RaftNode,
-        store: Callable[[], Store],
-        submit: Callable[..., None],
-        deletes: DeleteMemory | None = None,
-    ) -> None:
-        self._deletes = deletes
+    def __init__(self, *, node: RaftNode, store: Callable[[], Store], submit: Callable[..., None]) -> None:
         self._node = node
         self._store = store
         self._submit = submit
@@ -196,7 +187,20 @@ class AnswerCleanup(LeaderTask):
         return commands
 
 
-class LeaseExpiry(LeaderTask):
+class DeletingTask(LeaderTask):
+    """A task that deletes keys or compacts the history.
+
+    :param deletes: bounds the deleted records.
+    """
+
+    def __init__(
+        self, *, node: RaftNode, store: Callable[[], Store], submit: Callable[..., None], deletes: DeleteMemory
+    ) -> None:
+        super().__init__(node=node, store=store, submit=submit)
+        self._deletes = deletes
+
+
+class LeaseExpiry(DeletingTask):
     """Ends expired leases and waits for locks.
 
     The command does not name them: each node decides that by cluster time when it applies the command. So it does no
@@ -221,7 +225,7 @@ class LeaseExpiry(LeaderTask):
         store: Callable[[], Store],
         now_ms: Callable[[], int],
         submit: Callable[..., None],
-        deletes: DeleteMemory | None = None,
+        deletes: DeleteMemory,
     ) -> None:
         super().__init__(node=node, store=store, submit=submit, deletes=deletes)
         self._now_ms = now_ms
@@ -255,7 +259,7 @@ class LeaseExpiry(LeaderTask):
         if not self._may_propose:
             return
         self._is_expiring = False
-        if self._deletes is None or self._deletes.rooms.least is None:
+        if self._deletes.rooms.least is None:
             self._propose_expire(_ENDED_AT_ONCE)
             return
         with suppress(BaseUnreadable):  # the engine reports it
@@ -294,7 +298,7 @@ class LeaseExpiry(LeaderTask):
             self._expire()
 
 
-class NamespaceCleanup(LeaderTask):
+class NamespaceCleanup(DeletingTask):
     """Frees the data of removed namespaces in slices, as fast as the memory of the voters allows."""
 
     POSTPONED = "removed namespaces are freed later: {reason}"
@@ -303,11 +307,11 @@ class NamespaceCleanup(LeaderTask):
         """Check for work."""
         if not (self._may_propose and self._store().accounts.removed_namespaces.rows):
             return
-        if self._deletes is None or self._deletes.admits_cleanup(_ENDED_AT_ONCE * key_bytes(b"")):
+        if self._deletes.admits_cleanup(_ENDED_AT_ONCE * key_bytes(b"")):
             self._propose(free_namespace(_ENDED_AT_ONCE, with_sessions=True), lambda result: self.tick())
 
 
-class LastRevisionCleanup(LeaderTask):
+class LastRevisionCleanup(DeletingTask):
     """Frees the keys of a large delete that is all that a compaction has left, if a member needs the memory.
 
     The history always keeps its last revision, and a full cluster accepts no put that would make another one.
@@ -321,21 +325,20 @@ class LastRevisionCleanup(LeaderTask):
         revision = store.revision
         if not (self._may_propose and store.compact_revision == revision):
             return
-        is_excess = self._deletes is not None and self._deletes.needed_compaction() > revision
+        is_excess = self._deletes.needed_compaction() > revision
 
         def added(result: Result) -> None:
             is_next = store.compact_revision == revision < store.revision
             # If a client's delete came first, it must remain possible to undo it.
             if is_next and not store.changes_of(revision + 1, 0, 1, with_values=False):
-                if self._deletes is not None:
-                    self._deletes.note_compaction(revision + 1)
+                self._deletes.note_compaction(revision + 1)
                 self._propose(compact(revision + 1), lambda result: None)
 
         if is_excess or (self._node.short_of_memory and store.retained_bytes > FEW_KEYS * key_bytes(b"")):
             self._propose(EMPTY_REVISION, added)
 
 
-class Compaction(LeaderTask):
+class Compaction(DeletingTask):
     """Compacts old revisions.
 
     A range that is read page by page needs the revision of its first page until the end. So the leader keeps a revision
@@ -370,9 +373,9 @@ class Compaction(LeaderTask):
         max_bytes: int,
         max_age_seconds: float,
         ceiling_bytes: int = 0,
-        default_bytes: Callable[[], int] = int,
-        memory_alarms: Callable[[], list[str]] = list,
-        deletes: DeleteMemory | None = None,
+        default_bytes: Callable[[], int],
+        memory_alarms: Callable[[], list[str]],
+        deletes: DeleteMemory,
         tick_interval_seconds: float,
     ) -> None:
         super().__init__(node=node, store=store, submit=submit, deletes=deletes)
@@ -415,7 +418,7 @@ class Compaction(LeaderTask):
         if is_time:
             self._seen.append(store.revision)
         is_left_to_client = self._choose_limits(store)
-        if (deletes := self._deletes) is not None and deletes.rooms.least and self._may_propose:
+        if (deletes := self._deletes).rooms.least and self._may_propose:
             needed = min(deletes.due_compaction(), store.revision)
             if needed > store.compact_revision:
                 deletes.note_compaction(needed)

@@ -77,7 +77,7 @@ class Watches:
         has_leader: Callable[[], bool],
         clock: IReactorTime,
         limits: Limits,
-        at_turn_end: Callable[[Callable[[], None]], bool] = lambda call: False,
+        at_turn_end: Callable[[Callable[[], None]], bool],
     ) -> None:
         self.begun = 0
         self.sent_events = 0

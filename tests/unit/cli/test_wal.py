@@ -14,8 +14,9 @@ from raftkv.persistence.data_directory import open_directory
 from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.hard_state import HardStateFile
 from raftkv.persistence.log_segment import log_identity
-from raftkv.persistence.segmented_log import LogSettings, SegmentedLog
+from raftkv.persistence.segmented_log import LogSettings
 from raftkv.raft.messages import Entry, EntryKind, HardState
+from tests.unit.persistence.sample_logs import make_log
 
 SETTINGS = LogSettings(segment_bytes=4096, max_batch_bytes=2048, zero_ahead_bytes=0)
 
@@ -28,7 +29,7 @@ class WalTests(SynchronousTestCase):
         disk = LocalDisk(self.path)
         disk.prepare()
         open_directory(disk, node_id="n1", cluster_id="c1", make_identity=lambda: ("c1", "i1"), settings=SETTINGS)
-        log = SegmentedLog(disk, log_identity("c1", "i1"), SETTINGS)
+        log = make_log(disk, log_identity("c1", "i1"), SETTINGS)
         log.recover(lambda done, all_of_it: None)
         for index in range(1, 21):
             payload = b"secret%d " % index * 30

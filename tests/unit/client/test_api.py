@@ -15,7 +15,7 @@ from raftkv.server.state.leader_tasks import Compaction
 from tests import marks
 from tests.unit.client.fakes import FixedRandom
 from tests.unit.client.onenode import OneNode
-from tests.unit.server.fakes import FakeNode
+from tests.unit.server.fakes import FakeNode, unbounded_deletes
 
 
 class ApiTests(SynchronousTestCase):
@@ -64,6 +64,9 @@ class ApiTests(SynchronousTestCase):
             max_bytes=0,
             max_age_seconds=0,
             tick_interval_seconds=1.0,
+            default_bytes=lambda: 0,
+            memory_alarms=list,
+            deletes=unbounded_deletes(FakeNode(), lambda: self.node.store),
         )
         for number in range(10):
             self.run_call(self.client.set(f"k{number}", "old"))

@@ -148,7 +148,7 @@ class SearchTests(SynchronousTestCase):
             clock=clock,
         )
         transport = SimpleNamespace(problems=lambda: missing, suggest=suggested.update)
-        search = MemberSearch(cluster_id="ours", transport=transport, finder=finder, clock=clock)
+        search = MemberSearch(cluster_id="ours", transport=transport, finder=finder, clock=clock, surveyed=None)
         search.startService()
         clock.pump([1] * 10)
         missing["b"] = "cannot be reached"

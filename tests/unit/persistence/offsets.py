@@ -17,9 +17,10 @@ from raftkv.errors import CorruptData
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateFile, create_hard_state
 from raftkv.persistence.log_repair import LogRepair
 from raftkv.persistence.log_segment import log_identity
-from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
+from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, create_log
 from raftkv.raft.messages import Entry, EntryKind, HardState
 from raftkv.testing.disk import MemoryDisk
+from tests.unit.persistence.sample_logs import make_log
 
 SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=2048, zero_ahead_bytes=0)
 IDENTITY = log_identity("cluster", "incarnation")
@@ -57,7 +58,7 @@ def make_small_log(batches: Sequence[Sequence[bytes]] = BATCHES) -> SmallLog:
     disk = MemoryDisk("node")
     create_hard_state(disk)
     create_log(disk, IDENTITY, SETTINGS)
-    log = SegmentedLog(disk, IDENTITY, SETTINGS)
+    log = make_log(disk, IDENTITY, SETTINGS)
     log.recover(lambda done, all_of_it: None)
     entries: list[Entry] = []
     prefixes: list[list[Entry]] = [[]]
@@ -85,7 +86,7 @@ def read_log(disk: MemoryDisk) -> tuple[list[Entry], int]:
     """
     hard_state = HardStateFile(disk)
     hard_state.close()
-    log = SegmentedLog(disk, IDENTITY, SETTINGS)
+    log = make_log(disk, IDENTITY, SETTINGS)
     loaded = log.recover(lambda done, all_of_it: None, durable_batch=hard_state.newest.log_batch)
     log.close()
     if hard_state.newest.log_batch > log.last_batch:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
+from raftkv.interfaces import IBatchWorker, IDisk
 from raftkv.persistence.data_directory import Meta, open_directory
 from raftkv.persistence.log_segment import log_identity
 from raftkv.persistence.segmented_log import LogSettings, SegmentedLog
+from raftkv.persistence.storage import Storage
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.testing.disk import MemoryDisk
@@ -26,9 +29,35 @@ def entries(first: int, payloads: Sequence[bytes], term: int = 1) -> tuple[Entry
     )
 
 
+def make_log(
+    disk: IDisk,
+    identity: bytes,
+    settings: LogSettings,
+    *,
+    release_reserve: Callable[[int], bool] = lambda log_bytes: False,
+    charge_reserve: Callable[[int], object] = lambda size_bytes: None,
+) -> SegmentedLog:
+    """Make a log that is not recovered yet; by default, its disk has no reserve."""
+    return SegmentedLog(disk, identity, settings, release_reserve=release_reserve, charge_reserve=charge_reserve)
+
+
+def make_storage(disk: IDisk, worker: IBatchWorker, reader: IBatchWorker, **arguments: Any) -> Storage:
+    """Make a storage that is not recovered yet, on a disk without a reserve."""
+    return Storage(
+        disk,
+        worker,
+        reader,
+        progress=lambda _done, _all: None,
+        release_reserve=lambda log_bytes: False,
+        charge_reserve=lambda size_bytes: None,
+        may_change_users=lambda payload: True,
+        **arguments,
+    )
+
+
 def open_log(disk: MemoryDisk, settings: LogSettings = SETTINGS) -> tuple[SegmentedLog, list[Entry]]:
     """Recover the log on a disk."""
-    log = SegmentedLog(disk, IDENTITY, settings)
+    log = make_log(disk, IDENTITY, settings)
     return log, list(log.recover(lambda _done, _all: None).entries)
 
 

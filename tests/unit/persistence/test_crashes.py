@@ -12,13 +12,13 @@ from raftkv.errors import CorruptData, StorageError
 from raftkv.persistence.data_directory import open_directory
 from raftkv.persistence.hard_state import HARD_STATE_FILE
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
-from raftkv.persistence.storage import Storage
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.raft.ready import Write
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from raftkv.testing.worker import ClockWorker
 from tests import marks
+from tests.unit.persistence.sample_logs import make_storage
 
 TIER = marks.long
 
@@ -51,14 +51,13 @@ class Model:
         )
         self.worker = ClockWorker(self.clock, lambda _items: self.random.choice((0.0, 0.01, 0.05)))
         self.reader = ClockWorker(self.clock, lambda _items: self.random.choice((0.0, 0.01, 0.05)))
-        self.storage = Storage(
+        self.storage = make_storage(
             self.disk,
             self.worker,
             self.reader,
             meta=meta,
             newest_snapshot=lambda: self.snapshot,
             settings=SETTINGS,
-            progress=lambda _done, _all: None,
         )
         self.recovered = self.storage.recover()
 

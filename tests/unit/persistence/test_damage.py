@@ -14,11 +14,11 @@ from raftkv.errors import CorruptData, StorageError
 from raftkv.persistence.log_record import HEADER_BYTES as RECORD_HEADER_BYTES
 from raftkv.persistence.log_record import MAGIC, SECTOR_BYTES
 from raftkv.persistence.log_segment import HEADER_BYTES, log_identity, segment_name
-from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
+from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, create_log
 from raftkv.raft.messages import Entry
 from raftkv.testing.disk import MemoryDisk
 from tests import marks
-from tests.unit.persistence.sample_logs import IDENTITY, SETTINGS, entries, open_log
+from tests.unit.persistence.sample_logs import IDENTITY, SETTINGS, entries, make_log, open_log
 
 FIRST = f"{LOG_FOLDER}/{segment_name(1)}"
 
@@ -182,7 +182,7 @@ class DamageTests(SynchronousTestCase):
         """The image of another log's record inside a payload is not taken for a record when the end is torn."""
         foreign = MemoryDisk()
         create_log(foreign, log_identity("other", "other"), SETTINGS)
-        other = SegmentedLog(foreign, log_identity("other", "other"), SETTINGS)
+        other = make_log(foreign, log_identity("other", "other"), SETTINGS)
         other.recover(lambda _done, _all: None)
         for index in range(1, 9):
             other.append(entries(index, [b"fake"]))

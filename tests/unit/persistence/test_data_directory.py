@@ -33,7 +33,7 @@ from raftkv.raft.messages import Entry, HardState
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from tests import marks
 from tests.unit.persistence.sample_logs import DIRECTORY_SETTINGS as SETTINGS
-from tests.unit.persistence.sample_logs import entries, prepare
+from tests.unit.persistence.sample_logs import entries, make_log, prepare
 
 CONFIGURATION = Configuration(members={"a": Member(id="a", raft_addr="a:1")}, voters=frozenset("a"))
 
@@ -126,7 +126,7 @@ class DirectoryTests(SynchronousTestCase):
 def open_log_of(disk: MemoryDisk, meta: Meta) -> tuple[SegmentedLog, list[Entry]]:
     """Recover the log of a directory."""
 
-    log = SegmentedLog(disk, log_identity(meta.cluster_id, meta.incarnation), SETTINGS)
+    log = make_log(disk, log_identity(meta.cluster_id, meta.incarnation), SETTINGS)
     return log, list(log.recover(lambda _done, _all: None).entries)
 
 

@@ -14,10 +14,11 @@ from raftkv.persistence.disk import LocalDisk
 from raftkv.persistence.disk_reserve import RESERVE_FILE, DiskReserve
 from raftkv.persistence.file_access import write_whole
 from raftkv.persistence.log_segment import log_identity
-from raftkv.persistence.segmented_log import LogSettings, SegmentedLog, create_log
+from raftkv.persistence.segmented_log import LogSettings, create_log
 from raftkv.raft.disk_condition import LogRoom
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.testing.disk import MemoryDisk
+from tests.unit.persistence.sample_logs import make_log
 
 SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=1024, zero_ahead_bytes=0)
 IDENTITY = log_identity("cluster", "incarnation")
@@ -152,7 +153,7 @@ class LogOnFullDiskTests(SynchronousTestCase):
         self.reserve = DiskReserve(self.disk, size_bytes=4096)
         self.reserve.fill()
         self.disk.capacity_bytes = self.disk.used_bytes()
-        self.log = SegmentedLog(self.disk, IDENTITY, SETTINGS, release_reserve=self.reserve.release)
+        self.log = make_log(self.disk, IDENTITY, SETTINGS, release_reserve=self.reserve.release)
         self.log.recover(lambda done, all_of_it: None)
         self.index = 0
 
@@ -171,7 +172,7 @@ class LogOnFullDiskTests(SynchronousTestCase):
         self.assertEqual(self.disk.counts["writes without space"], 1)
         self.assertFalse([name for name in self.disk.names("log") if name.endswith(".tmp")])
         self.assertEqual(self.log.room_bytes, 2048 - 512 - 672)
-        again = SegmentedLog(self.disk.copy(), IDENTITY, SETTINGS)
+        again = make_log(self.disk.copy(), IDENTITY, SETTINGS)
         self.assertEqual(len(again.recover(lambda done, all_of_it: None).entries), 3)
 
     def test_leaves_the_other_part(self) -> None:
@@ -179,7 +180,7 @@ class LogOnFullDiskTests(SynchronousTestCase):
         reserve = DiskReserve(self.disk, size_bytes=8192, segment_bytes=2048)
         self.disk.capacity_bytes = self.disk.used_bytes() + 4096
         reserve.fill()
-        self.log = SegmentedLog(
+        self.log = make_log(
             self.disk, IDENTITY, SETTINGS, release_reserve=reserve.release, charge_reserve=reserve.charge_log
         )
         self.log.recover(lambda done, all_of_it: None)
@@ -194,7 +195,7 @@ class LogOnFullDiskTests(SynchronousTestCase):
         self.reserve = DiskReserve(self.disk, size_bytes=8192, segment_bytes=2048)
         self.disk.capacity_bytes = self.disk.used_bytes() + 4096
         self.reserve.fill()
-        self.log = SegmentedLog(self.disk, IDENTITY, SETTINGS, release_reserve=self.reserve.release)
+        self.log = make_log(self.disk, IDENTITY, SETTINGS, release_reserve=self.reserve.release)
         self.log.recover(lambda done, all_of_it: None)
         for _ in range(3):
             self.append()
@@ -217,7 +218,7 @@ class LogOnFullDiskTests(SynchronousTestCase):
                 self.disk.replace("other", bytes(self.disk.free_bytes()))
             return made
 
-        self.log = SegmentedLog(self.disk, IDENTITY, SETTINGS, release_reserve=release_reserve)
+        self.log = make_log(self.disk, IDENTITY, SETTINGS, release_reserve=release_reserve)
         self.log.recover(lambda done, all_of_it: None)
         for _ in range(4):
             self.append()
@@ -259,7 +260,7 @@ class PromiseTests(SynchronousTestCase):
             chance = random.Random(seed)
             disk = MemoryDisk()
             create_log(disk, IDENTITY, SETTINGS)
-            log = SegmentedLog(disk, IDENTITY, SETTINGS)
+            log = make_log(disk, IDENTITY, SETTINGS)
             log.recover(lambda done, all_of_it: None)
             more = chance.choice((0, 2048, 5000, 9000, 30_000))
             disk.capacity_bytes = disk.used_bytes() + more

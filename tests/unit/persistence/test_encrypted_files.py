@@ -17,7 +17,6 @@ from raftkv.persistence.log_record import RecordType, decode_header, encode_reco
 from raftkv.persistence.log_repair import LogRepair
 from raftkv.persistence.log_segment import HEADER_BYTES, log_identity, log_salt, segment_name
 from raftkv.persistence.node_keyring import NodeKeyring
-from raftkv.persistence.segmented_log import SegmentedLog
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
@@ -26,7 +25,7 @@ from raftkv.testing.disk import MemoryDisk, PowerLoss
 from tests import marks
 from tests.unit.persistence.sample_keys import CANARY, WRONG, has_canary, keys
 from tests.unit.persistence.sample_logs import REPAIR_SETTINGS as SETTINGS
-from tests.unit.persistence.sample_logs import snapshot
+from tests.unit.persistence.sample_logs import make_log, snapshot
 
 IDENTITY = log_identity("c", "i")
 FIRST = f"log/{segment_name(1)}"
@@ -49,7 +48,7 @@ class Directory:
             disk, cluster_id="c", unreadable=self.unreadable.append, keyring=self.keyring
         )
         self.snapshots.clean()
-        self.log = SegmentedLog(disk, IDENTITY, settings)
+        self.log = make_log(disk, IDENTITY, settings)
         self.recovered = self.log.recover(lambda done, total: None).entries
 
     def append(self, first: int, stop: int) -> None:

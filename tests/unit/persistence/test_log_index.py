@@ -12,14 +12,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.errors import CorruptData, InvariantViolation, StorageError
 from raftkv.persistence.log_index import LogSizes, bytes_of
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog, create_log
-from raftkv.persistence.storage import Storage
 from raftkv.raft.log import ENTRY_OVERHEAD_BYTES
 from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.raft.ready import Write
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
 from tests import marks
-from tests.unit.persistence.sample_logs import IDENTITY, STORAGE_SETTINGS, entries, prepare
+from tests.unit.persistence.sample_logs import IDENTITY, STORAGE_SETTINGS, entries, make_log, make_storage, prepare
 from tests.unit.raft.cluster import configuration
 
 SETTINGS = LogSettings(segment_bytes=2048, max_batch_bytes=1024, zero_ahead_bytes=0)
@@ -37,7 +36,7 @@ class LogTestCase(SynchronousTestCase):
 
     def open(self, cache_bytes: int = 1) -> SegmentedLog:
         """Recover the log on the disk."""
-        log = SegmentedLog(self.disk, IDENTITY, dataclasses.replace(SETTINGS, cache_bytes=cache_bytes))
+        log = make_log(self.disk, IDENTITY, dataclasses.replace(SETTINGS, cache_bytes=cache_bytes))
         self.loaded = log.recover(lambda _done, _all: None)
         return log
 
@@ -187,14 +186,13 @@ class StorageTests(SynchronousTestCase):
         """Recover, as a new process, and begin."""
         self.worker = ClockWorker(self.clock, lambda _items: 0.01)
         self.reader = ClockWorker(self.clock, lambda _items: 0.01)
-        self.storage = Storage(
+        self.storage = make_storage(
             self.disk,
             self.worker,
             self.reader,
             meta=prepare(self.disk),
             newest_snapshot=lambda: self.snapshot,
             settings=dataclasses.replace(STORAGE_SETTINGS, cache_bytes=cache_bytes),
-            progress=lambda _done, _all: None,
         )
         self.recovered = self.storage.recover()
         self.storage.start(self.durable.append, self.failures.append)

@@ -18,12 +18,12 @@ from raftkv.persistence.log_segment import (
     log_identity,
 )
 from raftkv.persistence.log_survey import survey_log
-from raftkv.persistence.segmented_log import LOG_FOLDER, SegmentedLog, create_log
+from raftkv.persistence.segmented_log import LOG_FOLDER, create_log
 from raftkv.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from raftkv.testing.disk import MemoryDisk
 from tests import marks
 from tests.unit.persistence.sample_logs import REPAIR_SETTINGS as SETTINGS
-from tests.unit.persistence.sample_logs import snapshot
+from tests.unit.persistence.sample_logs import make_log, snapshot
 
 IDENTITY = log_identity("cluster", "incarnation")
 
@@ -40,7 +40,7 @@ class LogCase(SynchronousTestCase):
         self.disk = MemoryDisk()
         create_hard_state(self.disk)
         create_log(self.disk, IDENTITY, SETTINGS)
-        self.log = SegmentedLog(self.disk, IDENTITY, SETTINGS)
+        self.log = make_log(self.disk, IDENTITY, SETTINGS)
         self.log.recover(lambda done, all_of_it: None)
         self.addCleanup(self.log.close)
 
@@ -63,7 +63,7 @@ class LogCase(SynchronousTestCase):
 
     def read(self, disk: MemoryDisk) -> tuple[list[Entry], int]:
         """Return the entries of a valid log, and the term up to which entries may be lost."""
-        log = SegmentedLog(disk, IDENTITY, SETTINGS)
+        log = make_log(disk, IDENTITY, SETTINGS)
         loaded = log.recover(lambda done, all_of_it: None)
         log.close()
         return list(loaded.entries), log.lost_term
@@ -200,7 +200,7 @@ class RepairTests(LogCase):
         """B42: that something is missing is remembered in later segments, until an entry of a later term is there."""
         self.spoil(self.damaged, entry(9, 2).payload)
         self.repair(self.damaged).write()
-        log = SegmentedLog(self.damaged, IDENTITY, SETTINGS)
+        log = make_log(self.damaged, IDENTITY, SETTINGS)
         log.recover(lambda done, all_of_it: None)
         for index in range(9, 40):
             log.append([entry(index, 2)])
@@ -208,7 +208,7 @@ class RepairTests(LogCase):
         log.compact(30)
         log.close()
         self.assertEqual(2, self.read(self.damaged)[1])
-        log = SegmentedLog(self.damaged, IDENTITY, SETTINGS)
+        log = make_log(self.damaged, IDENTITY, SETTINGS)
         log.recover(lambda done, all_of_it: None)
         for index in range(40, 70):
             log.append([entry(index, 4)])

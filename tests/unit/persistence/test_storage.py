@@ -14,14 +14,13 @@ from raftkv.errors import CorruptData, InvariantViolation, StorageError
 from raftkv.interfaces import IStorage, Recovered
 from raftkv.persistence.hard_state import HARD_STATE_FILE, HardStateFile
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings, SegmentedLog
-from raftkv.persistence.storage import Storage
 from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import HardState, SnapshotMeta
 from raftkv.raft.ready import Write
 from raftkv.testing.disk import MemoryDisk, MemoryFile
 from raftkv.testing.worker import ClockWorker
 from tests.unit.persistence.sample_logs import STORAGE_SETTINGS as SETTINGS
-from tests.unit.persistence.sample_logs import entries, prepare
+from tests.unit.persistence.sample_logs import entries, make_storage, prepare
 
 
 def snapshot_at(index: int, term: int) -> SnapshotMeta:
@@ -45,14 +44,13 @@ class StorageTests(SynchronousTestCase):
         """Recover from the disk as a new process."""
         self.worker = ClockWorker(self.clock, lambda _items: 0.01)
         self.reader = ClockWorker(self.clock, lambda _items: 0.01)
-        self.storage = Storage(
+        self.storage = make_storage(
             self.disk,
             self.worker,
             self.reader,
             meta=prepare(self.disk),
             newest_snapshot=lambda: self.snapshot,
             settings=SETTINGS,
-            progress=lambda _done, _all: None,
         )
         self.recovered = self.storage.recover()
         return self.recovered

@@ -10,8 +10,12 @@ from zope.interface import implementer
 
 from raftkv.errors import RaftKVError
 from raftkv.interfaces import Command, IForwarder, Result
+from raftkv.kvstore import Store
+from raftkv.kvstore.deleted_records import DeletedRecords
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.raft.ready import Role
+from raftkv.server.memory.delete_memory import DeleteMemory
+from raftkv.server.memory.delete_room import DeleteRooms
 
 
 class FakeNode:
@@ -94,3 +98,13 @@ class FakeForwarder:
 
     def stop(self) -> Deferred[None]:
         return succeed(None)
+
+
+def unbounded_deletes(node: Any, store: Callable[[], Store]) -> DeleteMemory:
+    """Return the admission of deletes for a node without a storage engine, which admits all of them."""
+    rooms = DeleteRooms(
+        node=node, own=lambda: None, leader_rpc_addr=lambda: "", call=FakeForwarder().call, seconds=lambda: 0.0
+    )
+    return DeleteMemory(
+        node=node, store=store, deleted=DeletedRecords(store), rooms=rooms, may_compact=True, seconds=lambda: 0.0
+    )

@@ -8,6 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import Limits
+from raftkv.errors import NoLeader
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import (
     put,
@@ -16,7 +17,7 @@ from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.raft.messages import Entry
 from raftkv.server.requests.proposals import ClusterClock, Proposals
 from raftkv.transport.memory_account import MemoryAccount
-from tests.unit.server.fakes import FakeForwarder, FakeNode
+from tests.unit.server.fakes import FakeForwarder, FakeNode, unbounded_deletes
 
 
 class ProposalsTestCase(SynchronousTestCase):
@@ -57,6 +58,11 @@ class ProposalsTestCase(SynchronousTestCase):
             limits=self.limits,
             account=self.account,
             history_id=lambda: "history",
+            no_leader=NoLeader,
+            barrier=lambda consistency, done: done(None),
+            memory_limit_bytes=lambda: 0,
+            bytes_until_alarm=lambda: 0,
+            deletes=unbounded_deletes(self.node, lambda: self.store),
         )
 
     def _wake(self) -> None:

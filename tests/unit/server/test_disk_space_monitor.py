@@ -100,6 +100,7 @@ class SpaceWatchTests(SynchronousTestCase):
             wake=lambda: self.wakes.append(None),
             fatal=self.fatal.append,
             election_ticks=3,
+            overlay_lacks_room=lambda: False,
         )
 
     def look(self, others_bytes: int = 0) -> DiskSpace:

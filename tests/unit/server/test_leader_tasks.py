@@ -29,7 +29,7 @@ from raftkv.raft.ready import Role, SoftState
 from raftkv.server.state import leader_tasks as housekeeping
 from raftkv.server.state.leader_tasks import Compaction, LeaseExpiry, SessionExpiry
 from tests import marks
-from tests.unit.server.fakes import FakeNode
+from tests.unit.server.fakes import FakeNode, unbounded_deletes
 
 TTL_SECONDS = 600.0
 TTL_MS = 600_000
@@ -153,6 +153,7 @@ class TenureExpiryTests(HousekeepingTestCase):
             store=lambda: self.store,
             now_ms=lambda: self.now_ms,
             submit=self.submit,
+            deletes=unbounded_deletes(self.node, lambda: self.store),
         )
 
     def look(self, now_ms: int) -> None:
@@ -234,6 +235,9 @@ class CompactionTests(HousekeepingTestCase):
             max_age_seconds=age_seconds,
             ceiling_bytes=ceiling_bytes,
             tick_interval_seconds=0.5,
+            default_bytes=lambda: 0,
+            memory_alarms=list,
+            deletes=unbounded_deletes(self.node, lambda: self.store),
         )
 
     def look(self, compaction: Compaction) -> None:

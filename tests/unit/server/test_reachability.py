@@ -77,6 +77,7 @@ class ReachabilityTests(LoggingTestCase):
             newer_configuration=self.later,
             join_addresses=("d:rpc",),
             election_ticks=ELECTION_TICKS,
+            former_members=frozenset,
         )
 
     def run_for(self, timeouts: int) -> list[str]:

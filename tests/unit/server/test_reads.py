@@ -46,6 +46,7 @@ class ReadsTests(SynchronousTestCase):
             limits=Limits(request_timeout_seconds=5, leader_wait_seconds=2, max_pending_writes=3),
             full_disk_wait_seconds=1,
             first_context=40,
+            no_leader=NoLeader,
         )
 
     def _load(self, meta: SnapshotMeta) -> Deferred[Store]:

@@ -37,12 +37,22 @@ class Side:
         self.fatal: list[BaseException] = []
         self.committed = 0
         self.found: list[int] = []
-        self.source = SnapshotSource(self.directory, self.calls, found=self.found.append, fatal=self.fatal.append)
+        self.source = SnapshotSource(
+            self.directory,
+            self.calls,
+            found=self.found.append,
+            fatal=self.fatal.append,
+            may_send=lambda: True,
+            export=None,
+        )
         self.sink = SnapshotSink(
             self.directory,
             self.calls,
             is_wanted=lambda snapshot: snapshot.index > self.committed,
             fatal=self.fatal.append,
+            check_offer=lambda size_bytes: None,
+            check_file=lambda reader: None,
+            received=lambda snapshot: None,
         )
 
     def take(self, index: int) -> None:

@@ -237,6 +237,7 @@ class WatchApiTestCase(ApiTestCase):
             has_leader=lambda: True,
             clock=server.clock,
             limits=self.limits,
+            at_turn_end=lambda call: False,
         )
         key_value.watches = watches
         key_value.watch = watches.open

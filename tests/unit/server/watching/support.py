@@ -168,6 +168,7 @@ class World:
             has_leader=lambda: self.has_leader,
             clock=self.clock,
             limits=Limits(**limits),
+            at_turn_end=lambda call: False,
         )
 
     def _barrier(self, done: Callable[[RaftKVError | None], None]) -> None:
