@@ -3,6 +3,9 @@
 That is the product, the installed packages, the variables ``RAFTKV_*``, the test code that the module imports or names,
 and the files and folders that this code names. In doubt a file counts: one too many repeats a test, and one too few
 would keep a wrong result. The system's programs and those in ``.components`` do not count.
+
+The dashboard counts only if the test code mentions it. A module with ``ONLY_NODES = True`` also ignores the clients and
+the command, which a node does not import. Such a module may prepare a test with them, but must not assert on them.
 """
 
 from __future__ import annotations
@@ -17,6 +20,8 @@ from importlib.metadata import distributions
 from pathlib import Path
 
 _PRODUCT = ("raftkv", "twisted", "setup.cfg", "setup.py", "pyproject.toml", "constraints.txt", "MANIFEST.in", "LICENSE")
+_DASHBOARD = "raftkv/web/dashboard"
+_BESIDE_NODES = ("raftkv/client", "raftkv/cli", _DASHBOARD)
 _CODE = ("tests", "benchmarks")
 #: Inputs of the tests whose code has their name in a string.
 _NAMED = (
@@ -51,7 +56,7 @@ class ModuleInputs:
 
     def files(self, module: Path) -> set[Path]:
         """Return the files that are inputs of a module."""
-        found = {path for name in _PRODUCT for path in _files_in(self._root / name)}
+        found = self._files_of(*_PRODUCT) - self._files_of(_DASHBOARD)
         unread = [module]
         while unread:
             path = unread.pop()
@@ -62,7 +67,10 @@ class ModuleInputs:
                 if path not in self._references:
                     self._references[path] = set(self._referenced_by(path))
                 unread += self._references[path]
-        return found
+        return found - self._files_of(*_BESIDE_NODES) if "\nONLY_NODES = True\n" in module.read_text() else found
+
+    def _files_of(self, *names: str) -> set[Path]:
+        return {path for name in names for path in _files_in(self._root / name)}
 
     def _referenced_by(self, path: Path) -> Iterator[Path]:
         root, source = self._root, path.read_text()
@@ -78,6 +86,8 @@ class ModuleInputs:
         for name in _NAMED:
             if name in words or _COPIES_CHECKOUT.search(source):
                 yield from _files_in(root / name)
+        if "dashboard" in source.lower() or _COPIES_CHECKOUT.search(source):
+            yield from _files_in(root / _DASHBOARD)
         for beside in path.parent.iterdir():  # data, and programs that it starts by their path
             is_code = beside.suffix == ".py" or (beside / "__init__.py").exists()
             if beside.name in words or not (is_code or path.parent == root / "tests"):

@@ -6,6 +6,8 @@ import time
 
 from tests.support.released.programs import MixedClusterTestCase
 
+ONLY_NODES = True
+
 
 class ReleaseTests(MixedClusterTestCase):
     def test_both_roles(self) -> None:

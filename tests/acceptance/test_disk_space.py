@@ -13,6 +13,8 @@ from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import FunctionalTestCase, Node, environment
 from tests.functional.smalldisk import SmallDisk
 
+ONLY_NODES = True
+
 MIB = 1024 * 1024
 VALUE_BYTES = 200_000
 

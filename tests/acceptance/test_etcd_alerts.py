@@ -6,6 +6,8 @@ from functools import partial
 
 from tests.functional.prometheus import PrometheusTestCase
 
+ONLY_NODES = True
+
 RULES = """
   - name: etcd
     rules:

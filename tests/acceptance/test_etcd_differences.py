@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from tests.functional.beside_etcd import BesideEtcdFollowerTestCase, BesideEtcdTenantTestCase, BesideEtcdTestCase
 
+ONLY_NODES = True
+
 
 class DifferenceTests(BesideEtcdTestCase):
     """Each seed continues with the keys and leases of the one before."""

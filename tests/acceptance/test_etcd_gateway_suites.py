@@ -22,6 +22,8 @@ from twisted.trial.unittest import SkipTest
 
 from tests.functional.processes import FunctionalTestCase, Node, environment
 
+ONLY_NODES = True
+
 _INSTALLED = "RAFTKV_SUITE_FOLDER"  # set within the namespaces
 _ETCD_PORT = 2379
 _FEATURES = ("basic_replication", "dcs_failsafe_mode", "priority_failover", "quorum_commit")

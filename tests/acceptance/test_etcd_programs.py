@@ -19,6 +19,8 @@ from tests.functional.closed_node import ClosedNodeTestCase
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import ROOT, Node, free_port
 
+ONLY_NODES = True
+
 TRAEFIK_OPTIONS = ("--global.checknewversion=false", "--global.sendanonymoususage=false")
 
 HAPROXY_CONF = """

@@ -10,6 +10,8 @@ from string import Template
 from tests.functional.etcdctl import EtcdctlTestCase
 from tests.functional.processes import Node
 
+ONLY_NODES = True
+
 # Standard input follows a "<", with ";" for the end of a line.
 SCRIPT = """
 put b 1

@@ -10,6 +10,8 @@ from tests.functional.processes import Node, Response
 from tests.functional.worker_test_case import WorkerTestCase
 from tests.support.released.programs import MixedClusterTestCase
 
+ONLY_NODES = True
+
 _WRITES = 20
 
 

@@ -25,6 +25,8 @@ from tests.unit.ports.every_request import EveryRequest, Sent, grpc_call, rpc_me
 from tests.unit.web.api_test_case import request
 from tests.unit.web.grpc_test_case import WATCH
 
+ONLY_NODES = True
+
 RESET_AT_CLOSE = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 #: Twisted's cycles for a job in a thread and for the lookup of a name; docs/decisions/pauses.md describes this limit.
 OF_TWISTED = re.compile(r"callInThreadWithCallback|EndpointReceiver|^(ClassProvides|Implements)( > dict)?$")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports import test_freed_requests
 
+ONLY_NODES = True
+
 
 class WorkerTests(test_freed_requests.FollowerTests):
     def setUp(self) -> None:

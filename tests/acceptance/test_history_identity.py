@@ -6,6 +6,8 @@ import shutil
 
 from tests.support.released.programs import MixedClusterTestCase, released_program
 
+ONLY_NODES = True
+
 
 class HistoryTests(MixedClusterTestCase):
     def test_released_survivor(self) -> None:

@@ -9,6 +9,8 @@ from itertools import islice
 from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, KubernetesTestCase, version_of
 from tests.functional.processes import Node
 
+ONLY_NODES = True
+
 EVENTS = "/api/v1/namespaces/default/events"
 WIDGETS = "/apis/test.example/v1/widgets"
 WIDGET_DEFINITION = {

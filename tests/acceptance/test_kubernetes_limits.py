@@ -7,6 +7,8 @@ from typing import Any
 from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, KubernetesTestCase, compactions
 from tests.functional.processes import Node
 
+ONLY_NODES = True
+
 
 class KubernetesLimitsTests(KubernetesTestCase):
     def start_node(self, **settings: Any) -> Node:

@@ -6,6 +6,8 @@ from contextlib import closing
 
 from tests.functional.kubernetes import KubernetesTestCase, version_of
 
+ONLY_NODES = True
+
 SECRETS, EVENTS = (f"/api/v1/namespaces/default/{kind}" for kind in ("secrets", "events"))
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from tests.support.released.programs import MixedClusterTestCase
 
+ONLY_NODES = True
+
 
 class LabelTests(MixedClusterTestCase):
     def test_engines(self) -> None:

@@ -8,6 +8,8 @@ from tests.functional.canaries import PASSWORD
 from tests.functional.processes import STEADY
 from tests.support.released.programs import MixedClusterTestCase
 
+ONLY_NODES = True
+
 
 class ManyLoginsTests(MixedClusterTestCase):
     timeout = 600

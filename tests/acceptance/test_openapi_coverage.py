@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from tests.functional import test_openapi
 
+ONLY_NODES = True
+
 
 class CoverageTests(test_openapi.OpenApiTests):
     """The description of the HTTP API."""

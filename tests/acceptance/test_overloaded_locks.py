@@ -9,6 +9,8 @@ from pathlib import Path
 from tests.functional.processes import STEADY, FunctionalTestCase
 from tests.tools.conformance.suites import run_go
 
+ONLY_NODES = True
+
 
 class OverloadedLockTests(FunctionalTestCase):
     timeout = 900

@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, free_port
 from tests.support.released.programs import released_program
 
+ONLY_NODES = True
+
 
 class OwnWriteTests(FunctionalTestCase):
     """One node of the last release, and two of this program."""

@@ -10,6 +10,8 @@ from typing import Any
 from tests.functional.processes import Node
 from tests.support.released.programs import MixedClusterTestCase, released_program
 
+ONLY_NODES = True
+
 
 class PeerConnectionTestCase(MixedClusterTestCase):
     timeout = 300

@@ -18,6 +18,8 @@ from tests.acceptance.recorded_disk import RecordedDisk
 from tests.functional.engine_nodes import EngineNodesTestCase
 from tests.functional.processes import PATIENCE_SECONDS, Node, free_port, is_ready
 
+ONLY_NODES = True
+
 _LOSSES = int(os.environ.get("RAFTKV_POWER_LOSSES", "6"))
 # With these, most flushes belong to new segments, snapshots and commits of the engine.
 _SMALL_FILES = {

@@ -25,6 +25,8 @@ from tests.functional.processes import Node
 from tests.functional.raw_connections import hello
 from tests.support.supervised_nodes import MIB, SupervisedTestCase, processor_ticks, write_large
 
+ONLY_NODES = True
+
 WAYS = AT_LEADER, AT_FOLLOWER, FROZEN = ("at the leader", "at the follower", "at the frozen follower")
 WRITERS = 600
 READERS = 150

@@ -11,6 +11,8 @@ from raftkv.kvstore.commands import MAX_READ_BYTES
 from tests.acceptance.sized_requests import PREFIX, SECONDS, cases, http
 from tests.support.released.programs import MixedClusterTestCase
 
+ONLY_NODES = True
+
 # Long commands must not end in a time-out or an election on a busy machine.
 _PATIENT = {"requestTimeout": 60, "maxQueueDelay": 60}
 _SETTINGS = {"tls": True, "electionTimeout": 5, "heartbeatInterval": 0.2, "logLevel": "info"}

@@ -10,6 +10,8 @@ from raftkv.transport.certificate_authority import CertificateFolder
 from tests.functional.processes import FunctionalTestCase, free_port, is_ready
 from tests.unit.daemon.notify_socket import Receiver
 
+ONLY_NODES = True
+
 
 class RestartTests(FunctionalTestCase):
     timeout = 900

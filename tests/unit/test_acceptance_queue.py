@@ -124,3 +124,26 @@ class InputTests(CheckoutTestCase):
             before = ModuleInputs(self.root).digest(self.root / module)
             self.write(name, "changed = True")
             self.assertEqual(ModuleInputs(self.root).digest(self.root / module) != before, name in inputs, name)
+
+    def test_parts_beside_nodes(self) -> None:
+        """The dashboard counts if a helper mentions it. A module about nodes also ignores clients and the command."""
+        node, client, command, page = "node.py", "client/retry.py", "cli/get_command.py", "web/dashboard/api.js"
+        for name in (client, command, page):
+            self.write(f"raftkv/{name}", "")
+        self.write("tests/helper.py", "PATH = '/dashboard/api.js'")
+        for source, expected in (
+            ("", {node, client, command}),
+            ("import tests.helper\n", {node, client, command, page}),
+            ("import tests.helper\nONLY_NODES = True\n", {node}),
+        ):
+            self.write("tests/acceptance/test_a.py", source)
+            files = ModuleInputs(self.root).files(self.root / "tests/acceptance/test_a.py")
+            product = {path for path in files if path.is_relative_to(self.root / "raftkv")}
+            self.assertEqual(product, {self.root / "raftkv" / name for name in expected}, source)
+
+    def test_only_nodes(self) -> None:
+        """No module that ignores the clients and the command uses them, or the usual helpers that are built on them."""
+        uses = re.compile(r"raftkv\.(?:client|cli)\b|\b(?:Load|Bystander|RAFTKV|run_here|run_command|self\.verify)\b")
+        for path in run.ROOT.glob("tests/acceptance/test_*.py"):
+            if "ONLY_NODES" in (source := path.read_text()):
+                self.assertEqual(uses.findall(source), [], f"remove ONLY_NODES from {path.name}")
