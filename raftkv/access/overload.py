@@ -17,6 +17,7 @@ from twisted.logger import Logger
 
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import Overloaded
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.transport.scheduler import Scheduler
 
 FEW_REQUESTS: Final = 64  #: so many waiting requests are no overload, however slow the node is
@@ -30,7 +31,6 @@ _RATE_PERIODS: Final = 4  # over which the rate of the store is measured
 _COHORTS_PER_PERIOD: Final = 12
 _SHRINKING_SHARE: Final = 0.05  # of the limit; if waits fall by more, the node is catching up
 _BULK_SHARE: Final = 3 / 4  # of the late requests; a connection with more has a bulk load
-_LOG_SECONDS: Final = 60.0
 
 
 def overload_error() -> Overloaded:
@@ -77,6 +77,7 @@ class OverloadControl:
         self._limits = limits
         self._seconds = seconds
         self._scheduler = scheduler
+        self._warnings = RateLimitedLog(self._log, seconds)
         scheduler.max_wait_seconds = lambda: limits().max_queue_delay_seconds
         self._limit_seconds = self._period_seconds = inf
         self._pending = 0
@@ -88,7 +89,7 @@ class OverloadControl:
         self._usual_seconds = 0.0  # that a request takes without a queue
         self._age_seconds = 0.0  # of the oldest pending requests
         self._service_seconds = 0.0  # between two successes; 0 unless there is a queue
-        self._cohort_ends = self._overload_ends = self._logged = -inf
+        self._cohort_ends = self._overload_ends = -inf
 
     def refuses(
         self,
@@ -119,13 +120,13 @@ class OverloadControl:
         if now >= self._overload_ends or passes():
             return False
         self.refused += count
-        if now >= self._logged + _LOG_SECONDS:
-            self._logged = now
-            self._log.warn(
-                "overloaded: refusing requests that would wait longer than {limit} s ({setting})",
-                limit=self._limit_seconds,
-                setting=_SETTING,
-            )
+        self._warnings.warn_seldom(
+            "overloaded: refusing requests that would wait longer than {limit} s ({setting})",
+            subject=_SETTING,
+            seconds=60.0,
+            limit=self._limit_seconds,
+            setting=_SETTING,
+        )
         return True
 
     def begin(self, count: int) -> Cohort:

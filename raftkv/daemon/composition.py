@@ -44,6 +44,7 @@ from raftkv.engine.engine_directory import check_host, load_engine
 from raftkv.errors import ConfigurationError, CorruptData, DamagedLog
 from raftkv.interfaces import Identity, INode, IPeerTransport
 from raftkv.membership.discovery_services import Surveyed
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.persistence.data_directory import (
     BOUNDS_FILE,
     COMMIT_FOLDER,
@@ -67,7 +68,6 @@ from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.persistence.segmented_log import LOG_FOLDER, LogSettings
 from raftkv.persistence.worker import SyncLatency, ThreadWorker
 from raftkv.protocols.raft_port.state_probe import EmptyNodePort
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.server.background_work import ProgressLog
 from raftkv.server.bootstrap import Bootstrap, OrderedServices, SearchEnvironment, StopStep, add_parts
 from raftkv.server.client_ports import PortEnvironment, client_ports
@@ -225,7 +225,7 @@ class _NodeServices:
             config,
             clock=reactor,
             wall_seconds=wall_seconds,
-            warn_seldom=RateLimitedLog(_log, clock=reactor).warn_seldom,
+            warn_seldom=RateLimitedLog(_log, reactor.seconds).warn_seldom,
         )
         live.subscribe_checked(self._prepare_tls)
         self._keyring = NodeKeyring(_master_keys(config), secrets.token_bytes)

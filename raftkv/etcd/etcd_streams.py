@@ -25,7 +25,7 @@ from raftkv.etcd.etcd_errors import EtcdError
 from raftkv.etcd.etcd_messages import MESSAGES
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
-from raftkv.transport.memory_account import SHORTAGE, SMALL_BYTES
+from raftkv.transport.memory_account import MEMORY_SETTING, SHORTAGE, SMALL_BYTES
 
 _REQUEST_BYTES: Final = 512  # memory of a queued request besides its fields
 _GUARANTEED_BYTES: Final = 2048  # of a stream's queue, even if other streams have used up the node's limit
@@ -76,9 +76,11 @@ class EtcdStream:
         is_node_full = member.queued_bytes > member.limits.max_buffered_body_bytes
         if self._queued_bytes > (_GUARANTEED_BYTES if is_node_full else member.limits.max_body_bytes):
             setting = "limits.maxBufferedBodyBytes" if is_node_full else "limits.maxBodyBytes"
-            self.fail(Overloaded(member.memory.limit_log.noted(f"the waiting requests of the stream exceed {setting}")))
+            error = Overloaded(f"the waiting requests of the stream exceed {setting}")
+            self.fail(member.memory.warnings.limit_reached(setting, error))
         elif self._queued_bytes > SMALL_BYTES and not member.account.requests.admits(size_bytes, is_counted=True):
-            self.fail(Overloaded(member.memory.limit_log.noted(f"the waiting requests of streams exceed {SHORTAGE}")))
+            error = Overloaded(f"the waiting requests of streams exceed {SHORTAGE}")
+            self.fail(member.memory.warnings.limit_reached(MEMORY_SETTING, error))
 
     def _count(self, added_bytes: int) -> None:
         self._queued_bytes += added_bytes

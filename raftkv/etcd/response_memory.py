@@ -11,12 +11,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Literal, Protocol
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
 
 from raftkv.config import LIMIT_KEYS, Limits
 from raftkv.errors import Overloaded
 from raftkv.kvstore.page_cache import PageCache
-from raftkv.monitoring.limit_log import LimitLog
-from raftkv.transport.memory_account import SHORTAGE, MemoryAccount
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
+from raftkv.transport.memory_account import MEMORY_SETTING, SHORTAGE, MemoryAccount
 
 FREE_BYTES: Final = 2048  #: a smaller response never waits; this is also about the memory of a waiting call
 DOCUMENT_BYTES: Final = 400  #: memory of a record in a response that is not encoded, without key and value
@@ -87,7 +88,7 @@ class ResponseMemory:
         self._limits = limits
         self._account = account
         self._clock = clock
-        self.limit_log = LimitLog(clock.seconds)
+        self.warnings = RateLimitedLog(Logger(), clock.seconds)
         self.reserved_bytes = 0
         self.has_values_in_memory = False
         self.unread_bytes: Callable[[], int] = lambda: 0
@@ -208,9 +209,10 @@ class ResponseMemory:
 
     async def _wait_in_queue(self, reservation: Reservation, request_bytes: int) -> None:
         if self._queued_bytes + request_bytes > self._limits.max_buffered_body_bytes:
-            raise Overloaded(self.limit_log.noted("the waiting requests exceed limits.maxBufferedBodyBytes"))
+            setting = "limits.maxBufferedBodyBytes"
+            raise self.warnings.limit_reached(setting, Overloaded(f"the waiting requests exceed {setting}"))
         if not self._account.requests.admits(request_bytes, is_counted=False):
-            raise Overloaded(self.limit_log.noted(f"the waiting requests exceed {SHORTAGE}"))
+            raise self.warnings.limit_reached(MEMORY_SETTING, Overloaded(f"the waiting requests exceed {SHORTAGE}"))
         connection = id(reservation.call.context.peer)
 
         def enter(resume: _Resume) -> None:

@@ -18,7 +18,7 @@ from raftkv.etcd.etcd_streams import EtcdStream
 from raftkv.etcd.kv_translation import key_value, watched_range
 from raftkv.etcd.response_memory import LARGE_SHARE
 from raftkv.interfaces.watches import MERGED_EVENTS, WatchEvent, WatchRequest, by_revision
-from raftkv.transport.memory_account import SHORTAGE
+from raftkv.transport.memory_account import MEMORY_SETTING, SHORTAGE
 
 _NO_WATCH: Final = -1  # the id in a refusal, and in the progress of the whole stream
 _DAY_SECONDS: Final = 86_400.0  # between two checks of a watch without notifications, so that idle ones cost no time
@@ -258,7 +258,8 @@ class _Watcher:
         if member.encoded_event_bytes > room_bytes and self._stream_bytes() > room_bytes:
             # Clients resume after the revision of their last event, so a part of the revision would skip the rest.
             text = f"the events of revision {events[0].revision} exceed {SHORTAGE}; read the keys, and watch again"
-            error = etcd_errors.server_error(etcd_errors.RESOURCE_EXHAUSTED, member.memory.limit_log.noted(text))
+            member.memory.warnings.limit_reached(MEMORY_SETTING, text)
+            error = etcd_errors.server_error(etcd_errors.RESOURCE_EXHAUSTED, text)
             self._owner.cancel(self._id, cancel_reason=_reason(error))
         elif is_whole:
             large.end_message(is_fragment=False)
@@ -266,8 +267,9 @@ class _Watcher:
             self.flush()
             stream.send_framed(large.pieces)
         elif others_bytes > min(max_bytes, max(room_bytes - large.size_bytes, 0)):
-            name = "limits.maxUnreadBytes" if others_bytes > max_bytes else SHORTAGE
-            member.memory.limit_log.noted(f"the events of large revisions exceed {name}")
+            setting = "limits.maxUnreadBytes" if others_bytes > max_bytes else MEMORY_SETTING
+            name = SHORTAGE if setting == MEMORY_SETTING else setting
+            member.memory.warnings.limit_reached(setting, f"the events of large revisions exceed {name}")
             # After this code, clients watch again from their last revision.
             stream.end(EtcdError(etcd_errors.UNAVAILABLE, "too many watches receive a large revision at once"))
 

@@ -31,7 +31,7 @@ def reserve_refusal(what: str, held: int, limit: int, setting: str) -> LimitReac
     if held < reserve:
         return None
     used = f", and the namespace has used its reserve of {reserve}" if reserve else ""
-    return LimitReached(f"cannot create another {what}; the limit is {limit} (limits.{setting}){used}")
+    return LimitReached(f"cannot create another {what}; the limit is {limit} ({setting}){used}")
 
 
 class Holdings:

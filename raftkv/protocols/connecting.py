@@ -28,8 +28,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.errors import NoLeader
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.framing import MessageLineReceiver
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,8 +24,8 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.errors import ProtocolViolation, brief
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.object_weight import ObjectWeight
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.silence import CHECK_SECONDS, Silence, seconds_to_next_check
 from raftkv.transport.scheduler import place_of
 from raftkv.transport.sending import abort_at_once, receive_at_once, send_at_once, set_up_socket

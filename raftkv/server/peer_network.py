@@ -17,6 +17,7 @@ from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.config import Address, NodeConfig
 from raftkv.config.live_config import LiveConfig
 from raftkv.interfaces import Identity, Standing
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.address_check import AddressCheck, AdvertisedAddress
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.handshake import Purpose, client_identity
@@ -24,7 +25,6 @@ from raftkv.protocols.raft_port.peer_links import PeerSettings
 from raftkv.protocols.raft_port.peer_service import PeerService
 from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotSink, ISnapshotSource, TransferSettings
 from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS, probe_state
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_forwarder import RpcForwarder
 from raftkv.protocols.rpc_port.rpc_messages import NODE_LIMITS, RPC_LIMITS
 from raftkv.server.startup_log import listeners
@@ -68,7 +68,7 @@ class PeerNetwork:
         self._reactor = reactor
         self._dialing_reactor = DialingReactor(reactor)
         self._endpoint = endpoint
-        self._probe_warnings = RateLimitedLog(_log, clock=reactor)
+        self._probe_warnings = RateLimitedLog(_log, reactor.seconds)
         self._forwarder: RpcForwarder | None = None
         live.subscribe(self._reloaded)
 

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
-from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.raft.ready import SoftState
 from raftkv.server.environment import Environment
 from raftkv.server.slow_requests import LISTED_SECONDS
@@ -45,7 +45,7 @@ class ProcessPauses:
         self._seconds = environment.steady_seconds  # the reactor's clock may stop while the machine sleeps
         self._cpu_seconds = environment.cpu_seconds
         self._disk_seconds = disk_seconds
-        self._warnings = RateLimitedLog(self._log, clock=environment.clock, lines_per_interval=_LINES_PER_MINUTE)
+        self._warnings = RateLimitedLog(self._log, environment.clock.seconds, max_lines=_LINES_PER_MINUTE)
         self._ticked: _Times | None = None  # the start of the process is no pause
         self._latest: dict[str, tuple[float, dict[str, Any]]] = {}  # by cause, with the time of its end
 

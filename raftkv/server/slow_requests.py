@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -10,6 +9,7 @@ from twisted.logger import Logger
 
 from raftkv.interfaces import RequestReport
 from raftkv.monitoring.hidden_keys import hiding_keys
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.server.wait_history import Cause, WaitHistory
 
 INTERVAL_SECONDS: Final = 10.0
@@ -36,33 +36,25 @@ class SlowRequests:
         self._waits = waits
         self._seconds = seconds
         self._is_encrypted = is_encrypted
-        self._count = self._suppressed = 0
-        self._interval_end = 0.0
-        self._lines: Counter[object] = Counter()  # of this interval, by operation and caller
+        self._count = 0
+        self._lines = RateLimitedLog(self._log, seconds, max_lines=MAX_LINES, interval_seconds=INTERVAL_SECONDS)
         # By operation and caller, and kind of cause; with their times, the oldest first.
         self._latest: dict[tuple[object, str], tuple[float, dict[str, Any]]] = {}
 
     def tick(self) -> None:
-        """Record what the node waits for, and end an interval."""
+        """Record what the node waits for, and log how many lines an interval has suppressed."""
         self._waits.tick()
-        if self._lines and self._seconds() >= self._interval_end:
-            self._lines.clear()
-            if self._suppressed:
-                self._log.warn("{suppressed} more slow requests were not logged", suppressed=self._suppressed)
-                self._suppressed = 0
+        if self._lines.suppressed and (suppressed := self._lines.take_suppressed()):
+            self._log.warn("{suppressed} more slow requests were not logged", suppressed=suppressed)
 
     def report(self, request: RequestReport) -> None:
         """Count a slow request that ends now, and log and list it unless there are too many."""
         self._count += 1
         source = request.operation, request.user, request.client
-        if self._lines[source] >= MAX_SIMILAR_LINES or self._lines.total() >= MAX_LINES:
-            self._suppressed += 1
-            if self._lines[source]:  # an older request may have had another cause
+        if not self._lines.admits(source, MAX_SIMILAR_LINES):
+            if self._lines.written[source]:  # an older request may have had another cause
                 self._count_unlogged(source)
             return
-        if not self._lines:
-            self._interval_end = self._seconds() + INTERVAL_SECONDS
-        self._lines[source] += 1
         cause = _SENDING if request.sending_seconds > request.seconds / 2 else self._waits.cause_of(request.seconds)
         self._write(request, cause)
         now, document = self._seconds(), _document(request, cause)

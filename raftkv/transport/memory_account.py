@@ -11,7 +11,8 @@ import sys
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-SHORTAGE: Final = "what is left of limits.maxMemoryBytes"  #: for messages
+MEMORY_SETTING: Final = "limits.maxMemoryBytes"
+SHORTAGE: Final = f"what is left of {MEMORY_SETTING}"  #: for messages
 PLENTY_BYTES: Final = 1024**3  #: of an account whose shares exceed the default limits of the ports
 SMALL_BYTES: Final = 4096  #: of a request that passes larger ones
 

@@ -83,7 +83,7 @@ class LayeringTests(SynchronousTestCase):
         "snapshot": {"errors", "raft", "interfaces", "persistence"},
         "engine": {"errors", "raft", "kvstore", "interfaces", "persistence", "snapshot"},
         "access": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces"},
-        "protocols": {"errors", "config", "transport", "raft", "kvstore", "interfaces", "access"},
+        "protocols": {"errors", "monitoring", "config", "transport", "raft", "kvstore", "interfaces", "access"},
         "etcd": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces", "access"},
         "web": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces", "access", "etcd"},
         "membership": {"common", "errors", "monitoring", "config", "raft", "interfaces", "protocols"},
@@ -99,7 +99,7 @@ class LayeringTests(SynchronousTestCase):
             *("errors", "monitoring", "config", "transport", "kvstore", "interfaces"),
             *("persistence", "engine", "access", "protocols", "web", "membership", "server"),
         },
-        "client": {"common", "errors", "transport", "kvstore", "access", "protocols"},
+        "client": {"common", "errors", "monitoring", "transport", "kvstore", "access", "protocols"},
         "cli": {
             *("common", "errors", "monitoring", "config", "transport", "kvstore"),
             *("persistence", "access", "protocols", "etcd", "offline", "daemon", "client"),

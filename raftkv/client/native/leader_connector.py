@@ -26,9 +26,9 @@ from raftkv.common.node_urls import COMPARISON_SECONDS
 from raftkv.common.tls import REFUSED
 from raftkv.errors import RaftKVError, Unauthenticated
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 from raftkv.protocols.rpc_port.rpc_messages import RPC_LIMITS
 
@@ -87,7 +87,7 @@ class LeaderConnector:
         self._random = random
         self._announce = ready
         self._unreachable = unreachable
-        self._warnings = RateLimitedLog(self._log, clock=reactor)
+        self._warnings = RateLimitedLog(self._log, reactor.seconds)
         self._attempt: Deferred[IProtocol] | None = None
         self._connecting: RpcClientProtocol | None = (
             None  # connected; the handshake or the question for the leader is pending

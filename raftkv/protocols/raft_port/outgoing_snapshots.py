@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.interfaces import Identity
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.raft_port.snapshot_transfer import (
@@ -23,7 +24,6 @@ from raftkv.protocols.raft_port.snapshot_transfer import (
     SnapshotSender,
     TransferSettings,
 )
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 
 
 class OutgoingSnapshots:

@@ -17,13 +17,13 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.interfaces import Identity
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import Reconnector, ReconnectPolicy, connection_problem
 from raftkv.protocols.framing import MIB, FrameLimits, MessageLineReceiver
 from raftkv.protocols.handshake import Hello, Purpose, Refused
 from raftkv.protocols.raft_port.known_peers import KnownPeers, PeerLiveness
 from raftkv.protocols.raft_port.raft_connection import RaftConnection
 from raftkv.protocols.raft_port.snapshot_transfer import TransferSettings
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.raft.messages import Message
 
 _AVOID_SECONDS: Final = 10.0

@@ -21,10 +21,10 @@ from twisted.python.failure import Failure
 
 from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import FoundingReport, Identity, Standing
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import ListeningPort, ProtocolFactory, Unreachable
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
 from raftkv.protocols.handshake import NOT_STARTED, HandshakeProtocol, Hello, Purpose, Refused
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 
 STANDING: Final = 0  # (STANDING, holds[, attempt, seen, promised]), or (STANDING, holds, knows_address) of a member
 ANSWER_SECONDS: Final = 2.0  #: for which a silent node delays a round of probes
@@ -206,7 +206,7 @@ class EmptyNodePort(Service):
         self._identity = identity
         self._clock = clock
         self._limits = limits
-        self._warnings = RateLimitedLog(self._log, clock=clock)
+        self._warnings = RateLimitedLog(self._log, clock.seconds)
         self._port = ListeningPort(
             endpoint=endpoint, build=self._build, max_connections=_MAX_CONNECTIONS, warnings=self._warnings
         )

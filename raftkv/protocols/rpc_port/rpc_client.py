@@ -17,10 +17,10 @@ from twisted.python.failure import Failure
 from raftkv.errors import OutcomeUnknown, ProtocolViolation, RaftKVError, RequestTimeout, TooLarge
 from raftkv.interfaces import Command, Consistency, Identity, Position
 from raftkv.kvstore.callers import CallerRuns
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import Unreachable
 from raftkv.protocols.framing import TERMINATOR, FrameLimits, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_errors import decode_error
 from raftkv.protocols.rpc_port.rpc_messages import (
     CALL,

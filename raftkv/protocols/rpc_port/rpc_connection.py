@@ -43,9 +43,9 @@ from raftkv.interfaces import Command, Identity, Result
 from raftkv.kvstore.command_checks import checked_key, size_of
 from raftkv.kvstore.command_table import only_renews, passes_overload, returns_records
 from raftkv.kvstore.commands import error_of_result
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.framing import KIB, pack
 from raftkv.protocols.handshake import HandshakeProtocol, Hello, Purpose, Refused
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.command_rules import checked_callers
 from raftkv.protocols.rpc_port.rpc_calls import Call, StoreCall, age_ms, check_weight
 from raftkv.protocols.rpc_port.rpc_errors import RemoteError, encode_error

@@ -13,9 +13,9 @@ from twisted.python.failure import Failure
 
 from raftkv.access.authorizer import Authorizer
 from raftkv.interfaces import Identity
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import ListeningPort
 from raftkv.protocols.framing import MessageLineReceiver
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_calls import Call, StoreCalls
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
@@ -57,7 +57,7 @@ class RpcService(Service):
         self._authorizer = authorizer
         self._calls = calls
         self._settings = settings
-        self._warnings = RateLimitedLog(self._log, clock=clock)
+        self._warnings = RateLimitedLog(self._log, clock.seconds)
         self._quota = quota or ConnectionQuota()
         self._totals = RpcPortTotals(settings.limits, self._quota, account)
         self._reads = StoreCalls(

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from twisted.logger import Logger
+
 from raftkv.errors import LimitReached, Overloaded, RaftKVError
 from raftkv.interfaces import Command
 from raftkv.kvstore import Store
@@ -19,14 +21,14 @@ from raftkv.kvstore.commands import DELETE, DELETE_RANGE, NO_LEASE, PUT, REVOKE,
 from raftkv.kvstore.deleted_records import DeletedRecords
 from raftkv.kvstore.leases import FEW_KEYS
 from raftkv.kvstore.overlay import BaseUnreadable
-from raftkv.monitoring.limit_log import LimitLog
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role, SoftState
 from raftkv.server.memory.delete_costs import BULK_BYTES, DeleteCost, delete_cost, key_bytes, lease_key_bytes
 from raftkv.server.memory.delete_room import DeleteRoom, DeleteRooms
 from raftkv.server.requests.write_batches import PendingWrite
 from raftkv.server.requests.write_costs import is_repeat
-from raftkv.transport.memory_account import SHORTAGE
+from raftkv.transport.memory_account import MEMORY_SETTING, SHORTAGE
 
 #: Only writes the time to the log. A write that ends with this very object ends leases, and waits for no memory.
 TIME_MARK: Final = expire_sessions(0)
@@ -66,8 +68,9 @@ class DeleteMemory:
     ) -> None:
         self.rooms = rooms
         self.may_compact = may_compact
-        self._limit_log = LimitLog(seconds)
-        self._compaction_log = LimitLog(seconds)  # a repeated refusal must not hide what cannot be undone
+        self._warnings = RateLimitedLog(Logger(), seconds)
+        # A repeated refusal must not hide what cannot be undone.
+        self._compaction_warnings = RateLimitedLog(Logger(), seconds)
         self._early_compactions = self._early_revision = 0
         self._node = node
         self._store = store
@@ -127,9 +130,10 @@ class DeleteMemory:
         if (room := self.rooms.least) is not None and revision != self._early_revision:
             self._early_revision = revision
             self._early_compactions += 1
-            self._compaction_log.noted(
+            self._compaction_warnings.limit_reached(
+                MEMORY_SETTING,
                 f"deleted keys would fill the memory of {room.node_id} (limits.maxMemoryBytes), so the revisions below "
-                f"{revision} are compacted early{self._if_down(room)}"
+                f"{revision} are compacted early{self._if_down(room)}",
             )
 
     def _if_down(self, room: DeleteRoom) -> str:
@@ -163,9 +167,8 @@ class DeleteMemory:
         if (is_urgent or self._may_begin_bulk(room, size_bytes)) and self._takes(room, size_bytes):
             return True
         if not self.may_compact:
-            self._limit_log.noted(
-                f"large leases and removed namespaces wait: {_uncompacted(room)}{self._if_down(room)}"
-            )
+            reason = f"large leases and removed namespaces wait: {_uncompacted(room)}{self._if_down(room)}"
+            self._warnings.limit_reached(MEMORY_SETTING, reason)
         return False
 
     def _may_begin_bulk(self, room: DeleteRoom, size_bytes: int) -> bool:

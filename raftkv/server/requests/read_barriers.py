@@ -22,7 +22,7 @@ from twisted.logger import Logger
 from raftkv.config import Limits
 from raftkv.errors import NoLeader, Overloaded, RaftKVError, RequestTimeout, ShuttingDown, StateBehind
 from raftkv.interfaces import Consistency, Position
-from raftkv.monitoring.limit_log import LimitLog
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.raft.disk_condition import Memory
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import ReadState, SoftState
@@ -122,7 +122,7 @@ class Reads:
         self._state_machine = state_machine
         self._seconds = seconds
         self._scheduler = scheduler
-        self._limit_log = LimitLog(seconds)
+        self._warnings = RateLimitedLog(Logger(), seconds)
         self._state_age = state_age
         self._wake = wake
         self._limits = limits
@@ -179,7 +179,7 @@ class Reads:
         elif self._pending >= self._limits.max_pending_writes:
             limit = self._limits.max_pending_writes
             reason = f"{self._pending} reads are pending; the limit is {limit} (limits.maxPendingWrites)"
-            done(Overloaded(self._limit_log.noted(reason)))
+            done(self._warnings.limit_reached("limits.maxPendingWrites", Overloaded(reason)))
         elif is_local:
             # It waits for a reported entry, or for a long one that changes leases, and proves nothing about the age.
             self._pending += 1

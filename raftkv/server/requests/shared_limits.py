@@ -16,6 +16,7 @@ from raftkv.kvstore.commands import SESSION
 from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import DEFAULT, Namespace, stored_command
 from raftkv.kvstore.overlay import BaseUnreadable
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.server.limit_alarms import Usage
 from raftkv.server.requests.write_batches import PendingWrite
 
@@ -49,32 +50,33 @@ class SharedLimits:
             or store.ticket_count >= limits.max_lock_waiters
         )
 
-    def refusal(self, write: PendingWrite) -> LimitReached | BaseUnreadable | None:
-        """Return the error for a write that exceeds a limit. A follower can ask what the leader will probably say."""
+    def refusal(
+        self, write: PendingWrite, warnings: RateLimitedLog | None = None
+    ) -> LimitReached | BaseUnreadable | None:
+        """Return the error for a write that exceeds a limit. A follower can ask what the leader will probably say.
+
+        :param warnings: logs the limit, if the caller refuses the write.
+        """
         store = self._store()
         try:
             for namespace, command in stored_commands(store, write):
-                if refusal := self._refusal(store, namespace, command):
-                    return refusal
+                for what, held, limit, setting in self._reached(store, namespace, command):
+                    if refusal := reserve_refusal(what, held, limit, setting):
+                        return warnings.limit_reached(setting, refusal) if warnings else refusal
         except BaseUnreadable as error:
             return error
         return None
 
-    def _refusal(self, store: Store, namespace: Namespace, command: Command) -> LimitReached | None:
-        limits, holdings, refusal = self._limits, store.holdings, None
+    def _reached(self, store: Store, namespace: Namespace, command: Command) -> Iterator[tuple[str, int, int, str]]:
+        """Yield the arguments of :func:`reserve_refusal` for each object that a command adds beyond its limit."""
+        limits, holdings = self._limits, store.holdings
         if store.session_count >= limits.max_sessions and command[0] == SESSION and not store.has_session(command[1]):
-            refusal = reserve_refusal("session", holdings.of(namespace).sessions, limits.max_sessions, "maxSessions")
-        if (
-            not refusal
-            and store.lease_count >= limits.max_leases
-            and (kind := holdings.added_lease(command)) is not None
-        ):
+            yield "session", holdings.of(namespace).sessions, limits.max_sessions, "limits.maxSessions"
+        if store.lease_count >= limits.max_leases and (kind := holdings.added_lease(command)) is not None:
             # Each kind has a reserve of its own, so that keys with a time to live leave room for locks.
-            refusal = reserve_refusal("lease", holdings.leases(namespace.number, kind), limits.max_leases, "maxLeases")
-        if not refusal and store.ticket_count >= limits.max_lock_waiters and holdings.adds_ticket(command):
-            held = holdings.of(namespace).locks
-            refusal = reserve_refusal("lock request", held, limits.max_lock_waiters, "maxLockWaiters")
-        return refusal
+            yield "lease", holdings.leases(namespace.number, kind), limits.max_leases, "limits.maxLeases"
+        if store.ticket_count >= limits.max_lock_waiters and holdings.adds_ticket(command):
+            yield "lock request", holdings.of(namespace).locks, limits.max_lock_waiters, "limits.maxLockWaiters"
 
 
 def stored_commands(store: Store, write: PendingWrite) -> Iterator[tuple[Namespace, Command]]:

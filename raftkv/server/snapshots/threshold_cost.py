@@ -8,6 +8,7 @@ from typing import Final
 from twisted.logger import Logger
 
 from raftkv.monitoring.alarms import THRESHOLD_ADVICE
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.snapshot.snapshot_policy import SnapshotRule, UnsavedLog
 
 _HOUR_SECONDS: Final = 3600
@@ -28,7 +29,7 @@ class ThresholdCost:
         self._size_bytes = 0  # of the last snapshot, if the default would have avoided it
         self._taken_at: float | None = None
         self._gap_seconds = 0.0  # between the last two snapshots
-        self._next_warning = seconds()
+        self._warnings = RateLimitedLog(self._log, seconds)
 
     def note(self, *, size_bytes: int, rule: SnapshotRule, log: UnsavedLog) -> None:
         """Note a complete periodic snapshot, with the rule and the log that have made it due."""
@@ -37,11 +38,11 @@ class ThresholdCost:
         self._size_bytes = size_bytes if is_early else 0
         self._gap_seconds = 0.0 if self._taken_at is None else now - self._taken_at
         self._taken_at = now
-        if (hourly_bytes := self.bytes_per_hour()) and now >= self._next_warning:
-            self._next_warning = now + _HOUR_SECONDS
-            self._log.warn(
+        if hourly_bytes := self.bytes_per_hour():
+            self._warnings.warn_seldom(
                 "{node_id}: snapshots write {size_bytes:,} bytes an hour, since {setting} is only {limit:,} bytes; "
                 + THRESHOLD_ADVICE,
+                subject=self._node_id,
                 node_id=self._node_id,
                 size_bytes=hourly_bytes,
                 setting="raft.snapshotThreshold",

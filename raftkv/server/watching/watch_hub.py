@@ -29,7 +29,7 @@ from raftkv.kvstore.commands import quota_error
 from raftkv.kvstore.holdings import reserve_refusal
 from raftkv.kvstore.namespaces import number_of
 from raftkv.kvstore.overlay import BaseUnreadable
-from raftkv.monitoring.limit_log import LimitLog
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.raft.messages import Entry
 from raftkv.server.limit_alarms import Usage
 from raftkv.server.watching.event_delivery import MAX_PENDING, TURN_BYTES, NamespacePasses, NewEvents, read_values
@@ -37,7 +37,6 @@ from raftkv.server.watching.watch import ServerWatch, State
 from raftkv.server.watching.watch_index import WatchIndex
 from raftkv.server.watching.watch_timers import WatchHeap, WatchTimers
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.transport.wrongport import SeldomLog
 
 NEAR_REVISIONS: Final = 1_000  #: a watch that lags behind by less shares the pass of the nearly synced ones
 MANY_CHANGES: Final = 256  #: changes of one revision; with more, its watches read them from the history
@@ -93,8 +92,7 @@ class Watches:
         self._open: dict[ServerWatch, None] = {}  # in the order of their start
         self._counts: Counter[int] = Counter()  # of these, by namespace
         self._connections = 0  # of these, with a connection of their own
-        self._limit_log = LimitLog(clock.seconds)
-        self._stall_log = SeldomLog()
+        self._warnings = RateLimitedLog(self._log, clock.seconds)
         self._revision = store().revision  # events up to it are found for all synced watches
         self._synced = WatchIndex()
         self._new_events = NewEvents()
@@ -263,7 +261,7 @@ class Watches:
         refusal = reason() if reason else self._refusal() or self._limit_refusal(watch)
         if refusal is not None:
             watch.state = State.ENDED
-            watch.receiver.ended(self._limit_log.noted(refusal))
+            watch.receiver.ended(refusal)
             return
         self._open[watch] = None
         self._counts[namespace] += 1
@@ -284,12 +282,16 @@ class Watches:
         accounts, count = self._store().accounts, self._counts[number]
         quota = accounts.shares(number).max_watches
         if 0 < quota <= count and (namespace := accounts.namespace_by_number(number)) is not None:
-            return quota_error(namespace.name, "max_watches", quota, "watch")
+            error = quota_error(namespace.name, "max_watches", quota, "watch")
+            return self._warnings.limit_reached("max_watches", error)
         if len(self._open) >= (limit := self._limits.max_watchers):
-            return reserve_refusal("watch", count, limit, "maxWatchers")
-        if not watch.request.shares_connection and self._connections >= (limit := self._limits.http_watchers):
-            return reserve_refusal("watch", count, limit, "maxHTTPWatchers")
-        return None
+            setting = "limits.maxWatchers"
+        elif not watch.request.shares_connection and self._connections >= (limit := self._limits.http_watchers):
+            setting = "limits.maxHTTPWatchers"
+        else:
+            return None
+        refusal = reserve_refusal("watch", count, limit, setting)
+        return refusal and self._warnings.limit_reached(setting, refusal)
 
     def _may_begin(self, watch: ServerWatch, error: RaftKVError | None) -> None:
         """A linearizable read could be served: so the state contains all revisions that any node has sent to this
@@ -472,13 +474,13 @@ class Watches:
     def _end_if_stalled(self, watch: ServerWatch, now: float) -> None:
         if watch.state is State.FULL and now >= watch.full_since + (seconds := self._limits.watch_stall_seconds):
             self.overflowed += 1
-            if self._stall_log.is_due(watch.request.host, now=now):
-                self._log.warn(
-                    "ended a watch for {peer}, which has not read it for {limit:g} s; see {setting}",
-                    peer=watch.request.host or "a local client",
-                    limit=seconds,
-                    setting="limits.watchStall",
-                )
+            self._warnings.warn_seldom(
+                "ended a watch for {peer}, which has not read it for {limit:g} s; see {setting}",
+                subject=watch.request.host,
+                peer=watch.request.host or "a local client",
+                limit=seconds,
+                setting="limits.watchStall",
+            )
             self._end(watch, Overflow(self.sent_revision(watch)))
 
     def _look(self, watch: ServerWatch, now: float) -> float | None:

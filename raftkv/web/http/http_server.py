@@ -22,12 +22,12 @@ from twisted.python.failure import Failure
 
 from raftkv.access.reads.turn_budget import TurnBudget
 from raftkv.config import LIMIT_KEYS
-from raftkv.monitoring.limit_log import LimitLog
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.descriptors import ConnectionQuota
-from raftkv.transport.memory_account import SHORTAGE
+from raftkv.transport.memory_account import MEMORY_SETTING, SHORTAGE
 from raftkv.transport.reactor_calls import reactor_calls
-from raftkv.transport.wrongport import Protocol, SeldomLog
+from raftkv.transport.wrongport import Protocol
 from raftkv.web.http.grpc_connection import GrpcConnection
 from raftkv.web.http.http_connection import FIRST_REQUEST_SECONDS, HttpConnection, SiteConnection
 from raftkv.web.http_api import Api
@@ -80,8 +80,7 @@ class ApiSite(Factory):
             self.unread.make_room = api.etcd.memory.pages.trim
         self.puts = PlainPuts(api, reactor_calls(reactor).after_events)
         self._dropped_readers: Counter[str] = Counter()  # by host
-        self._limit_log = LimitLog(reactor.seconds)
-        self._protocol_log = SeldomLog()
+        self._warnings = RateLimitedLog(self._log, reactor.seconds)
         self._turns = TurnBudget(reactor)
         self._sweeping = LoopingCall(self._sweep)
         self._sweeping.clock = reactor
@@ -90,7 +89,8 @@ class ApiSite(Factory):
     def buildProtocol(self, addr: IAddress | None) -> HttpConnection | None:
         """Create a connection; return ``None``, which closes the socket, if no descriptor or no memory is left."""
         if not (self.api.account.admits_connection(self._quota.open_count) or isinstance(addr, UNIXAddress)):
-            self._limit_log.noted(f"{self._quota.open_count} connections are open; {SHORTAGE} allows no more")
+            reason = f"{self._quota.open_count} connections are open; {SHORTAGE} allows no more"
+            self._warnings.limit_reached(MEMORY_SETTING, reason)
             self._close_idle_for_others()
             return None
         return HttpConnection(self) if self._quota.has_room() else None
@@ -110,13 +110,11 @@ class ApiSite(Factory):
             self._close_idle_for_others()
         served = count - len(self._closing_for_others)
         if served > limit:
-            return self._limit_log.noted(
-                f"{limit} connections are open; {LIMIT_KEYS['max_connections']} allows no more"
-            )
+            setting = LIMIT_KEYS["max_connections"]
+            return self._warnings.limit_reached(setting, f"{limit} connections are open; {setting} allows no more")
         if self._quota.is_full or served > self._quota.port_limit:
-            return self._limit_log.noted(
-                f"{count - 1} connections are open; the node's limit of open files allows no more"
-            )
+            reason = f"{count - 1} connections are open; the node's limit of open files allows no more"
+            return self._warnings.limit_reached("limit of open files", reason)
         return ""
 
     def switch_to_http2(self, connection: HttpConnection, refusal: str) -> GrpcConnection | None:
@@ -150,43 +148,46 @@ class ApiSite(Factory):
         if size_bytes <= before_bytes:
             return ""
         if self._buffered_bytes > limits.max_buffered_body_bytes:
-            limit = f"{LIMIT_KEYS['max_buffered_body_bytes']} ({limits.max_buffered_body_bytes} bytes)"
+            setting = LIMIT_KEYS["max_buffered_body_bytes"]
+            limit = f"{setting} ({limits.max_buffered_body_bytes} bytes)"
         elif account.is_short and not account.requests.admits(min(size_bytes, limits.max_body_bytes), is_counted=True):
-            limit = SHORTAGE
+            setting, limit = MEMORY_SETTING, SHORTAGE
         else:
             return ""
-        self._limit_log.noted(f"incomplete HTTP requests exceed {limit}")
+        self._warnings.limit_reached(setting, f"incomplete HTTP requests exceed {limit}")
         return limit
 
     def call_next_turn(self, call: Callable[[], None]) -> IDelayedCall:
         return self._reactor.callLater(0, call)
 
     def note_protocol(self, protocol: Protocol, host: str) -> None:
-        if self._protocol_log.is_due(protocol, host, now=self._reactor.seconds()):
-            self._log.warn("{peer} speaks {what} on the HTTP port (httpAddr)", peer=host, what=protocol)
+        self._warnings.warn_seldom(
+            "{peer} speaks {what} on the HTTP port (httpAddr)", subject=(protocol, host), peer=host, what=protocol
+        )
 
     def note_violation(self, host: str, reason: str) -> None:
-        if self._protocol_log.is_due("HTTP/2", host, now=self._reactor.seconds()):
-            self._log.warn("closed an HTTP/2 connection of {peer}: {reason}", peer=host, reason=reason)
+        self._warnings.warn_seldom(
+            "closed an HTTP/2 connection of {peer}: {reason}", subject=("HTTP/2", host), peer=host, reason=reason
+        )
 
     def note_unread(self, host: str, what: str) -> None:
-        if self._protocol_log.is_due(what, host, now=self._reactor.seconds()):
-            self._log.warn(
-                "ended {what} for {peer}, which has not read it for {limit:g} s; see {setting}",
-                what=what,
-                peer=host,
-                limit=self.api.limits.idle_timeout_seconds,
-                setting=LIMIT_KEYS["idle_timeout_seconds"],
-            )
+        self._warnings.warn_seldom(
+            "ended {what} for {peer}, which has not read it for {limit:g} s; see {setting}",
+            subject=(what, host),
+            what=what,
+            peer=host,
+            limit=self.api.limits.idle_timeout_seconds,
+            setting=LIMIT_KEYS["idle_timeout_seconds"],
+        )
 
     def note_full(self, host: str, streams: int) -> None:
-        if self._protocol_log.is_due("HTTP/2 streams", host, now=self._reactor.seconds()):
-            self._log.warn(
-                "an HTTP/2 connection of {peer} has {count} open calls, so further ones wait; see {setting}",
-                peer=host,
-                count=streams,
-                setting=LIMIT_KEYS["max_watchers"],
-            )
+        self._warnings.warn_seldom(
+            "an HTTP/2 connection of {peer} has {count} open calls, so further ones wait; see {setting}",
+            subject=("HTTP/2 streams", host),
+            peer=host,
+            count=streams,
+            setting=LIMIT_KEYS["max_watchers"],
+        )
 
     # -- limits -------------------------------------------------------------------------------------------------------
 

@@ -18,9 +18,9 @@ from raftkv.common.discovery.source_model import usable_addresses
 from raftkv.config import NodeConfig
 from raftkv.interfaces import Identity, Standing
 from raftkv.membership.discovery_services import MemberSearch, NodeFinder
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.raft_port.state_probe import probe_state
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.server.environment import Environment
 from raftkv.server.replica import Replica
 from raftkv.testing.clock import NodeClock
@@ -36,7 +36,7 @@ _log = Logger()
 
 def simulated_finder(cluster: CheckedCluster, identity: Identity, clock: NodeClock, listed: Listed) -> NodeFinder:
     """Return a finder that sends real probes on simulated connections."""
-    warnings, asker = RateLimitedLog(_log, clock=clock), replace(identity, cluster_id="")
+    warnings, asker = RateLimitedLog(_log, clock.seconds), replace(identity, cluster_id="")
 
     def look_up() -> Deferred[tuple[str, ...]]:
         addresses = [cluster.config(name).raft_advertised_addr for name in listed(identity.node_id)]

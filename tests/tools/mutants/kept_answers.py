@@ -20,7 +20,7 @@ MUTANTS = (
     _mutant(
         "answers-without-a-bound",
         "The leader refuses writes whose answers would fill the memory.",
-        Edit("raftkv/server/requests/proposals.py", " or self._session_memory.refusal(write)", ""),
+        Edit("raftkv/server/requests/proposals.py", "refusal := self._session_memory.refusal(write)", "False"),
     ),
     _mutant(
         "pending-answers-are-free",

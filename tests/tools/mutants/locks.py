@@ -238,7 +238,7 @@ MUTANTS = (
         rule="The number of leases is limited.",
         reference="B70",
         edits=(
-            Edit("raftkv/server/requests/shared_limits.py", "and store.lease_count >= limits.max_leases", "and False"),
+            Edit("raftkv/server/requests/shared_limits.py", "if store.lease_count >= limits.max_leases", "if False"),
         ),
         hints=PROPOSALS_TESTS,
     ),
@@ -390,8 +390,8 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/server/requests/shared_limits.py",
-                "and store.ticket_count >= limits.max_lock_waiters",
-                "and False",
+                "if store.ticket_count >= limits.max_lock_waiters",
+                "if False",
             ),
         ),
         hints=PROPOSALS_TESTS,

@@ -16,7 +16,7 @@ from zope.interface import implementer
 
 from raftkv.access.authorizer import Authorizer
 from raftkv.interfaces import Identity
-from raftkv.protocols.rate_limited_log import RateLimitedLog
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.rpc_port.rpc_calls import StoreCalls, node_calls
 from raftkv.protocols.rpc_port.rpc_connection import RpcServerProtocol
 from raftkv.protocols.rpc_port.rpc_limits import RpcPortTotals, RpcSettings
@@ -160,7 +160,7 @@ class RpcNetwork:
                 history_id=node.history,
             ),
             clock=self.clock,
-            warnings=RateLimitedLog(self._log, clock=self.clock),
+            warnings=RateLimitedLog(self._log, self.clock.seconds),
         )
         client: Any = factory.buildProtocol(None)
         wire = Wire(self.clock, address, client, server)

@@ -14,8 +14,8 @@ from zope.interface import implementer
 
 from raftkv.errors import ProtocolViolation
 from raftkv.interfaces import Identity
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.framing import MessageLineReceiver
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 
 
 def identity(name: str, cluster_id: str = "c1") -> Identity:
@@ -47,7 +47,7 @@ class Lines:
 def warnings(clock: Clock) -> tuple[Lines, RateLimitedLog]:
     """Return a rate-limited log and its events."""
     lines = Lines()
-    return lines, RateLimitedLog(lines.logger, clock=clock)
+    return lines, RateLimitedLog(lines.logger, clock.seconds)
 
 
 @implementer(IListeningPort)

@@ -14,10 +14,9 @@ from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, pack, pack_lines
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from tests.unit.protocols.support import Recorder
 
-from .support import Lines, warnings
+from .support import warnings
 
 LIMITS = FrameLimits(max_message_bytes=100_000, max_array_length=64, max_map_length=16)
 
@@ -326,23 +325,6 @@ class PartialMessageTests(FramingTestCase):
         self.receiver.queue_message("x")
         self.receiver.connectionLost()
         self.assertEqual((closed, self.clock.getDelayedCalls()), ([True], []))
-
-
-class RateLimitedLogTests(SynchronousTestCase):
-    """Log lines that other machines can cause."""
-
-    def test_flood(self) -> None:
-        """The number of lines is limited, and the next interval reports how many were suppressed."""
-        clock, lines = Clock(), Lines()
-        log = RateLimitedLog(lines.logger, clock=clock, lines_per_interval=3, interval_seconds=60)
-        for number in range(100):
-            log.warn("closed {peer}", peer=number)
-        self.assertEqual(lines.texts(), ["closed 0", "closed 1", "closed 2"])
-        clock.advance(60)
-        log.warn("closed {peer}", peer=100)
-        self.assertIn("97 similar lines were suppressed", lines.texts()[3])
-        log.warn("closed {peer}", peer=101)
-        self.assertEqual(lines.texts()[4], "closed 101")
 
 
 class ThreadTests(SynchronousTestCase):

@@ -476,7 +476,7 @@ class ValidationTests(RpcTestCase):
             self.lines.events.clear()
             self.assertTrue(self.raw(frame).lost, frame)
             self.assertEqual(len(self.lines.events), 1, frame)
-            self.service._warnings._written = 0
+            self.service._warnings.written.clear()
 
     def test_garbage(self) -> None:
         """B72: random bytes and pickled data after the handshake do not reach the store."""

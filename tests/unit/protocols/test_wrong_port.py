@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import errors
 from raftkv.protocols.framing import pack
 from raftkv.protocols.handshake import REFUSAL, Hello, Purpose, client_identity, encode_hello
-from raftkv.transport.wrongport import SeldomLog, recognise, refusal
+from raftkv.transport.wrongport import recognise, refusal
 from tests.unit.protocols.peer_test_case import PeerTestCase, members
 from tests.unit.protocols.rpc_test_case import RpcTestCase
 
@@ -120,10 +120,3 @@ class SignTests(SynchronousTestCase):
     def test_refusal(self) -> None:
         """The refusal is a valid response to a hello."""
         self.assertEqual(msgpack.unpackb(refusal("why")[:-1]), [REFUSAL, "refused: why"])
-
-    def test_seldom(self) -> None:
-        """A subject is logged once an hour, and the number of remembered subjects is limited."""
-        log = SeldomLog()
-        self.assertEqual([log.is_due("a", now=now) for now in (0, 1, 3599, 3601)], [True, False, False, True])
-        for number in range(1000):
-            self.assertTrue(log.is_due(str(number), now=0))

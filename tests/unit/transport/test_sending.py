@@ -15,8 +15,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.framing import TRANSPORT_BUFFER_BYTES, FrameLimits, MessageLineReceiver, pack_lines
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.transport.sending import abort_at_once, send_at_once
 from tests.unit.protocols.support import Recorder
 
@@ -192,7 +192,7 @@ class FurtherReadTests(SynchronousTestCase):
         self.addCleanup(ours.close)
         self.addCleanup(self.other_end.close)
         clock = Clock()
-        self.protocol = Recorder(clock=clock, limits=FrameLimits(), warnings=RateLimitedLog(Logger(), clock=clock))
+        self.protocol = Recorder(clock=clock, limits=FrameLimits(), warnings=RateLimitedLog(Logger(), clock.seconds))
         self.protocol.transport = tcp.Server(ours, self.protocol, ("127.0.0.1", 1), None, 1, WatchingReactor())
 
     def reads_further(self, count: int) -> bool:
@@ -233,7 +233,7 @@ class SilenceTests(SynchronousTestCase):
         self.addCleanup(ours.close)
         clock = Clock()
         protocol = MessageLineReceiver(
-            clock=clock, limits=FrameLimits(), warnings=RateLimitedLog(Logger(), clock=clock)
+            clock=clock, limits=FrameLimits(), warnings=RateLimitedLog(Logger(), clock.seconds)
         )
         protocol.makeConnection(tcp.Server(ours, protocol, address, None, 1, WatchingReactor()))
         self.assertEqual(ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT), 60_000)

@@ -15,9 +15,9 @@ from typing import Any
 from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
+from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.framing import FrameLimits
 from raftkv.protocols.handshake import HandshakeProtocol, Purpose, client_identity
-from raftkv.protocols.rate_limited_log import RateLimitedLog
 from raftkv.transport import scheduler
 from raftkv.transport.scheduler import Lane, Place
 from raftkv.transport.tls_connection import TlsRefusal
@@ -203,7 +203,7 @@ class IdentityTests(TlsTestCase):
             accepts=list(Purpose),
             clock=self.clock,
             limits=FrameLimits(),
-            warnings=RateLimitedLog(Logger(), clock=self.clock),
+            warnings=RateLimitedLog(Logger(), self.clock.seconds),
         )
 
     def test_names(self) -> None:
