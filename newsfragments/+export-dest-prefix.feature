@@ -1,1 +1,1 @@
-`raftkv export PREFIX --dest-prefix NEW` renames the exported keys, also binary ones, so that an import copies a prefix.
+``raftkv export PREFIX --dest-prefix NEW`` renames the exported keys, so that an import copies a prefix.

@@ -100,6 +100,17 @@ class ManualTests(SynchronousTestCase):
         for setting in SETTINGS:
             self.assertTrue(f"| `{setting.key}` |" in page, f"docs/tables.py must write a row for {setting.key}")
 
+    def test_rows_of_upgrading(self) -> None:
+        """Each fragment for the table "Upgrading" has a group of the template, which would omit it otherwise."""
+        folder = ROOT / "newsfragments"
+        groups = "|".join(re.findall(r'(?m)^    "(\w+)": ', (folder / "template.rst").read_text()))
+        for path in folder.glob("*.upgrade"):
+            self.assertRegex(
+                path.read_text(),
+                rf"\A({groups}): .+\n(\n(.+\n)+){{2}}\Z",
+                f"{path.name} needs three paragraphs: 'GROUP: SUBJECT', what a user sees, and what to do",
+            )
+
     def test_plain_markdown(self) -> None:
         """No page has a link without text, or a directive, role or label that only Sphinx understands."""
         for page in PAGES:
