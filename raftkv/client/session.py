@@ -15,13 +15,14 @@ copy whose numbers have fallen below the window of another one draws a new ID.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
 from time import time as wall_seconds
 from types import MethodType
 from typing import Final
-from weakref import WeakMethod, ref
+from weakref import WeakKeyDictionary, WeakMethod, ref
 
 from raftkv.client.client_credentials import ClientCredentials
 from raftkv.client.process import this_process
@@ -34,6 +35,8 @@ _MAX_CLOSED: Final = 256
 _MAX_CLOSED_SECONDS: Final = 30.0
 _IDLE_SECONDS: Final = 1.0
 _SKIP_BYTES: Final = 4  # two copies meet in one window once in two million times; 63 bits last for 68 years of skips
+# The garbage collector clears each weak reference that is part of the garbage, and such an owner would equal no other.
+_REACHABLE_OWNERS: Final[WeakKeyDictionary[ClientSession, object]] = WeakKeyDictionary()
 
 
 def session_owner(cluster: tuple[object, ...], credentials: ClientCredentials, tls: ClientTls | None) -> object:
@@ -78,7 +81,7 @@ class ClientSession:
         self.clock: Callable[[], float] = wall_seconds
         self._used_at = 0.0  # when a number was last taken while none was in use
         self.is_doubtful = False
-        self._owner = owner if entropy is os.urandom else None
+        self._owner = _REACHABLE_OWNERS[self] = owner if entropy is os.urandom else None
         self._closed = this_process().closed_sessions  # after a fork, no new client reads this one
         for client_id, (other, _, _, closed_at) in reversed(self._closed.copy().items()):
             if abs(wall_seconds() - closed_at) > _MAX_CLOSED_SECONDS:
@@ -90,9 +93,10 @@ class ClientSession:
         self._lowest = self._next  # all lower numbers are released
         self._under_way: set[int] = set()
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         # A program that makes a client for each request and never closes it would use up the cluster's sessions.
-        if hasattr(self, "_under_way"):  # a signal handler can interrupt the constructor
+        # At exit, the globals of modules may be gone. A signal handler can interrupt the constructor.
+        if not is_finalizing() and hasattr(self, "_under_way"):
             self.close()
 
     def __len__(self) -> int:

@@ -5,10 +5,15 @@ from __future__ import annotations
 import gc
 import os
 import ssl
+import subprocess
+import sys
 import time
 from dataclasses import make_dataclass
 
+from twisted.trial.unittest import SynchronousTestCase
+
 from raftkv.client import NativeClient, process, session
+from raftkv.client.client_credentials import ClientCredentials
 from raftkv.errors import OutcomeUnknown
 from tests import marks
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -109,6 +114,35 @@ class SessionTests(FlavouredTestCase):
         self.patch(process, "_process", process.Process())
         self.run_call(inherited.close)
         self.assertNotIn(self.block()[0], parents)
+
+
+class CollectionTests(SynchronousTestCase):
+    def test_cycle_and_function(self):
+        """A session that is collected in a reference cycle is continued, also if a function returns the token."""
+
+        def token():
+            return "t"
+
+        def make():
+            owner = session.session_owner((), ClientCredentials(token=token), None)
+            return session.ClientSession(entropy=os.urandom, owner=owner)
+
+        cycle = [make()]
+        cycle.append(cycle)
+        cycle[0].give_back(cycle[0].take())
+        first = cycle[0].client_id
+        del cycle
+        gc.collect()
+        self.assertEqual(make().client_id, first)
+
+    def test_exit(self):
+        """A session that outlives the globals of modules prints no error when the interpreter exits."""
+        program = (
+            "import os; from raftkv.client.session import ClientSession\n"
+            "os.kept = ClientSession(entropy=os.urandom, owner='a'); os.kept.give_back(os.kept.take())"
+        )
+        done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
+        self.assertEqual(done.stderr, "")
 
 
 class NativeTests(NativeTestCase):
