@@ -64,9 +64,9 @@ PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
     },
 }
 _HEADLINES: Final[Mapping[_Row, str]] = {
-    ("http-put-64", "per_second", "POST /set"): "`POST /set`, compared with etcd's JSON gateway",
-    ("threads-50", "per_second", ""): "reads and writes from 50 Python threads",
-    ("grpc-cas-64", "per_second", ""): "compare-and-swaps through etcd's own gRPC API",
+    ("closed-http-put-64", "per_second", "POST /set"): "`POST /set`, compared with etcd's JSON gateway",
+    ("closed-threads-50", "per_second", ""): "reads and writes from 50 Python threads",
+    ("closed-grpc-cas-64", "per_second", ""): "compare-and-swaps through etcd's own gRPC API",
 }
 
 #: By the last word of a figure's name.
@@ -222,12 +222,13 @@ def page(sessions: Sequence[Session]) -> str:
 
 
 def summary(sessions: Sequence[Session]) -> str:
-    """Return the table for the README: three rates, without those that have too few rounds."""
+    """Return the table for the README: three rates of a closed cluster, without those that have too few rounds."""
     found = {row: each for row, each in _rows(sessions).items() if len(round_advantages(each[0])) >= HEADLINE_ROUNDS}
     chosen = [(text, *found[row]) for row, text in _HEADLINES.items() if row in found]
     cores = " or ".join(sorted({str(session.machine["cores"]) for _, _, session in chosen}))
     versions = " or ".join(sorted({session.versions["etcd"] for _, _, session in chosen}))
-    head = (f"three nodes on {cores} cores", HOME, f"etcd {versions}", "raftkv ÷ etcd (range)", "rounds")
+    setup = f"three nodes on {cores} cores, with TLS and a login"
+    head = (setup, HOME, f"etcd {versions}", "raftkv ÷ etcd (range)", "rounds")
     return _markdown([head, *((text, *_with_spread(line)) for text, line, _ in chosen)]) + "\n"
 
 

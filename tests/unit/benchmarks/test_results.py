@@ -226,8 +226,8 @@ class ShownTests(SynchronousTestCase):
 
     def test_headline_rounds(self) -> None:
         """The README has a rate with three rounds, and omits one with two."""
-        enough = session({"raftkv": [4.0, 6.0, 8.0], "etcd": [2.0] * 3}, named("threads-50"))
-        too_few = session({"raftkv": [4.0, 6.0], "etcd": [2.0] * 2}, named("grpc-cas-64"))
+        enough = session({"raftkv": [4.0, 6.0, 8.0], "etcd": [2.0] * 3}, named("closed-threads-50"))
+        too_few = session({"raftkv": [4.0, 6.0], "etcd": [2.0] * 2}, named("closed-grpc-cas-64"))
         self.assertEqual(
             report.summary([enough, too_few]).splitlines()[2:],
             ["| reads and writes from 50 Python threads | 6.0/s | 2.0/s | 3.0 (2.0\N{EN DASH}4.0) | 3 |"],
