@@ -21,6 +21,10 @@ class OutsiderTests(SynchronousTestCase):
         self.assertEqual(outcome.details, "")
         self.assertGreater(outcome.operations["outsiders_refused"], 0)
 
+    def test_rights_of_anonymous(self) -> None:
+        """It is no violation that a closed cluster serves what it has granted to anonymous."""
+        self.assertEqual(run(2701110167).details, "")
+
     def test_caught(self) -> None:
         """The simulator finds a node that serves it."""
         self.patch(caller_rights, "default_refusal", lambda *arguments, **options: None)

@@ -302,8 +302,8 @@ class Accounts(Feature):
         if self._tenants is not None and random.Random(f"names {simulation.seed}").random() < 0.5:
             self._accounts.users = _ETCD_USERS
         rng = random.Random(f"etcd tenants {simulation.seed}")
-        has_etcd_tenants = self._tenants is not None and rng.random() < _ETCD_TENANT_SHARE
-        self._etcd_tenants = EtcdTenantWorkload(self.cluster, rng, self.counts) if has_etcd_tenants else None
+        self.closes_cluster = self._tenants is not None and rng.random() < _ETCD_TENANT_SHARE
+        self._etcd_tenants = EtcdTenantWorkload(self.cluster, rng, self.counts) if self.closes_cluster else None
         rng = random.Random(f"write limits {simulation.seed}")
         is_metered = self._tenants is not None and rng.random() < _METERED_SHARE
         self._metered = MeteredWorkload(self.cluster, rng, self.counts) if is_metered else None

@@ -11,6 +11,7 @@ from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCY_NUMBERS, GET, WRITE
 from raftkv.transport.connection_facts import ConnectionFacts
 from tests.simulator.checkers import Violation
+from tests.simulator.features.account_changes import Accounts
 from tests.simulator.features.feature import Feature, Run
 from tests.simulator.features.port_clients import Ports
 from tests.simulator.ports.node_connections import HttpClient, NodeConnections, RpcClient
@@ -46,6 +47,9 @@ class Outsiders(Feature):
     def prepare(self) -> None:
         adapt = self.cluster.adapt
         self.cluster.adapt = lambda config: replace(adapt(config), auth_anonymous=False)
+        # A closed cluster serves whatever its administrator grants to anonymous, and that feature grants all keys.
+        accounts = self.simulation.features.get("accounts")
+        self._is_over = isinstance(accounts, Accounts) and accounts.closes_cluster
 
     def start(self) -> None:
         if self._is_over:
