@@ -74,6 +74,7 @@ def _run_raftkv(spec: Spec) -> None:
         settings["auth"]["initial"] = str(folder / "accounts.yaml")
     (folder / "node.yaml").write_text(yaml.safe_dump(settings))
     sys.argv = ["twistd", "-n", "--pidfile=", "raftkv", "--config", str(folder / "node.yaml")]
+    import_module("raftkv.web")  # Klein needs the reactor, so the launcher has only some modules of this package
     try:
         twistd.run()
     except SystemExit as refusal:  # a forked process ends without printing it
