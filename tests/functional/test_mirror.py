@@ -92,6 +92,20 @@ class MirrorCommandTests(ProxyTestCase, EtcdctlTestCase):
         self.wait_until(lambda: not mirror.is_running, "the refusal")
         self.assertIn("'new/order' was written in the destination", mirror.log())
 
+    def test_program_in_the_destination(self) -> None:
+        """A running mirror ends with the key that a program has written, in etcd and in raftkv, and keeps its value."""
+        etcd, node = self.start_etcd(), self.started()
+        for prefix, sides in ((b"a/", (node, etcd)), (b"b/", (etcd, node))):
+            source, destination = map(self.connect, sides)
+            source.call("Put", key=prefix + b"k", value=b"copied")
+            mirror = self.start_mirror("--from", sides[0].url, "--to", sides[1].url, "--prefix", prefix.decode())
+            destination.call("Put", key=prefix + b"k", value=b"of a program")
+            for key in (b"other", b"k"):
+                source.call("Put", key=prefix + key, value=b"later")
+            self.wait_until(lambda mirror=mirror: not mirror.is_running, "the refusal")
+            self.assertIn(f"'{prefix.decode()}k' was written in the destination", mirror.log())
+            self.assertEqual(destination.call("Range", key=prefix + b"k").kvs[0].value, b"of a program")
+
     def test_to_etcd(self) -> None:
         """Keys move from a node with TLS to an etcd with a login and without a JSON gateway, and back."""
         etcd, node = self.start_etcd("--enable-grpc-gateway=false"), self.make_node(tls=True)

@@ -3,6 +3,7 @@
 Each transaction compares and writes the checkpoint. So a delayed or repeated transaction has no effect, and a second
 process is noticed. After a failure the mirror does the same as after a restart: it continues from the checkpoint.
 First it checks that the source is the same, and that no program has changed the destination.
+A transaction also compares each key that it changes, so that it never replaces the value of a program.
 """
 
 from __future__ import annotations
@@ -14,14 +15,17 @@ from dataclasses import replace
 from typing import Any, Final, NoReturn, Protocol
 
 from raftkv.cli.mirror.etcd_endpoint import EndpointError
+from raftkv.cli.mirror.foreign_writes import ForeignWrites
 from raftkv.cli.mirror.lease_copies import TTL_REFUSAL, LeaseCopies
 from raftkv.cli.mirror.mirrored_range import MirrorCheckpoint, MirroredRange, MirrorError, quoted_key
 from raftkv.cli.mirror.source_watch import Change, ChangesMissed, SourceWatch
 from raftkv.common.json_library import orjson
 from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAUTHENTICATED, UNAVAILABLE
-from raftkv.etcd.etcd_messages import CompareTarget
+from raftkv.etcd.etcd_messages import CompareResult, CompareTarget
 
-MAX_CHANGES: Final = 127  #: of a transaction; with the checkpoint, this is etcd's limit of operations
+MAX_CHANGES: Final = (
+    127  #: of a transaction; with the checkpoint, this is etcd's limit of operations, and of comparisons
+)
 MAX_BYTES: Final = 1024 * 1024  #: of the changes of a transaction
 
 _RETRY_SECONDS: Final = 0.5
@@ -72,6 +76,7 @@ class Mirror:
         self._now = now
         self._sleep = sleep
         self._leases = LeaseCopies(mirrored, now)
+        self._foreign = ForeignWrites(mirrored)
         self._is_owner = False
         self._is_verified = False  # whether this process has compared the destination with a checkpoint
         self._history_id = ""  # of the source
@@ -94,8 +99,9 @@ class Mirror:
         """
         while True:
             try:
-                self._resume()
-                self._mirror()
+                with closing(self._foreign):
+                    self._resume()
+                    self._mirror()
             except EndpointError as error:
                 if not error.is_temporary and error.code != UNAUTHENTICATED and "compacted" not in str(error):
                     raise
@@ -119,7 +125,8 @@ class Mirror:
         if self._is_owner and checkpoint.owner != self._owner + self._leases.salt:
             key = quoted_key(self._range.checkpoint_key)
             raise MirrorError(f"another mirror has taken over this range, or {key} was deleted in the destination")
-        self._refuse_foreign_keys(header.revision)
+        self._refuse_foreign_keys(checkpoint, header.revision)
+        self._foreign.restart(header.revision)
         current, history_id = self._range.source_revision(), self._range.source.history_id
         if history_id and checkpoint.history_id not in ("", history_id):
             raise self._range.conflict("the source has another history than the copy: it was founded or restored again")
@@ -129,6 +136,7 @@ class Mirror:
             )
         self._leases.salt = checkpoint.lease_salt if checkpoint.owner else f"/{self._owner}"
         self._store(replace(checkpoint, owner=self._owner + self._leases.salt))
+        self._foreign.record((), self._written_at)
         self._is_owner = True
         if header.cluster_id == self._range.source_cluster_id:
             self._refuse_loop()
@@ -143,16 +151,18 @@ class Mirror:
         self._commit((), checkpoint.revision, is_exact=checkpoint.is_exact)
         self._is_verified = True
 
-    def _refuse_foreign_keys(self, revision: int) -> None:
-        """Fail if the destination has a key that is newer than the checkpoint, which each of our writes changes."""
-        newer = self._range.copies(revision, min_mod_revision=self._written_at and self._written_at + 1, keys_only=True)
-        if (found := next(newer, None)) is None:
+    def _refuse_foreign_keys(self, checkpoint: MirrorCheckpoint, revision: int) -> None:
+        """Fail if the destination has a key that none of the mirror's transactions has written."""
+        checked = self._written_at if checkpoint.checked_revision is None else checkpoint.checked_revision
+        own = {self._written_at, *checkpoint.own_revisions}
+        while checked + 1 in own:  # etcd reads the whole range for each page of results
+            checked += 1
+        newer = self._range.copies(revision, min_mod_revision=checked and checked + 1, keys_only=True)
+        if (found := next((record for record in newer if record.mod_revision not in own), None)) is None:
             return
         if not self._written_at:
             raise MirrorError(f"the destination must be empty at the first start, but has {quoted_key(found.key)}")
-        raise self._range.conflict(
-            f"{quoted_key(found.key)} was written in the destination after the last copied change"
-        )
+        raise self._range.conflict(f"{quoted_key(found.key)} was written in the destination, and not by this mirror")
 
     def _compared(self, keys: int) -> None:
         self._report.comparing(keys)
@@ -233,8 +243,11 @@ class Mirror:
         while self._samples and self._samples[0][1] <= current - lag:
             self._samples.popleft()
         self._report.following(self._revision, lag, now - self._samples[0][0] if self._samples else 0.0)
-        if is_quiet and self._range.read_checkpoint()[1] != self._written_at:
-            raise EndpointError(UNAVAILABLE, "the checkpoint has changed")
+        if is_quiet:
+            _, written_at, header = self._range.read_checkpoint()
+            if written_at != self._written_at:
+                raise EndpointError(UNAVAILABLE, "the checkpoint has changed")
+            self._foreign.check(header.revision)
 
     def _prove_unchanged(self, current: int, *, is_quiet: bool) -> None:
         """Skip the revisions up to the current one if they have left the range as it was, or note that events are late.
@@ -270,7 +283,8 @@ class Mirror:
 
     def _add(self, changes: Sequence[Change], revision: int) -> None:
         """Queue the changes of a revision. They share a transaction if they fit into one."""
-        sizes = [len(key) + (len(record.value) if record else 0) for key, record in changes]
+        # A key is in a comparison and in an operation.
+        sizes = [2 * len(key) + (len(record.value) if record else 0) for key, record in changes]
         if not self._fits(len(changes), sum(sizes)):
             self._flush()
         for (key, record), size_bytes in zip(changes, sizes, strict=True):
@@ -287,6 +301,7 @@ class Mirror:
     def _flush(self, *, is_exact: bool = True) -> None:
         self._write(list(self._pending.items()), self._pending_revision, is_exact=is_exact)
         self._pending, self._pending_bytes = {}, 0
+        self._foreign.check(self._written_at)
         self._leases.renew()
 
     def _write(self, changes: Sequence[Change], revision: int, *, is_exact: bool) -> None:
@@ -325,15 +340,30 @@ class Mirror:
             owner=self._owner + self._leases.salt,
             history_id=self._history_id,
         )
-        self._store(checkpoint, operations)
+        unchanged = [
+            {
+                "key": key,
+                "target": CompareTarget.MOD,
+                "result": CompareResult.LESS,
+                "mod_revision": self._foreign.own_until(key) + 1,
+            }
+            for key, _ in changes
+        ]
+        self._store(checkpoint, unchanged, operations)
+        self._foreign.record((key for key, record in changes if record), self._written_at)
 
-    def _store(self, checkpoint: MirrorCheckpoint, operations: Sequence[Any] = ()) -> None:
+    def _store(
+        self, checkpoint: MirrorCheckpoint, compares: Sequence[Any] = (), operations: Sequence[Any] = ()
+    ) -> None:
         key = self._range.checkpoint_key
+        checkpoint = replace(
+            checkpoint, checked_revision=self._foreign.checked_revision, own_revisions=self._foreign.own_revisions()
+        )
         response = self._range.destination.call(
             "Txn",
-            compare=[{"key": key, "target": CompareTarget.MOD, "mod_revision": self._written_at}],
+            compare=[{"key": key, "target": CompareTarget.MOD, "mod_revision": self._written_at}, *compares],
             success=[*operations, {"request_put": {"key": key, "value": orjson.dumps(checkpoint)}}],
         )
         if not response.succeeded:
-            raise EndpointError(UNAVAILABLE, "the checkpoint has changed")
+            raise EndpointError(UNAVAILABLE, "the checkpoint or a key has changed in the destination")
         self._revision, self._written_at = checkpoint.revision, response.header.revision

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
@@ -38,6 +38,8 @@ class MirrorCheckpoint:
     :ivar has_leases: whether copied keys may expire while no mirror runs.
     :ivar owner: identifies the process that wrote it, followed by the :attr:`lease_salt`.
     :ivar history_id: of the source; empty if it has shown none.
+    :ivar checked_revision: of the destination; a key with a later mod revision is a program's, unless it has that of
+        the checkpoint or one of ``own_revisions``. ``None``, as in ``{}``, stands for the checkpoint's mod revision.
     """
 
     revision: int = 0
@@ -45,6 +47,8 @@ class MirrorCheckpoint:
     has_leases: bool = False
     owner: str = ""
     history_id: str = ""
+    checked_revision: int | None = None
+    own_revisions: Sequence[int] = ()
 
     @property
     def lease_salt(self) -> str:

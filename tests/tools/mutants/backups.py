@@ -599,7 +599,21 @@ MUTANTS = (
         name="mirror-overwrites-programs",
         rule="A mirror that resumes changes no key that a program has written.",
         reference="our design",
-        edits=(Edit(MIRROR, "        self._refuse_foreign_keys(header.revision)\n", ""),),
+        edits=(Edit(MIRROR, "        self._refuse_foreign_keys(checkpoint, header.revision)\n", ""),),
+        hints=("tests.unit.cli.mirror.test_key_mirror",),
+    ),
+    Mutant(
+        name="running-mirror-overwrites-programs",
+        rule="A transaction of a mirror changes no key that a program has written.",
+        reference="our design",
+        edits=(Edit(MIRROR, "self._written_at}, *compares]", "self._written_at}]"),),
+        hints=("tests.unit.cli.mirror.test_key_mirror",),
+    ),
+    Mutant(
+        name="mirror-checkpoint-hides-programs",
+        rule="A later checkpoint does not hide a program's write from the next start.",
+        reference="our design",
+        edits=(Edit(MIRROR, "checked_revision=self._foreign.checked_revision", "checked_revision=None"),),
         hints=("tests.unit.cli.mirror.test_key_mirror",),
     ),
     Mutant(

@@ -12,6 +12,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from raftkv.cli.mirror import foreign_writes
 from raftkv.cli.mirror.etcd_endpoint import EndpointError
 from raftkv.cli.mirror.key_mirror import MAX_BYTES, Mirror
 from raftkv.cli.mirror.mirrored_range import MirroredRange, MirrorError, prefix_bounds
@@ -294,6 +295,110 @@ class MirrorTests(SynchronousTestCase):
             self.destination.call("DeleteRange", key=b"b/001")
             prepare()
             self.assert_refused("'b/001'")
+
+    def assert_kept(self, key, *steps):
+        """Check that a running mirror and the next one fail with a program's key, until the checkpoint is reset."""
+        for taken in (steps, ()):
+            self.assertIn(f"'b/{key.decode()}' was written", str(self.assertRaises(MirrorError, self.mirror, *taken)))
+            self.assertEqual(self.destination.content(b"b/")[key], (b"of a program", False))
+        self.destination.put(self.checkpoint_key(), b"{}")
+        self.mirror()
+        self.assert_equal()
+
+    def write_as_program(self, key=b"b/k"):
+        self.destination.put(key, b"of a program")
+
+    def hold_back_destination_events(self):
+        send = SimulatedStream.send
+        self.patch(
+            SimulatedStream, "send", lambda stream, each: stream.endpoint is self.destination or send(stream, each)
+        )
+
+    def test_written_while_running(self):
+        """A program's value is not overwritten, although another change has moved the checkpoint past it."""
+        self.source.put(b"a/k")
+        self.assert_kept(
+            b"k", lambda: (self.write_as_program(), self.source.put(b"a/other")), lambda: self.source.put(b"a/k")
+        )
+
+    @marks.long
+    def test_written_while_idle(self):
+        """A mirror that has nothing to copy notices a program's key."""
+        self.assert_kept(b"k", self.write_as_program, *[lambda: None] * 3)
+
+    @marks.long
+    def test_written_unnoticed(self):
+        """Without events of the destination, neither a put nor a delete replaces a program's value."""
+        self.hold_back_destination_events()
+        for change in (lambda: self.source.put(b"a/k"), lambda: self.source.call("DeleteRange", key=b"a/k")):
+            self.assert_kept(
+                b"k",
+                lambda: (self.destination.put(b"outside"), self.source.put(b"a/k")),
+                lambda: (self.write_as_program(), self.source.put(b"a/other")),
+                change,
+            )
+
+    @marks.long
+    def test_written_before_a_kill(self):
+        """The next start finds a program's key between the mirror's own, although both sides have compacted."""
+        self.hold_back_destination_events()
+        self.mirror(lambda: (self.write_as_program(), self.source.put(b"a/1")), lambda: self.source.put(b"a/2"))
+        self.compact_later_revision()
+        self.destination.compact()
+        self.assert_kept(b"k")
+
+    @marks.long
+    def test_written_before_a_compaction(self):
+        """A program's key is noticed if the destination has compacted its event."""
+
+        def write():
+            self.write_as_program()
+            self.destination.put(b"outside")
+            self.destination.compact()
+
+        self.assert_kept(b"k", write, *[lambda: None] * 3)
+
+    def share_destination(self):
+        """Change two keys of the source, after other writes to the destination that no mirror may refuse."""
+        self.destination.put(b"outside")
+        self.destination.put(b"raftkv-mirror/other")
+        self.source.put(b"a/same")
+        self.source.put(b"a/%d" % self.now)
+
+    @marks.long
+    def test_shared_destination(self):
+        """Writes outside the range, and other checkpoints inside it, cause no retry and no read of the range."""
+        self.prefixes["destination_prefix"], scans = b"r", []
+
+        def count(call, name, request):
+            if request.get("key") == b"r" and "min_mod_revision" in request:
+                scans.append(request)
+            return call()
+
+        self.patch(foreign_writes, "MAX_UNCHECKED", 3)
+        self.mirror(*[self.share_destination] * 8, intercept=count)
+        self.assertEqual(self.retries, [])
+        self.assertEqual(len(scans), 1)
+        self.assertEqual(self.differences(), [])
+
+    @marks.long
+    def test_shared_destination_without_events(self):
+        """Without events of the destination, the checkpoint stays small, and a restart knows the mirror's own keys."""
+        self.hold_back_destination_events()
+        self.patch(foreign_writes, "MAX_UNCHECKED", 3)
+        self.mirror(*[self.share_destination] * 7)
+        stored = json.loads(self.destination.call("Range", key=self.checkpoint_key()).kvs[0].value)
+        self.assertIn(len(stored["own_revisions"]), (1, 2, 3))
+        self.mirror(self.assert_equal)
+        self.assertEqual(self.retries, [])
+
+    @marks.long
+    def test_long_keys(self):
+        """A key counts twice for the size of a transaction, since it is also compared."""
+        for key in (b"a/1", b"a/2"):
+            self.source.put(key + b"x" * 200, bytes(MAX_BYTES // 2 - 300))
+        self.mirror()
+        self.assertEqual([len(each) for each in self.transactions], [1, 1])
 
     def bootstrap_source_again(self, *keys, history_id=""):
         other = SimulatedEndpoint(3, self.sleep)
@@ -651,7 +756,10 @@ class MirrorTests(SynchronousTestCase):
 
     @marks.long
     def test_faults(self):
-        """Lost and late calls, kills, dead leaders, compactions and expiring leases leave no difference."""
+        """Lost and late calls, kills, dead leaders, compactions and expiring leases leave no difference.
+
+        Nor do they hide a program's write in the destination, or make one of the mirror's own look like it.
+        """
         random, late = Random(1), []
 
         def change():
@@ -661,6 +769,10 @@ class MirrorTests(SynchronousTestCase):
             self.source.call("DeleteRange", key=b"a/%03d" % random.randrange(40))
             if random.random() < 0.1:
                 self.source.compact()
+            if random.random() < 0.5:
+                self.destination.put(b"outside")
+                if random.random() < 0.3:
+                    self.destination.compact()
 
         def disturb(call, name, request):
             chance = random.random()
@@ -680,9 +792,23 @@ class MirrorTests(SynchronousTestCase):
                 raise EndpointError(UNAVAILABLE, "request timed out")
             return call()
 
-        for _ in range(12):
+        for _ in range(18):
             self.mirror(*[change] * 6, intercept=disturb)
             self.sleep(4)
             self.mirror()
             self.assert_equal()
         self.assertGreater(len(self.copies), 12)
+
+        for _ in range(6):
+            key, calls, chosen = b"%03d" % random.randrange(20), itertools.count(), random.randrange(40)
+
+            def intrude(call, name, request, key=key, calls=calls, chosen=chosen):
+                if next(calls) == chosen:
+                    self.write_as_program(b"b/" + key)
+                return disturb(call, name, request)
+
+            self.retries.clear()
+            with self.assertRaises(MirrorError):
+                for _ in range(20):
+                    self.mirror(*[change] * 6, intercept=intrude)
+            self.assert_kept(key)
