@@ -28,6 +28,7 @@ class ForeignWrites:
         self._range = mirrored
         self._own: dict[bytes, int] = {}  # the revision of the mirror's last put, if it is after the checked one
         self._watch: WatchResponses | None = None
+        self._may_watch = True  # false from a refusal until the next read of the range
 
     def own_until(self, key: bytes) -> int:
         """Return the highest mod revision that a key can have without a program's put."""
@@ -40,6 +41,7 @@ class ForeignWrites:
     def restart(self, revision: int) -> None:
         """Forget all puts, and continue after a revision at which the range had no value of a program."""
         self.close()
+        self._may_watch = True
         self._own = {}
         self.checked_revision = revision
 
@@ -56,7 +58,7 @@ class ForeignWrites:
         :param revision: the latest known one of the destination.
         :raises EndpointError: a temporary one for another's put. Only the checkpoint shows if that was a second mirror.
         """
-        if self._watch is None and revision > self.checked_revision:
+        if self._watch is None and self._may_watch and revision > self.checked_revision:
             # Only once the destination has another writer, since the watch returns each copied value.
             self._watch = self._range.destination.watch(
                 **prefix_bounds(self._range.destination_prefix),
@@ -66,6 +68,9 @@ class ForeignWrites:
         while self._watch is not None and (response := self._watch.receive(0)) is not None:
             if response.compact_revision:
                 self._read_range(revision)
+            elif response.canceled and response.created:  # refused, as by a quota; a retry would meet the same
+                self.close()
+                self._may_watch = False
             elif response.canceled:
                 raise EndpointError(UNAVAILABLE, f"the destination has canceled the watch: {response.cancel_reason}")
             elif response.events:

@@ -393,6 +393,26 @@ class MirrorTests(SynchronousTestCase):
         self.assertEqual(self.retries, [])
 
     @marks.long
+    def test_shared_destination_refuses_watches(self):
+        """A full quota of watches causes no retry, and a program's key is still noticed."""
+        send, refusals = SimulatedStream.send, []
+
+        def refuse(stream, response):
+            if stream.endpoint is not self.destination:
+                return send(stream, response)
+            refusals.append(stream)
+            stream.has_ended = True
+            return send(stream, {"created": True, "canceled": True, "cancel_reason": "max_watches"})
+
+        self.patch(SimulatedStream, "send", refuse)
+        self.patch(foreign_writes, "MAX_UNCHECKED", 3)
+        self.mirror(*[self.share_destination] * 7)
+        self.assertEqual(self.retries, [])
+        self.assertIn(len(set(refusals)), (2, 3))
+        self.assert_equal()
+        self.assert_kept(b"k", self.write_as_program, *[self.share_destination] * 7)
+
+    @marks.long
     def test_long_keys(self):
         """A key counts twice for the size of a transaction, since it is also compared."""
         for key in (b"a/1", b"a/2"):
