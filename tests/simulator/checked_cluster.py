@@ -14,7 +14,6 @@ from math import inf
 from raftkv.errors import CorruptData, DamagedLog
 from raftkv.interfaces import Recovered, Result
 from raftkv.membership.joining import JoinRefused
-from raftkv.persistence.key_file import NO_KEY
 from raftkv.raft.messages import Entry, Message
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Write
@@ -77,8 +76,9 @@ class CheckedCluster(SimulatedCluster):
     def may_fail(self, name: str, life: Life, error: BaseException) -> bool:
         """See :class:`SimulatedCluster`."""
         allowed, capacity_bytes = self.allowed_failures, self.nodes[name].disk.capacity_bytes
-        if isinstance(error, JoinRefused) and self.nodes[name].keys.active == NO_KEY and "keyFile" in str(error):
-            return True  # it asks again, until its keys or those of the members have changed
+        if isinstance(error, JoinRefused) and "keyFile" in str(error):
+            # It may have got a key since its request. It asks again after its restart, and must join in the end.
+            return True
         if isinstance(error, JoinRefused) and life.process is not None:
             address, members = life.process.identity.raft_addr, self.committed_configuration().members
             owners = (each.id for each in members.values() if each.raft_addr == address and each.id != name)
