@@ -23,9 +23,7 @@ from raftkv.common.json_library import orjson
 from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAUTHENTICATED, UNAVAILABLE
 from raftkv.etcd.etcd_messages import CompareResult, CompareTarget
 
-MAX_CHANGES: Final = (
-    127  #: of a transaction; with the checkpoint, this is etcd's limit of operations, and of comparisons
-)
+MAX_CHANGES: Final = 127  #: of a transaction; with the checkpoint, etcd's limit of operations and of comparisons
 MAX_BYTES: Final = 1024 * 1024  #: of the changes of a transaction
 
 _RETRY_SECONDS: Final = 0.5
