@@ -1,1 +1,0 @@
-``raftkv init HOST...`` writes all files for a cluster with TLS, logins, backups and monitoring: a folder with an ``install.sh`` for each machine, ``admin.env`` and ``prometheus.yml``. A later run adds machines, and ``raftkv certs`` manages the certificates. See ``docs/deployment.md``.
