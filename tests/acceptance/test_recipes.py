@@ -84,6 +84,7 @@ class RecipeTests(ShopTestCase):
 
     def processes(self, *command: str) -> list[Caller]:
         options = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        options["preexec_fn"] = lambda: signal.signal(signal.SIGINT, signal.SIG_DFL)  # a background job ignores it
         variables = environment(self.variables, first_path=str(EXAMPLES))
         callers = [Caller(command, env=variables, bufsize=0, start_new_session=True, **options) for _ in range(3)]
         for caller in callers:
