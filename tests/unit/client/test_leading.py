@@ -24,6 +24,7 @@ from raftkv.client import ClientClosed, aio, deferred, sync
 from raftkv.client.fencing import SCOPES
 from raftkv.client.programs import call_runner, grants, lead_program
 from raftkv.client.retry import RetryPolicy
+from raftkv.client.runtime import Task
 from raftkv.kvstore import commands
 from tests import marks
 from tests.unit.client.flavour_drivers import (
@@ -465,6 +466,17 @@ class ThreadTests(LeadingTestCase):
             else:
                 break
         self.assertGreater(moment, 10)
+
+    def test_interrupted_at_the_end(self) -> None:
+        """``lead`` resigns if a signal handler raises after the function, just before its end is announced."""
+
+        def profile(frame, event, _):
+            if event == "call" and frame.f_back.f_code is Task.end.__code__:
+                interrupt()
+
+        self.addCleanup(sys.setprofile, None)
+        self.assertRaises(Interrupt, self.election.lead, lambda _: sys.setprofile(profile), "me", ttl=90)
+        self.cluster.wait_for(lambda: not self.is_held())
 
     def test_levels(self) -> None:
         """The traceback of a temporary error is a warning, and that of the program's mistake an error."""
