@@ -492,7 +492,7 @@ class FormTestCase(DashboardTestCase):
         self.browser.run(f"location.hash = 'accounts/{form.kind}s'")
         self.click(f"New {form.kind}" if form.way == "new" else f"Edit {self.name}")
         if form.kind == "user":
-            self.wait_for(f"{_FORM}?.innerText.includes('second')")  # the roles arrive later
+            self.wait_for(f"Boolean({_FORM} && ({_CONTROL})('second'))")  # the roles arrive later, and move the rest
         return expected
 
     def finish(self, form: Form, before: Document, changes: Document | None, *, by_mouse: bool) -> str:
