@@ -119,10 +119,11 @@ class FleetTests(FleetTestCase):
     def test_haproxy(self) -> None:
         """The same holds behind HAProxy, which takes no busy node for a dead one."""
         proxy = self.start_haproxy()
-        self.check_fleet(f"https://127.0.0.1:{proxy.http_port}")
+        self.check_fleet(f"https://127.0.0.1:{proxy.http_port}", proxy=proxy)
+        self.wait_logged(proxy, "raftkv/node3 is DOWN")
         self.assertEqual(re.findall(r"raftkv/(\w+) is DOWN", proxy.log()), ["node1", "node3"], proxy.log())
 
-    def check_fleet(self, *addresses: str) -> None:
+    def check_fleet(self, *addresses: str, proxy: Node | None = None) -> None:
         follower, _, leader = self.members
         fleet = [self.start_clients(flavour, count, addresses) for flavour, count in PROCESSES]
         for process in fleet:
@@ -134,6 +135,8 @@ class FleetTests(FleetTestCase):
             self.check_served("start", term)
             follower.kill()
             self.check_served("lost-follower", term)
+            if proxy:  # its four checks can take longer than the clients
+                self.wait_logged(proxy, "raftkv/node1 is DOWN")
             follower.start()
             self.wait_ready(follower)
             self.assertEqual(self.status()["term"], term)
