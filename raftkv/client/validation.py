@@ -199,6 +199,8 @@ def deleted_edges(
         if edges:
             raise BadRequest("all_keys: cannot be combined with prefix, start or end")
         return {"start": b"\0"}  # the first possible key
+    if len(edges) == 2 and not edges["start"]:
+        raise BadRequest("start: is empty; to delete from the first key, leave it out")
     if not any(edges.values()):
         found = f"{next(iter(edges))}: is empty" if edges else "prefix, start or end: missing"
         raise BadRequest(f"{found}; to delete all keys, use all_keys=True in delete_range or DeleteRange")

@@ -93,7 +93,8 @@ class RangeRoutes:
         is_direct=True,
     )
     def delete(self, exchange: Exchange, parameters: Parameters) -> None:
-        found = deleted_range(range_of(parameters, self._store.limits), flag_of(parameters, "all_keys"))
+        named = range_of(parameters, self._store.limits)
+        found = deleted_range(named, flag_of(parameters, "all_keys"), has_start="start" in parameters)
         self._store.write(exchange, commands.delete_range(*found), _deleted)
 
     def _request(self, parameters: Parameters) -> RangeRequest:

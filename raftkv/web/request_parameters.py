@@ -178,16 +178,21 @@ def range_of(parameters: Parameters, limits: Limits) -> tuple[bytes, bytes] | No
     return named_range(prefix, start, end)
 
 
-def deleted_range(named: tuple[bytes, bytes] | None, all_keys: bool, where: str = "") -> tuple[bytes, bytes]:
+def deleted_range(
+    named: tuple[bytes, bytes] | None, all_keys: bool, where: str = "", *, has_start: bool
+) -> tuple[bytes, bytes]:
     """Return the range of a delete. An empty text, as from an unset variable, never means all keys.
 
     :param named: the bounds for ``prefix``, or ``start`` and ``end``.
     :param where: put before the field names in messages.
+    :param has_start: whether the request has that field, since ``named`` is the same without it.
     """
     if all_keys and named is not None:
         raise BadRequest(f"{where}all_keys: cannot be combined with prefix, start or end")
     if not all_keys and not any(named or ()):
         raise BadRequest(f"{where}prefix, start or end: missing or empty; to delete all keys, set all_keys to true")
+    if has_start and named and not named[0]:
+        raise BadRequest(f"{where}start: must not be empty; leave it out to delete from the first key")
     return named or (b"", b"")
 
 

@@ -55,7 +55,7 @@ the revision is compacted during a large response, the connection is reset. With
 `X-Raft-Page-Bytes: N` ends a page after about N bytes, and at least one record.
 """,
     "DELETE /v1/kv": """\
-Needs a `prefix`, `start` or `end` that is not empty, or `all_keys=true`.
+Needs `prefix`, `start` or `end`, none of them empty, or `all_keys=true`.
 Other writes and linearizable reads wait for it.
 """,
     "POST /v1/get": "Reads at most 4 MiB of values, at one revision. `kvs` has null for a missing key.",

@@ -244,14 +244,15 @@ class TransactionRoutes:
         return commands.increment(self._key(fields, where), by, ttl_ms)
 
     def _delete(self, fields: _Fields, where: str) -> commands.Operation:
+        has_start = "start" in fields or "start_base64" in fields
         if flag_field(fields, "all_keys", where):
             if not _KEY.isdisjoint(fields):
                 raise BadRequest(f"{where}key: cannot be combined with all_keys")
-            return commands.delete_range(*deleted_range(self._edges(fields, where), True, where))
+            return commands.delete_range(*deleted_range(self._edges(fields, where), True, where, has_start=has_start))
         start, end = self._key_or_range(fields, where)
         if end is None:
             return commands.delete(start)
-        return commands.delete_range(*deleted_range((start, end), False, where))
+        return commands.delete_range(*deleted_range((start, end), False, where, has_start=has_start))
 
     def _range(self, fields: _Fields, where: str) -> commands.Operation:
         start, end = self._edges(fields, where) or (b"", b"")

@@ -67,7 +67,7 @@ class EmptyVariableTests(StoreTestCase):
         self.assertEqual(self.client.count(), 0)
 
     def test_empty_prefix_in_python(self):
-        """So are an empty prefix and a lone empty start in the client; an empty start with an end is a range."""
+        """So are an empty prefix and a lone empty start in the client."""
         self.client.put_many({"\0": "v", "a": "v", "k": "v"})
         for call in (
             lambda: self.client.delete_prefix(""),
@@ -78,8 +78,21 @@ class EmptyVariableTests(StoreTestCase):
         ):
             self.assertIn("all_keys", str(self.assertRaises(BadRequest, call)))
         self.assertEqual(self.client.transaction(success=[DeleteRange(all_keys=True)]).results[0].deleted, 3)
-        self.client.put_many({"a": "v", "k": "v"})
-        self.assertEqual(self.client.delete_range(start="", end="b").deleted, 1)
+
+    def test_empty_start_with_an_end(self):
+        """The client and the node refuse it. Without a start, the delete begins at the first key."""
+        self.client.put_many({"a": "v", "logs/1": "v", "logs/2": "v"})
+        request, delete = self.client.request, {"op": "delete", "end": "logs/2"}
+        for call in (
+            lambda: self.client.delete_range(start="", end="logs/2"),
+            lambda: self.client.transaction(success=[DeleteRange(start=b"", end="logs/2")]),
+            lambda: request("DELETE", "/v1/kv", query={"start": "", "end": "logs/2"}),
+            lambda: request("POST", "/v1/txn", {"success": [{**delete, "start": ""}]}),
+            lambda: request("POST", "/v1/txn", {"success": [{**delete, "start_base64": ""}]}),
+        ):
+            self.assertRegex(str(self.assertRaises(BadRequest, call)), "start: .*empty; .*leave it out")
+        self.assertEqual(self.client.delete_range(end="b").deleted, 1)
+        self.assertEqual(self.client.transaction(success=[DeleteRange(end="logs/2")]).results[0].deleted, 1)
 
     def test_empty_prefix_over_http(self):
         """The node refuses them too."""

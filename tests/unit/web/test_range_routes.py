@@ -534,6 +534,7 @@ class DeleteTests(RangeTestCase):
             "",
             "end=",
             "start=a&end=",
+            "start=&end=p/2",
             "prefix=a&start=a",
             "prefix=a&end=b",
             "prefix=%ff",
