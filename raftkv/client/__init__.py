@@ -25,9 +25,11 @@ from raftkv.client.call_hook import CallReport
 from raftkv.client.discovered_route import Discovery
 from raftkv.client.model import (
     ANY_REVISION,
+    DELETE,
     AnyRevision,
     Counter,
     DeletedRange,
+    Deletion,
     ElectionInfo,
     Event,
     Fence,
@@ -125,6 +127,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ANY_REVISION",
+    "DELETE",
     "AnswerNotKept",
     "AnyRevision",
     "BadRequest",
@@ -145,6 +148,7 @@ __all__ = [
     "DeleteRange",
     "Deleted",
     "DeletedRange",
+    "Deletion",
     "DifferentClusters",
     "Discovery",
     "DiskFull",

@@ -20,6 +20,7 @@ from raftkv.client.model import (
     AnyRevision,
     Counter,
     DeletedRange,
+    Deletion,
     FenceLike,
     GrantedLease,
     LeaseInfo,
@@ -39,7 +40,7 @@ from raftkv.client.programs.iteration import ItemIteration, Iteration, PageItera
 from raftkv.client.programs.registered_keys import RegisteredKeys, with_leases
 from raftkv.client.programs.sized_pages import SizedPages
 from raftkv.client.programs.update_queues import IS_NESTED, UpdateQueues, call_marked
-from raftkv.client.requests import Compare, Get, Put, Transaction, TransactionOperation
+from raftkv.client.requests import Compare, Delete, Get, Put, Transaction, TransactionOperation
 from raftkv.client.results import (
     Consistency,
     Deleted,
@@ -77,10 +78,10 @@ from raftkv.errors import BadRequest, LeaseNotFound, PreconditionFailed, Request
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
-NewTexts: TypeAlias = Mapping[Any, str | bytes | None]  #: the result of the function of ``update_many``
+NewTexts: TypeAlias = Mapping[Any, str | bytes | Deletion | None]  #: the result of the function of ``update_many``
 Change = Callable[
-    [Mapping[bytes, str | None]], Awaitable[dict[bytes, bytes]]
-]  #: returns the values that an update writes
+    [Mapping[bytes, str | None]], Awaitable[Mapping[bytes, bytes | None]]
+]  #: returns the values that an update writes; ``None`` deletes
 Fencing = Callable[[], CheckedFence]  #: returns the fence for the next write of a call
 
 # A conflict costs one round trip, so the pauses are shorter than those after a failure of a node.
@@ -407,6 +408,7 @@ class KeyCalls:
         :param keys: at most 1,000.
         :param function: gets a new dictionary with the texts of all keys at one revision, and ``None`` for a missing
             key. It returns a mapping with the texts to write, for any of these keys. A missing key can stay ``None``.
+            ``raftkv.client.DELETE`` in place of a text deletes the key, whose returned record has the ``version`` 0.
         """
         if timeout is not None:
             check_timeout(timeout)
@@ -434,7 +436,7 @@ class KeyCalls:
         # In the caller's thread, since the iterable may use the client.
         names = await self._runtime().interruptible(lambda: {name: key_bytes(name) for name in keys}, Flag())
 
-        async def change(texts: Mapping[bytes, str | None]) -> dict[bytes, bytes]:
+        async def change(texts: Mapping[bytes, str | None]) -> dict[bytes, bytes | None]:
             result = await self._call_marked(function, {name: texts[key] for name, key in names.items()})
             return checked_changes(result, texts)
 
@@ -491,26 +493,34 @@ class KeyCalls:
                 timeout = max(deadline - runtime.now(), _MIN_REQUEST_SECONDS)
             else:
                 for key in self._registered.keys() & values.keys():
-                    self._registered[key].remember(values[key], revision)
-                return {key: _after_put(read[key], value, revision) for key, value in values.items()}
+                    if (value := values[key]) is not None:
+                        self._registered[key].remember(value, revision)
+                return {key: _after_write(read[key], value, revision) for key, value in values.items()}
 
     async def _write_unless_changed(
-        self, read: Mapping[bytes, Record], values: Mapping[bytes, bytes], fence: CheckedFence, timeout: float | None
+        self,
+        read: Mapping[bytes, Record],
+        values: Mapping[bytes, bytes | None],
+        fence: CheckedFence,
+        timeout: float | None,
     ) -> int:
         """Write values, and keep their leases; return the revision.
 
-        :raises PreconditionFailed: the key was written since it was read; for several keys, :exc:`_Overtaken`.
+        :raises PreconditionFailed: the key was written since it was read; in a transaction, :exc:`_Overtaken`.
         """
-        if len(read) == 1:  # a put costs less than a transaction
-            ((key, old),) = read.items()
+        key, old = next(iter(read.items()))
+        if len(read) == 1 and (value := values[key]) is not None:  # a put costs less than a transaction
             return (
                 await self._put(
-                    key, values[key], old.mod_revision, lease=old.lease or None, ttl=None, fence=fence, timeout=timeout
+                    key, value, old.mod_revision, lease=old.lease or None, ttl=None, fence=fence, timeout=timeout
                 )
             ).revision
         whole = Transaction(
             compare=[Compare(key, "mod_revision", "=", old.mod_revision) for key, old in read.items()],
-            success=[Put(key, value, read[key].lease or None) for key, value in values.items()],
+            success=[
+                Delete(key) if value is None else Put(key, value, read[key].lease or None)
+                for key, value in values.items()
+            ],
         )
         if not (result := await self._transact(whole, fence, timeout)):
             raise _Overtaken("another client has written one of the keys")
@@ -883,6 +893,8 @@ def _update_of(keys: Sequence[bytes]) -> str:
     return f"update of {decode_key(keys[0])!r}" + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
 
 
-def _after_put(old: Record, value: bytes, revision: int) -> Record:
+def _after_write(old: Record, value: bytes | None, revision: int) -> Record:
+    if value is None:
+        return Record(key=old.key, value=b"", create_revision=0, mod_revision=revision, version=0)
     created = old.create_revision or revision
     return replace(old, value=value, create_revision=created, mod_revision=revision, version=old.version + 1)

@@ -26,6 +26,15 @@ class AnyRevision(Enum):
 ANY_REVISION: Final = AnyRevision.ANY_REVISION
 
 
+class Deletion(Enum):
+    """The type of ``raftkv.client.DELETE``, which the function of ``update_many`` returns for a key to delete it."""
+
+    DELETE = auto()
+
+
+DELETE: Final = Deletion.DELETE
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page:
     """One page of a range, at one revision. It is false if the whole range has no keys.

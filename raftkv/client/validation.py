@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, get_args
 
-from raftkv.client.model import ANY_REVISION, AnyRevision, FenceLike, LeaseLike
+from raftkv.client.model import ANY_REVISION, DELETE, AnyRevision, FenceLike, LeaseLike
 from raftkv.client.requests import (
     Compare,
     Comparison,
@@ -255,8 +255,8 @@ def checked_pairs(items: KeysAndValues) -> Iterator[Pair]:
         yield key_bytes(key), value_bytes(value)
 
 
-def checked_changes(result: object, texts: Mapping[bytes, str | None]) -> dict[bytes, bytes]:
-    """Check the result of the function of ``update_many``; return the values to write.
+def checked_changes(result: object, texts: Mapping[bytes, str | None]) -> dict[bytes, bytes | None]:
+    """Check the result of the function of ``update_many``; return the values to write, with ``None`` for a delete.
 
     :param texts: what the function got.
     """
@@ -264,14 +264,14 @@ def checked_changes(result: object, texts: Mapping[bytes, str | None]) -> dict[b
         raise TypeError(
             f"function: returned {type(result).__name__}, expected a mapping of the texts to write, or {{}}"
         )
-    values = {}
+    values: dict[bytes, bytes | None] = {}
     for name, value in result.items():
         if (key := key_bytes(name)) not in texts:
             raise BadRequest(f"function: returned the key {name!r:.80}, which was not read; add it to keys")
         if value is not None:
-            values[key] = value_bytes(value)
+            values[key] = None if value is DELETE else value_bytes(value)
         elif texts[key] is not None:
-            raise TypeError(f"function: returned None for {name!r:.80}, which exists; to delete it, use transaction()")
+            raise TypeError(f"function: returned None for {name!r:.80}, which exists; to delete it, return DELETE")
     return values
 
 

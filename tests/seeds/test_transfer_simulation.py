@@ -23,6 +23,7 @@ class SeedTests(SynchronousTestCase):
         self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
         self.assertLessEqual({"transfers", "writes_locked", "writes_led", "writes_refused"}, set(+counts))
+        self.assertIn("accounts_deleted", +counts)
         self.assertGreater(counts["transfer_attempts"], counts["transfers"] + counts["transfers_unknown"])
 
     def test_no_fence(self) -> None:

@@ -1,6 +1,6 @@
 """Simulates one seed of Python clients that change keys under faults, with the defaults of their calls.
 
-- Some move amounts between accounts with ``update_many``. Each read must see the same sum.
+- Some move amounts between accounts with ``update_many``, and delete empty ones. Each read must see the same sum.
 - Others add to a count by a get and a set, in a lock's block or a leader's job, and stall or are cut off in between.
   Without a fence, the write of a former holder would lower the count, or set the same one twice.
 """
@@ -16,6 +16,7 @@ from typing import Any, Final
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
 
+from raftkv.client import DELETE, Deletion
 from raftkv.errors import LockHeld, LockNotHeld, OutcomeUnknown, RequestTimeout
 from raftkv.interfaces import Result
 from raftkv.raft.messages import Entry
@@ -106,13 +107,17 @@ class TransferSimulation(ClientScenario):
 
     async def _transfer(self, machine: ClientMachine, rng: Random) -> None:
         source, target = rng.sample(_ACCOUNTS, 2)
-        changes = {source: -(amount := rng.randint(1, 9)), target: amount, _MOVES: 1}
+        drawn = rng.randint(1, 9)
 
-        def move(texts: dict[str, str | None]) -> dict[str, str]:
+        def move(texts: dict[str, str | None]) -> dict[str, str | Deletion]:
             self.counts["transfer_attempts"] += 1
             if sum(int(texts[key] or 0) for key in _ACCOUNTS):
                 raise Violation("transfer sum", f"a function got {texts}")
-            return {key: str(int(texts[key] or 0) + change) for key, change in changes.items()}
+            amount = drawn if drawn > 3 else int(texts[source] or 0)
+            changes = {source: -amount, target: amount, _MOVES: 1}
+            numbers = {key: int(texts[key] or 0) + change for key, change in changes.items()}
+            self.counts["accounts_deleted"] += texts[source] is not None and not numbers[source]
+            return {key: str(number) if number else DELETE for key, number in numbers.items()}
 
         try:
             await machine.client.update_many([*_ACCOUNTS, _MOVES], move)

@@ -9,6 +9,7 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from raftkv import errors
+from raftkv.client import DELETE
 from raftkv.kvstore import commands
 from tests import marks
 from tests.unit.client import native_cases
@@ -18,6 +19,10 @@ from tests.unit.client.logged_case import LoggedTestCase
 
 def plus_one(text: str | None) -> str:
     return str(int(text or 0) + 1)
+
+
+def move(texts: dict[str, str | None]) -> dict[str, Any]:
+    return {"a": DELETE, "b": texts["a"]}
 
 
 class UpdateTests(FlavouredTestCase):
@@ -112,6 +117,32 @@ class UpdateManyTests(LoggedTestCase):
         self.run_call(lambda: self.client.update_many(["a", "b"], transfer))
         self.assertEqual([each.lease for each in self.run_call(lambda: self.client.get_many(["a", "b"]))], [lease, 0])
 
+    def test_delete(self) -> None:
+        """A key moves in one revision. The deleted one has a record without a version."""
+        self.store("a", "1")
+        records = self.run_call(lambda: self.client.update_many(["a", "b"], move))
+        self.assertEqual(self.run_call(lambda: self.client.get_many(["a", "b"])), [None, records["b"]])
+        self.assertEqual(records["a"].version, 0)
+        self.assertEqual(records["a"].mod_revision, records["b"].mod_revision)
+
+    def test_delete_of_a_changed_key(self) -> None:
+        """Even the delete of a single key depends on the text that was read."""
+        self.store("a", "done")
+
+        def delete_if_done(texts: dict[str, str | None]) -> dict[str, Any]:
+            self.store("a", "open")
+            return {"a": DELETE} if texts["a"] == "done" else {}
+
+        self.assertEqual(self.run_call(lambda: self.client.update_many(["a"], delete_if_done)), {})
+        self.assertEqual(self.stored("a"), "open")
+
+    def test_only_a_delete(self) -> None:
+        """The result is true, also if the key was missing."""
+        self.store("a", "1")
+        for _ in range(2):
+            self.assertTrue(self.run_call(lambda: self.client.update_many(["a"], lambda _: {"a": DELETE})))
+            self.assertIsNone(self.run_call(lambda: self.client.get("a")))
+
     def test_nothing_to_write(self) -> None:
         """Missing keys can stay ``None``, and then the result is false."""
         self.assertEqual(self.run_call(lambda: self.client.update_many(["a", b"b"], lambda texts: texts)), {})
@@ -123,7 +154,7 @@ class UpdateManyTests(LoggedTestCase):
         self.store("a", "1")
         for kind, result, remedy in (
             (errors.BadRequest, {"b": "2", "c": "3"}, "add it to keys"),
-            (TypeError, {"b": "2", "a": None}, "use transaction()"),
+            (TypeError, {"b": "2", "a": None}, "return DELETE"),
             (TypeError, None, "expected a mapping"),
         ):
             error = self.fails(kind, partial(self.client.update_many, ["a", "b"], lambda _, result=result: result))
@@ -148,6 +179,8 @@ class BothPortsTests(native_cases.AgreementTestCase):
         """Both update several keys, up to the limit."""
         self.both(lambda client: client.set("a", "5"))
         self.assertEqual(self.both(lambda client: client.update_many(["a", "b"], transfer))["a"].text, "4")
+        self.assertEqual(self.both(lambda client: client.update_many(["a", "b"], move))["b"].text, "4")
+        self.assertIsNone(self.both(lambda client: client.get("a")))
         keys = list(map(str, range(1000)))
         self.assertEqual(
             len(self.both(lambda client: client.update_many(keys, lambda _: dict.fromkeys(keys, "")))), 1000
