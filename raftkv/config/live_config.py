@@ -20,6 +20,7 @@ class LiveConfig:
     :param path: of the file; ``None`` if there is none, so that a reload changes no setting.
     :param tls_dir: of the command line, for a file without settings for TLS.
     :ivar current: the configuration in force, with absolute paths. Its ``limits`` are always the same object.
+    :ivar last_read: the content of the file at the start or at the last reload, with the changes that need a restart.
     """
 
     def __init__(self, config: NodeConfig, path: str | None = None, *, tls_dir: str | None = None) -> None:
@@ -29,7 +30,7 @@ class LiveConfig:
         self._needs_restart: dict[str, Callable[[Any], bool]] = {}
         self._steps: list[Callable[[NodeConfig], Callable[[], object]]] = []
         self._contents: dict[str, Callable[[], object]] = {}
-        self.current = self._completed(config)
+        self.current = self.last_read = self._completed(config)
 
     def subscribe(self, apply: Callable[[NodeConfig], object]) -> None:
         """Call a function with the configuration after each reload."""
@@ -71,6 +72,7 @@ class LiveConfig:
         config = replace(self.current, **{each.field: _value(read, each) for each in applied if not each.is_limit})
         prepared = [prepare(config) for prepare in self._steps]
         self.current = config
+        self.last_read = read
         _overwrite(config.limits, read.limits, [each.field for each in applied if each.is_limit])
         before = {key: loaded() for key, loaded in self._contents.items()}
         for apply in prepared:

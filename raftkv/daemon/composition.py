@@ -372,6 +372,7 @@ class _NodeServices:
             tls_status=self._security_status,
             archive=_archive(config, reactor),
             keyring=self._keyring,
+            last_read_config=lambda: self._live.last_read,
         )
 
     def _security_status(self) -> dict[str, Any]:

@@ -27,6 +27,7 @@ from raftkv.errors import (
     ShuttingDown,
 )
 from raftkv.interfaces import Identity, IForwarder
+from raftkv.membership.bootstrap_guard import BootstrapGuard
 from raftkv.membership.learner_promotion import LearnerPromoter
 from raftkv.membership.member_changes import (
     SILENT_TIMEOUTS,
@@ -75,6 +76,7 @@ class Membership:
         node: RaftNode,
         directory: MemberDirectory,
         promoter: LearnerPromoter,
+        guard: BootstrapGuard,
         forwarder: IForwarder,
         describe: Callable[[], dict[str, Any]],
         seconds: Callable[[], float],
@@ -90,6 +92,7 @@ class Membership:
         self._node = node
         self._directory = directory
         self._promoter = promoter
+        self._guard = guard
         self._forwarder = forwarder
         self._describe = describe
         self._seconds = seconds
@@ -348,7 +351,9 @@ class Membership:
             if not node.configuration.is_joint and node.configuration_index <= node.commit_index:
                 try:
                     # Includes the latest addresses of the members.
-                    target = plan(self._directory.updated_configuration() or node.configuration)
+                    before = self._directory.updated_configuration() or node.configuration
+                    target = plan(before)
+                    self._guard.check_change(before, target)
                     if target == node.configuration and target.standbys == node.configuration.standbys:
                         return None
                     entry = node.propose_configuration(target)

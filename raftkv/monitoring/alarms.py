@@ -65,6 +65,13 @@ def _nearly_full(name: str, what: str, setting: str) -> Alarm:
     )
 
 
+WOULD_BOOTSTRAP: Final = Alarm(
+    name="would_bootstrap",
+    meaning="the node's file names no other node, although a voter is on another machine; with an empty data "
+    "directory, the node would bootstrap a second cluster",
+    advice="write all voters into raft.peers of its file, and run raftkv reload; it needs no restart for this",
+    page="membership.md#from-one-node-to-three",
+)
 ALARMS: Final = (
     Alarm(
         name="disk_stalled",
@@ -183,6 +190,7 @@ ALARMS: Final = (
         "have data, run raftkv doctor with the addresses of all nodes. To stay alone, remove them from the settings",
         page="membership.md#from-one-node-to-three",
     ),
+    WOULD_BOOTSTRAP,
     Alarm(
         name="archive_failed",
         meaning="the archive cannot be written, or is that of an earlier cluster with the same id",

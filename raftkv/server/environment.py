@@ -13,6 +13,7 @@ from typing import Any
 
 from twisted.internet.interfaces import IReactorTime
 
+from raftkv.config import NodeConfig
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import IBatchWorker, Identity, IDisk, IForwarder, IPeerTransport, IStorage
 from raftkv.kvstore.work_steps import STEP_KEYS
@@ -71,6 +72,7 @@ class Environment:
     :ivar tls_status: returns the fields of the status about TLS, with their ``alarms``.
     :ivar archive: where committed entries are archived; ``None`` without an archive.
     :ivar keyring: the keys for encryption at rest; ``log_settings`` gets the same.
+    :ivar last_read_config: returns the content of the node's file at the last reload; ``None`` if it is never reloaded.
     """
 
     clock: IReactorTime
@@ -103,6 +105,7 @@ class Environment:
     engine: Callable[[str], EngineEnvironment] = _no_engine
     archive: ArchiveEnvironment | None = None
     keyring: NodeKeyring = field(default_factory=NodeKeyring)
+    last_read_config: Callable[[], NodeConfig] | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "log_settings", replace(self.log_settings, keyring=self.keyring))

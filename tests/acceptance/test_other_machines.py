@@ -13,6 +13,7 @@ from tests.functional.processes import RAFTKV, FunctionalTestCase, Node, environ
 from tests.support.released.programs import released_program
 
 HOSTS = ("n1", "n2", "n3")
+WITHOUT_GUARD = "dbf46bb"  # 0.11.0, which lets a single node grow with any file
 NATIVE = """
 import sys
 from twisted.internet.task import react
@@ -169,14 +170,75 @@ class MemberTests(MachinesTestCase):
         )
         for node in (first, joiner):
             node.configure(tls={"mode": "plaintext"})
-            node.start()
-            self.wait_serving(node)
+        self.serve(first)
+        learner = {"id": "n2", "raft_addr": f"{self.addresses['n2']}:8082", "role": "learner"}
+        self.assertEqual(first.control("POST", "/v1/cluster/members", learner).status, 200)
+        self.serve(joiner)
         first.configure(tls=None)
         self.assertIn("tls.mode: plaintext", first.control("POST", "/v1/reload").json["error"]["message"])
         first.stop()
         first.start()
         self.assertEqual(first.wait(), 1)
         self.assertIn(f"the member at {self.addresses['n2']}:8082 is on another machine", first.log())
+
+    def open_node(self, host: str, **settings: Any) -> Node:
+        node = self.node_on(host, auth={"anonymous": True}, **settings)
+        node.configure(tls={"mode": "plaintext"})
+        return node
+
+    def reload_with_peers(self, node: Node) -> None:
+        peers = {name: f"{self.addresses[name]}:8082" for name in HOSTS}
+        node.configure(raft={**node.settings["raft"], "peers": peers})
+        self.assertEqual(node.control("POST", "/v1/reload").status, 200)
+
+    def wait_for_voters(self, node: Node) -> None:
+        def roles() -> list[str]:
+            return [each["role"] for each in node.control("GET", "/v1/cluster").json.get("members", ())]
+
+        self.wait_until(lambda: roles() == ["voter"] * 3, "three voters")
+
+    def wait_for_alarms(self, node: Node, alarms: list[str]) -> None:
+        self.wait_until(lambda: node.control("GET", "/v1/status").json["alarms"] == alarms, f"the alarms {alarms}")
+
+    def assert_rejoins(self, node: Node) -> None:
+        """Require that n1 gets its key again after the loss of its disk."""
+        node.stop()
+        shutil.rmtree(node.data_dir)
+        self.serve(node)
+        self.assertIn("kept", self.curl("/v1/kv/card"))
+
+    def test_single_node_grows(self) -> None:
+        """A single node refuses a voter of 0.11.0, and grows without a restart once its file names it."""
+        first = self.serve(self.open_node("n1"))
+        self.curl("/v1/kv/card", "-X", "PUT", "-d", "kept")
+        joiner = self.open_node("n2", join=[f"{self.addresses['n1']}:8081"])
+        joiner.start(first_path=released_program(WITHOUT_GUARD))
+        self.assertEqual(joiner.wait(), 70)
+        self.assertIn("From one node to three", joiner.log())
+        self.reload_with_peers(first)
+        joiner.start(first_path=released_program(WITHOUT_GUARD))
+        third = {"id": "n3", "raft_addr": f"{self.addresses['n3']}:8082"}
+        self.wait_until(lambda: first.control("POST", "/v1/cluster/members", third).status == 200, "n3 to be added")
+        self.open_node("n3", peers=HOSTS).start()
+        self.wait_for_voters(first)
+        self.assertNotIn("second cluster", first.log())
+        self.wait_for_alarms(first, [])
+        self.assert_rejoins(first)
+
+    def test_grown_with_earlier_release(self) -> None:
+        """The first node of a cluster that grew by ``raft.join`` has an alarm, until its file names the others."""
+        first = self.open_node("n1")
+        for node in (first, *(self.open_node(host, join=[f"{self.addresses['n1']}:8081"]) for host in HOSTS[1:])):
+            node.start(first_path=released_program(WITHOUT_GUARD))
+            self.wait_serving(node)
+        self.curl("/v1/kv/card", "-X", "PUT", "-d", "kept")
+        self.wait_for_voters(first)
+        first.stop()
+        self.serve(first)
+        self.wait_for_alarms(first, ["would_bootstrap"])
+        self.reload_with_peers(first)
+        self.wait_for_alarms(first, [])
+        self.assert_rejoins(first)
 
     def test_upgrade(self) -> None:
         """An upgrade without the new settings stops at its first node. With them, clients are served throughout."""

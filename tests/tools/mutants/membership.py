@@ -12,6 +12,7 @@ VOTERS = "raftkv/membership/voter_choice.py"
 REPLACEMENT = "raftkv/membership/member_replacement.py"
 REMOVAL = "raftkv/membership/removal_watch.py"
 SERVICE = "raftkv/membership/membership_service.py"
+GUARD = "raftkv/membership/bootstrap_guard.py"
 NOTES = "raftkv/persistence/data_directory.py"
 CHANGE_TESTS = ("tests.unit.membership.test_member_changes",)
 CLUSTER_TESTS = ("tests.unit.membership.test_cluster",)
@@ -22,9 +23,24 @@ REPLACEMENT_TESTS = ("tests.unit.starts.test_replacements",)
 WHOLE_SET_TESTS = ("tests.unit.starts.test_whole_sets",)
 RESTART_TESTS = ("tests.unit.starts.test_restart_readiness",)
 CHOICE_TESTS = ("tests.unit.membership.test_voter_choice",)
+GUARD_TESTS = ("tests.unit.starts.test_bootstrap_guard",)
 RETURN_TESTS = ("tests.unit.membership.test_vote_return",)
 
 MUTANTS = (
+    Mutant(
+        name="lone-file-grows",
+        rule="A node whose file names no other node refuses the first voter on another machine.",
+        reference="B24",
+        edits=(Edit(SERVICE, "                    self._guard.check_change(before, target)\n", ""),),
+        hints=GUARD_TESTS,
+    ),
+    Mutant(
+        name="lone-file-without-alarm",
+        rule="A node whose file names no other node raises an alarm if a voter is on another machine.",
+        reference="B24",
+        edits=(Edit(GUARD, "return [WOULD_BOOTSTRAP.name] if self._is_raised else []", "return []"),),
+        hints=GUARD_TESTS,
+    ),
     Mutant(
         name="ready-among-too-many-voters",
         rule="A node is first ready when the voters that it states are a majority, whatever the leader states.",

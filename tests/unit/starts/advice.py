@@ -1,4 +1,4 @@
-"""An operator who knows only what ``raftkv doctor`` prints for the three addresses, and does what it says."""
+"""An operator who knows only what ``raftkv doctor`` and a refused node print, and does what they say."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.cli.given_nodes import GivenNode, check_given_nodes
+from raftkv.membership.joining import JoinRefused
 from tests.unit.starts.enumeration import Case, start
 from tests.unit.starts.machines import NAMES, Machines, config_of
 
@@ -26,23 +27,37 @@ def failures(cases: Iterable[Case]) -> list[str]:
 def follow_advice(machines: Machines, keys: set[str]) -> None:
     """Require that the advice leads to one cluster, and that each key is in it or in an export."""
     exported: set[str] = set()
-    for _ in range(3):
+    for _ in range(4):
         if machines.is_one_cluster():
             break
         exported |= _act(machines, _doctor(machines))
-        machines.run(15, machines.is_one_cluster)
+        try:
+            machines.run(15, machines.is_one_cluster)
+        except JoinRefused as refusal:
+            _name_peers(machines, str(refusal))
     machines.settle()
     assert machines.run(5, lambda: all(machines.node(name).status().get("history_id") for name in NAMES))
     [kept] = {frozenset(machines.keys(name)) for name in NAMES}
     assert keys <= kept | exported, f"lost: {keys - kept - exported}"
 
 
+def _name_peers(machines: Machines, refusal: str) -> None:
+    """Follow the advice of a refused join, and start the refused nodes again."""
+    [name] = re.findall(r"write all nodes into raft.peers of (n\d), and restart it", refusal)
+    machines.errors.clear()
+    refused = [each.config for host, each in machines.running.items() if host != name]
+    machines.start(config_of(name, "peers"), *refused)
+    machines.run(15, machines.is_one_cluster)
+
+
 def _doctor(machines: Machines) -> str:
     statuses = {name: machines.node(name).status() for name in NAMES}
     given = [GivenNode(url="url", status=statuses[name], reason=machines.node(name).is_ready()[1]) for name in NAMES]
     findings = list(check_given_nodes(given))
-    for name in [name for name in NAMES if statuses[name]["cluster_id"]][:1]:
-        findings += check_cluster(machines.node(name).local_cluster(), {name: statuses[name]})
+    members = [name for name in NAMES if statuses[name]["cluster_id"]]
+    for name in members[:1]:
+        asked = members if any("would_bootstrap" in statuses[each]["alarms"] for each in members) else [name]
+        findings += check_cluster(machines.node(name).local_cluster(), {each: statuses[each] for each in asked})
     return "\n".join(f"{each.message} -> {each.advice}" for each in findings if each.result == "problem")
 
 
@@ -62,6 +77,8 @@ def _act(machines: Machines, report: str) -> set[str]:
         machines.start(*(config_of(name, "peers") for name in NAMES))
     elif re.search(r"there is none, so writes fail -> .*raftkv recover", report):
         _recover(machines, with_data)
+    for name in re.findall(r"(n\d): would_bootstrap: .* -> write all voters into raft.peers .*reload", report):
+        machines.running[name].file = config_of(name, "peers")
     return set()
 
 

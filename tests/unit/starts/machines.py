@@ -71,10 +71,12 @@ class Process:
     """One run of a node.
 
     :ivar node: what its client ports serve: the replica, or the node that waits for its cluster.
+    :ivar file: the configuration at the last reload.
     """
 
     def __init__(self, machines: Machines, config: NodeConfig, disk: MemoryDisk) -> None:
         self.config, self._machines, self._disk = config, machines, disk
+        self.file = config
         clock = self.clock = NodeClock(machines.clock, name=config.data_dir)
         self._raft_port = machines.streams.server(config.raft_advertised_addr, clock)
         self.network = _Network(LiveConfig(config), clock, self._raft_port, max_connections=64, secure=lambda to: to)
@@ -129,6 +131,7 @@ class Process:
             log_settings=LOG,
             unreadable=machines.errors.append,
             trailing_entries=0,
+            last_read_config=lambda: self.file,
         )
         node = assemble(self.config, environment)
         search = MemberSearch(
