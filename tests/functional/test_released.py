@@ -1,8 +1,8 @@
 """Data of a released revision can be opened, and a cluster of the last one can be upgraded node by node.
 
 ``tests/support/released/VERSION`` has the data directories of three nodes, an archive and a backup, and everything
-that must be readable from them. ``features.*`` has the same for single nodes with optional features.
-``make released FLAGS=--data`` writes them.
+that must be readable from them. ``features.*`` has the same for single nodes with optional features, and
+``restored.*`` for a restored one. ``make released FLAGS=--data`` writes them.
 """
 
 from __future__ import annotations
@@ -205,6 +205,18 @@ class NewestFeatureTests(ReleasedFeatureTests):
     def test_encrypted_lmdb(self) -> None:
         """The encrypted commits of LMDB are opened."""
         self.check("lmdb-encrypted")
+
+
+class RestoredNodeTests(StoredNodesTestCase):
+    def test_first_entry(self) -> None:
+        """A node that 0.11.0 has restored replays its first entry with the same revisions, leases and tokens."""
+        expected = without_clocks(json.loads((RELEASED / "0.11.0" / "restored.json").read_text()))
+        unpack(RELEASED / "0.11.0" / "restored.tar.gz", self.folder / "data")
+        node = self.node_with("", "data/restored")
+        node.headers = {}
+        node.start()
+        self.wait_ready(node)
+        self.assertEqual({path: without_clocks(node.request("GET", path).json) for path in expected}, expected)
 
 
 def _add_class(kind: str, base: type, version: str) -> None:

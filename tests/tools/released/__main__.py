@@ -35,6 +35,7 @@ def record(version: str, commit: str, *, with_data: bool) -> None:
             (data := Path(folder, "recorded")).mkdir()
             recorder.write_cluster(data)
             recorder.write_features(data)
+            recorder.write_restored(data)
             shutil.copytree(data, RELEASED / version)
         print(f"{(RELEASED / version).relative_to(ROOT)}: the stored data")
     commits = {**COMMITS, version: commit}

@@ -6,13 +6,15 @@
 from __future__ import annotations
 
 import json
+import shutil
+import subprocess
 import tarfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path, PurePath
 from typing import Any
 
-from tests.functional.processes import PATIENCE_SECONDS, Node, Response
+from tests.functional.processes import PATIENCE_SECONDS, RAFTKV, Node, Response, environment
 from tests.support.released.stored_nodes import PASSWORD, PORTS, StoredNodesTestCase
 
 FEATURES = ("rocksdb", "lmdb", "encrypted", "rocksdb-encrypted", "lmdb-encrypted")
@@ -165,6 +167,27 @@ class Recorder(StoredNodesTestCase):
             node.kill()  # so that the last write is only in the log
         self._pack(target / "features.tar.gz", *FEATURES, *(f"{feature}.snapshot" for feature in FEATURES))
         (target / "features.json").write_text(json.dumps(expected, sort_keys=True))
+
+    def write_restored(self, target: Path) -> None:
+        """Write ``restored.tar.gz`` and ``restored.json``: a node that was restored twice, with its first entry."""
+        node = self.node_with("", "data/restored")
+        node.headers = {}
+        self._start(node)
+        for life in range(3):
+            _ask(node, "PUT", f"/v1/kv/life/{life}?ttl={_DAY}", b"goes by itself")
+            _ask(node, "POST", f"/v1/locks/life{life}", {"ttl": _DAY, "wait": 20})
+            if life < 2:
+                (self.folder / "backup").write_bytes(_ask(node, "GET", _BACKUP).body)
+                self.assertEqual(node.stop(), 0, node.log())
+                shutil.rmtree(node.data_dir)
+                restore = [*RAFTKV, "snapshot", "restore", "backup", "--config", node.path.name]
+                variables = environment(first_path=self.program)
+                subprocess.run(restore, cwd=self.folder, env=variables, capture_output=True, check=True)
+                self._start(node)
+        expected = {path: _ask(node, "GET", path).json for path in ("/v1/kv", "/v1/locks")}
+        node.kill()  # so that no snapshot replaces the first entry
+        self._pack(target / "restored.tar.gz", "restored")
+        (target / "restored.json").write_text(json.dumps(expected, sort_keys=True))
 
     def _start(self, *nodes: Node) -> None:
         for node in nodes:
