@@ -17,9 +17,8 @@ from typing import Any, Final, NoReturn, Protocol
 from raftkv.cli.mirror.etcd_endpoint import EndpointError
 from raftkv.cli.mirror.foreign_writes import ForeignWrites
 from raftkv.cli.mirror.lease_copies import TTL_REFUSAL, LeaseCopies
-from raftkv.cli.mirror.mirrored_range import MirrorCheckpoint, MirroredRange, MirrorError, quoted_key
+from raftkv.cli.mirror.mirrored_range import MirrorCheckpoint, MirroredRange, MirrorError, SourceInDoubt, quoted_key
 from raftkv.cli.mirror.source_watch import Change, ChangesMissed, SourceWatch
-from raftkv.common.json_library import orjson
 from raftkv.etcd.etcd_errors import INVALID_ARGUMENT, UNAUTHENTICATED, UNAVAILABLE
 from raftkv.etcd.etcd_messages import CompareResult, CompareTarget
 
@@ -78,6 +77,7 @@ class Mirror:
         self._is_owner = False
         self._is_verified = False  # whether this process has compared the destination with a checkpoint
         self._history_id = ""  # of the source
+        self._refusal = ""  # that has yet to be written to the checkpoint
         self._revision = 0  # of the source, in the checkpoint
         self._written_at = 0  # mod revision of the checkpoint
         self._pending: dict[bytes, Any] = {}  # changes for the next transaction
@@ -100,6 +100,8 @@ class Mirror:
                 with closing(self._foreign):
                     self._resume()
                     self._mirror()
+            except SourceInDoubt as doubt:
+                self._refusal = str(doubt)
             except EndpointError as error:
                 if not error.is_temporary and error.code != UNAUTHENTICATED and "compacted" not in str(error):
                     raise
@@ -123,13 +125,18 @@ class Mirror:
         if self._is_owner and checkpoint.owner != self._owner + self._leases.salt:
             key = quoted_key(self._range.checkpoint_key)
             raise MirrorError(f"another mirror has taken over this range, or {key} was deleted in the destination")
+        if self._refusal:
+            self._store(replace(checkpoint, refusal=self._refusal))
+            raise self._range.conflict(self._refusal)
         self._refuse_foreign_keys(checkpoint, header.revision)
+        if checkpoint.refusal:
+            raise self._range.conflict(f"the mirror has stopped, since {checkpoint.refusal}")
         self._foreign.restart(header.revision)
         current, history_id = self._range.source_revision(), self._range.source.history_id
         if history_id and checkpoint.history_id not in ("", history_id):
             raise self._range.conflict("the source has another history than the copy: it was founded or restored again")
         if checkpoint.revision > current:
-            raise self._range.conflict(
+            raise SourceInDoubt(
                 f"the source is at revision {current}, but revision {checkpoint.revision} was copied from it"
             )
         self._leases.salt = checkpoint.lease_salt if checkpoint.owner else f"/{self._owner}"
@@ -360,7 +367,7 @@ class Mirror:
         response = self._range.destination.call(
             "Txn",
             compare=[{"key": key, "target": CompareTarget.MOD, "mod_revision": self._written_at}, *compares],
-            success=[*operations, {"request_put": {"key": key, "value": orjson.dumps(checkpoint)}}],
+            success=[*operations, {"request_put": {"key": key, "value": checkpoint.encode()}}],
         )
         if not response.succeeded:
             raise EndpointError(UNAVAILABLE, "the checkpoint or a key has changed in the destination")

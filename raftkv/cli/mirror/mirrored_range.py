@@ -29,6 +29,10 @@ class MirrorError(Exception):
     """The mirror cannot continue without a decision of its user."""
 
 
+class SourceInDoubt(Exception):
+    """The source may have lost what was copied from it. Later writes and a compaction can erase the evidence."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class MirrorCheckpoint:
     """The state of a copy. Each transaction on the destination writes it.
@@ -40,6 +44,7 @@ class MirrorCheckpoint:
     :ivar history_id: of the source; empty if it has shown none.
     :ivar checked_revision: of the destination; a key with a later mod revision is a program's, unless it has that of
         the checkpoint or one of ``own_revisions``. ``None``, as in ``{}``, stands for the checkpoint's mod revision.
+    :ivar refusal: the text of a :exc:`SourceInDoubt`; no mirror continues until the user has reset the checkpoint.
     """
 
     revision: int = 0
@@ -49,6 +54,11 @@ class MirrorCheckpoint:
     history_id: str = ""
     checked_revision: int | None = None
     own_revisions: Sequence[int] = ()
+    refusal: str = ""
+
+    def encode(self) -> bytes:
+        """Return the stored form. It has no empty ``refusal``, since 0.11.0 refuses unknown fields."""
+        return orjson.dumps({name: value for name, value in vars(self).items() if name != "refusal" or value})
 
     @property
     def lease_salt(self) -> str:
@@ -115,16 +125,23 @@ class MirroredRange:
         self.destination = destination
         self.prefix = prefix
         self.destination_prefix = destination_prefix
+        self._highest_revision = 0  # that the source has reported
         self.source_cluster_id: int = self._source_header().cluster_id
         name = repr((self.source_cluster_id, prefix, destination_prefix)).encode()
         self.checkpoint_key = CHECKPOINT_PREFIX + hashlib.sha256(name).hexdigest()[:16].encode()
 
     def source_revision(self) -> int:
-        """Return the current revision of the source."""
+        """Return the current revision of the source.
+
+        :raises SourceInDoubt: it is lower than an earlier one.
+        """
         header = self._source_header()
         if header.cluster_id != self.source_cluster_id:
             raise MirrorError("the source has another cluster id than at the start; check its addresses")
-        return int(header.revision)
+        if header.revision < self._highest_revision:
+            raise SourceInDoubt(f"the source has gone back from revision {self._highest_revision} to {header.revision}")
+        self._highest_revision = header.revision
+        return self._highest_revision
 
     def count(self, revision: int) -> int:
         """Return the number of keys that the source had in the range at a revision."""
@@ -189,7 +206,7 @@ class MirroredRange:
         If the revision of the checkpoint cannot be compared, only the keys that have not changed since then are.
 
         :param progress: is called with the number of compared keys.
-        :raises MirrorError: a key differs, so the source is another cluster, or a program has changed the destination.
+        :raises SourceInDoubt: a key differs, so the source is another one, or a program has changed the destination.
         """
         try:
             if checkpoint.is_exact:
@@ -209,7 +226,7 @@ class MirroredRange:
                 continue
             was_copied = revision or (original and original.mod_revision <= copied)
             if was_copied and (difference := self._difference(original, copy)):
-                raise self.conflict(
+                raise SourceInDoubt(
                     f"{quoted_key(key)} is not as it was copied ({difference}), so a program has changed the "
                     "destination, or the source was bootstrapped again"
                 )

@@ -446,6 +446,59 @@ class MirrorTests(SynchronousTestCase):
         self.compact_later_revision()
         self.assert_refused("another history")
 
+    def assert_refusal_lasts(self, text, *steps, **options):
+        """Check that a refusal outlasts further writes and a compaction of the source."""
+        self.assertIn(text, str(self.assertRaises(MirrorError, self.mirror, *steps, **options)))
+        for _ in range(5):
+            self.compact_later_revision()
+        self.assertEqual(len(self.destination.content(b"b/")), 3)
+        self.assert_refused(text)
+
+    @marks.long
+    def test_emptied_source(self):
+        """The refusal of an empty source lasts, even if the destination fails when the mirror first stores it."""
+        self.fill(3)
+        self.mirror()
+        self.bootstrap_source_again()
+        failures = [EndpointError(UNAVAILABLE, "connection lost")]
+
+        def fail_once(call, name, request):
+            if name == "Txn" and failures:
+                raise failures.pop()
+            return call()
+
+        self.assert_refusal_lasts("was copied from it", intercept=fail_once)
+
+    @marks.long
+    def test_refilled_source(self):
+        """So does the refusal of a source with other keys at the copied revision."""
+        self.fill(3)
+        self.mirror()
+        self.bootstrap_source_again(b"a/x", b"a/y")
+        self.assert_refusal_lasts("'b/000'")
+
+    @marks.long
+    def test_emptied_during_a_copy(self):
+        """A running mirror also notices an emptied source while its checkpoint has no revision."""
+        self.fill(3)
+        self.mirror()
+        self.destination.put(self.checkpoint_key(), b"{}")
+        pending = [self.bootstrap_source_again]
+
+        def empty_the_source(call, name, request):
+            if name == "Range" and request["key"] == b"a/" and request.get("limit") and pending:
+                pending.pop()()
+                raise EndpointError(UNAVAILABLE, "connection lost")
+            return call()
+
+        self.assert_refusal_lasts("has gone back", intercept=empty_the_source)
+
+    @marks.long
+    def test_checkpoint_without_refusal(self):
+        """An ordinary checkpoint has no field that 0.11.0 would refuse."""
+        self.mirror()
+        self.assertNotIn(b"refusal", self.destination.call("Range", key=self.checkpoint_key()).kvs[0].value)
+
     @marks.long
     def test_checkpoint_without_history(self):
         """A checkpoint of 0.10.0 continues without a new copy, and gets the history id."""
