@@ -20,7 +20,6 @@ from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.precautions import AFTER_START, BEFORE_START, authentication
 from raftkv.cli.printing import counted, progress_stages
 from raftkv.errors import ConfigurationError, StorageError
-from raftkv.offline.backup_restore import REVISION_MARGIN
 from raftkv.offline.cluster_recovery import RecoveredCluster, SurvivorState, create_cluster_of_one, read_survivor
 from raftkv.offline.directory_inspection import DirectoryReport, facts, inspect, record_facts, records
 from raftkv.persistence.disk import LocalDisk
@@ -32,9 +31,7 @@ bump_revision_option = click.option(
     "--bump-revision",
     "margin",
     type=click.IntRange(1, 2**50),  # revisions must stay within the integers of every JSON parser
-    default=REVISION_MARGIN,
-    show_default=True,
-    help="Least amount added to revisions and lease ids. The clock usually adds more; raise it if that may be wrong.",
+    help="Least amount added to revisions and lease ids. Needed only if a clock may be wrong.",
 )
 _SEGMENTS = "{:<28}{:>17}{:>10}{:>9}{:>9}{:>12}{:>12}"
 _DUMP = "{:<28}{:>10}{:>8}  {:<9}{:>9}{:>7}  {:<14}{:>9}  {}"
@@ -186,7 +183,7 @@ def recover(
     force_new_cluster: bool,
     node_id: str,
     raft_addr: str,
-    margin: int,
+    margin: int | None,
     keys_path: str | None,
     yes: bool,
     as_json: bool,
@@ -246,7 +243,7 @@ def _recovered_text(new: RecoveredCluster) -> str:
         f"{new.meta.node_id} is the only member of the new cluster {new.meta.cluster_id}.\n"
         f"  {counted(new.keys, 'key')} as of revision {new.old_revision}\n"
         f"  it continues at revision {new.revision} or above; earlier revisions are compacted\n"
-        f"  all fencing tokens are invalid; {counted(new.blocked_locks, 'lock')} blocked for one time to live\n"
+        f"  leases and fencing tokens are invalid; {counted(new.blocked_locks, 'lock')} blocked for one time to live\n"
         f"  {authentication(is_open=new.is_open)}\n"
         f"{BEFORE_START}\n"
         "Start it as before, and keep it running. Then start the other nodes with empty data directories.\n"

@@ -237,7 +237,7 @@ def restore_(
     archives: tuple[str, ...],
     to_revision: int | None,
     to_time: str | None,
-    margin: int,
+    margin: int | None,
     token: str,
     skip_unsupported: bool,
     as_json: bool,

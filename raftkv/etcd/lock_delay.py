@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from raftkv.etcd.etcd_calls import EtcdCall, Request, Resume
-from raftkv.etcd.lock_service import is_contender
 
 _TXN: Final = "/etcdserverpb.KV/Txn"
 LOCKING_METHODS: Final = frozenset((_TXN, "/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"))
@@ -20,7 +19,7 @@ async def wait_for_former_holders(call: EtcdCall, method: str, request: Request)
     """Wait for the end of the delay, if a call of one of the :data:`LOCKING_METHODS` asks for a lock."""
     if method == _TXN:
         puts = [operation.request_put for operation in request.success[:1]]
-        if not any(put.lease and is_contender(put.key, put.lease) for put in puts):
+        if not any(put.lease and put.key.endswith(b"/%x" % put.lease) for put in puts):  # the key of a contender
             return
     while call.store.state().delays_locks:
         await _pause(call)

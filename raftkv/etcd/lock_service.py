@@ -31,11 +31,6 @@ _DEFAULT_TTL_SECONDS: Final = 60  # for a request without a lease
 _log: Final = Logger()
 
 
-def is_contender(key: bytes, lease: int) -> bool:
-    """Return whether a key of a lease has the name with which that lease holds a lock or waits for it."""
-    return key.endswith(b"/%x" % lease)
-
-
 async def lock(call: EtcdCall, request: Request) -> Response:
     header, holder = await _acquire(call, request, b"")
     return {"header": header, "key": holder["key"]}

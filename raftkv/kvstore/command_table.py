@@ -274,7 +274,7 @@ _ROWS: Final = {
     commands.EXPIRE_SESSIONS: _for_cluster("before_ms", use=Use.NODES, right=OPERATE),
     commands.FORGET_ANSWERS: _for_cluster("client_id keep_bytes", use=Use.NODES, right=OPERATE),
     commands.SET_FEATURE_LEVEL: _for_cluster("level", use=Use.NODES, right=OPERATE),
-    commands.BEGIN_HISTORY: _for_cluster("history_id", use=Use.NODES, right=OPERATE),
+    commands.BEGIN_HISTORY: _for_cluster("history_id revision last_number", use=Use.NODES, right=OPERATE),
     commands.SET_ALARM: _for_cluster("member type active", use=Use.NODES, right=OPERATE),
     commands.SET_ROLE: _for_cluster("name rights expected", use=Use.ACCOUNTS, right=ADMIN),
     commands.SET_USER: _for_cluster("name fields expected", use=Use.ACCOUNTS, right=ADMIN),

@@ -71,7 +71,7 @@ FENCED: Final = _code(17)  # (FENCED, ns, name, token, command)       -> the res
 SET_FEATURE_LEVEL: Final = _code(22)  # (SET_FEATURE_LEVEL, level) -> (OK, level)
 SET_ALARM: Final = _code(23)  # (SET_ALARM, member, type, active)  -> (OK, whether the list has changed)
 FORGET_ANSWERS: Final = _code(28)  # (FORGET_ANSWERS, client_id, keep_bytes) -> (OK, number of answers)
-BEGIN_HISTORY: Final = _code(29)  # (BEGIN_HISTORY, history_id)   -> (OK, revision)
+BEGIN_HISTORY: Final = _code(29)  # (BEGIN_HISTORY, history_id, revision, last number) -> (OK, revision)
 
 # See :mod:`raftkv.kvstore.account_commands`. ``None`` removes the object; fields are pairs of name and value.
 SET_ROLE: Final = _code(18)  # (SET_ROLE, name, (grants, cluster rights) or None)
@@ -401,12 +401,14 @@ def set_feature_level(level: int) -> Command:
     return (SET_FEATURE_LEVEL, level)
 
 
-def begin_history(history_id: str) -> Command:
+def begin_history(history_id: str, *, revision: int, last_number: int) -> Command:
     """Return the first command of a restored or recovered cluster, see :mod:`raftkv.kvstore.origin`.
 
     A repeat has no effect.
+
+    :param revision: at which the cluster continues; likewise ``last_number`` for leases and tickets.
     """
-    return (BEGIN_HISTORY, history_id)
+    return (BEGIN_HISTORY, history_id, revision, last_number)
 
 
 def set_alarm(member: int, alarm: int, *, active: bool) -> Command:

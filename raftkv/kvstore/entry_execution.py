@@ -63,7 +63,7 @@ from raftkv.kvstore.feature_levels import (
 from raftkv.kvstore.history import RevisionTimes
 from raftkv.kvstore.holdings import Holdings
 from raftkv.kvstore.lease_commands import LeasesAndLocks
-from raftkv.kvstore.origin import Origin, clock_of, first_number
+from raftkv.kvstore.origin import Origin, clock_of, old_first_number
 from raftkv.kvstore.quotas import Quota
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.sessions import Session, Sessions, recall
@@ -558,15 +558,17 @@ class EntryExecution:
         return execution.carry_out(command)
 
     def _begin_history(self, command: Command) -> Result:
-        _, history_id = command
-        if type(history_id) is not str or not history_id:
-            raise ValueError(f"not the id of a history: {history_id!r}")
+        _, history_id, *chosen = command
+        if type(history_id) is not str or not history_id or not all(type(number) is int for number in chosen):
+            raise ValueError(f"not the beginning of a history: {command!r}")
         if (origin := self.origin) is not None and not origin.history_id:
-            clock = clock_of(self._wall_ms)
-            self.continue_at(
-                revision=first_number(self._records.revision, clock=clock, former_clock=origin.clock),
-                last_number=first_number(self._leases_and_locks.last_number, clock=clock, former_clock=origin.clock),
-            )
+            clock, least = clock_of(self._wall_ms), (self._records.revision, self._leases_and_locks.last_number)
+            if chosen:
+                revision, last_number = (max(pair) for pair in zip(least, chosen, strict=True))
+                self._leases_and_locks.set_blockers_token(revision)
+            else:
+                revision, last_number = (old_first_number(n, clock=clock, former_clock=origin.clock) for n in least)
+            self.continue_at(revision=revision, last_number=last_number)
             self.origin = origin._replace(history_id=history_id, clock=clock)
         return (OK, self._records.revision)
 

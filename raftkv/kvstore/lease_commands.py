@@ -9,8 +9,6 @@ key changes. So each holder has a greater token than the previous ones, and than
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import Author
 from raftkv.kvstore.command_table import leases_of
@@ -27,8 +25,9 @@ from raftkv.kvstore.commands import (
     Result,
     without_label,
 )
-from raftkv.kvstore.leases import GRANTED, OF_KEY, OF_LOCK, Leases
+from raftkv.kvstore.leases import GRANTED, OF_KEY, OF_LOCK, Lease, Leases
 from raftkv.kvstore.locks import Locks, Ticket
+from raftkv.kvstore.origin import REVISION_MARGIN
 from raftkv.kvstore.records import Records
 from raftkv.kvstore.work_steps import Steps, WorkBudget
 
@@ -123,7 +122,7 @@ class LeasesAndLocks:
         _, namespace, lease = command
         _check_namespace(namespace)
         leases, author = self.leases, self.author
-        if not leases.is_alive(lease, now_ms) or (author and not leases.is_usable_by(lease, author)):
+        if not leases.is_renewable(lease, now_ms) or (author and not leases.is_usable_by(lease, author)):
             return (LEASE_NOT_FOUND, lease)
         return (OK, leases.renew(lease, now_ms))
 
@@ -336,8 +335,9 @@ class LeasesAndLocks:
 
     # -- a recovered cluster -------------------------------------------------------------------------------------
 
-    def depose_holders(self, is_contender: Callable[[bytes, int], bool], now_ms: int) -> None:
-        """Replace each queue by a holder that is no client, and the leases of all contenders by unknown ones."""
+    def depose_holders(self, now_ms: int) -> None:
+        """Replace each queue by a holder that is no client, and let no client renew its lease."""
+        token = self._records.revision + REVISION_MARGIN  # the revision itself may be a token of the lost entries
         leases, locks = self.leases, self.locks
         old_leases, contending = [*leases.capture()], set[int]()
         ttl_of = {number: ttl_ms for number, ttl_ms, _, _ in old_leases}
@@ -347,9 +347,9 @@ class LeasesAndLocks:
                 queue.append(head)
                 locks.remove(head[0])
             ttl_ms = max(ttl_of.get(ticket.lease, ticket.ttl_ms) for _, ticket in queue)
-            blocker = self._begin_in_place_of(queue[0][0], ttl_ms, now_ms, OF_LOCK)
+            blocker = self._begin_in_place_of(queue[0][0], (ttl_ms, now_ms + ttl_ms, OF_LOCK))
             _, holder = queue[0]
-            locks.add(blocker, Ticket(name, self._records.revision, blocker, ttl_ms, 0, holder.key, b""))
+            locks.add(blocker, Ticket(name, token, blocker, ttl_ms, 0, holder.key, b""))
             if holder.key in leases.unordered_keys(holder.lease):
                 # An election's key has to end before the next leader sets it: its create_revision is the token.
                 self._records.move_to_lease(holder.key, blocker)
@@ -358,20 +358,28 @@ class LeasesAndLocks:
                 if number not in ttl_of:
                     leases.owners.set(number, None)
         for number, ttl_ms, deadline_ms, kind in old_leases:
-            keys = sorted(leases.unordered_keys(number))
-            if number in contending or (kind == GRANTED and any(is_contender(key, number) for key in keys)):
-                if keys:
-                    successor = self._begin_in_place_of(number, ttl_ms, now_ms, OF_KEY)
-                    for key in keys:
-                        self._records.move_to_lease(key, successor)
-                leases.drop(number)
-            elif kind == GRANTED and deadline_ms > now_ms:
-                leases.renew(number, now_ms)
+            if kind != GRANTED and number not in contending:
+                leases.end_renewals(number)
+                continue
+            if keys := sorted(leases.unordered_keys(number)):
+                ends_ms = now_ms + ttl_ms if deadline_ms > now_ms else deadline_ms
+                successor = self._begin_in_place_of(number, (ttl_ms, ends_ms, OF_KEY))
+                for key in keys:
+                    self._records.move_to_lease(key, successor)
+            leases.drop(number)
         leases.remove_without_key()
 
-    def _begin_in_place_of(self, old: int, ttl_ms: int, now_ms: int, kind: int) -> int:
+    def set_blockers_token(self, token: int) -> None:
+        """Give the holders from :meth:`depose_holders` a token between those of the old and the new cluster."""
+        for name in self.locks.names():
+            if (head := self.locks.first(name)) is not None:
+                number, ticket = head
+                self.locks.take(number, token=token, lease=ticket.lease)
+
+    def _begin_in_place_of(self, old: int, lease: Lease) -> int:
         """Create a lease with the user and the namespace of a lease or ticket, and return its number."""
-        number = self.begin(ttl_ms, now_ms, kind)
+        number = self._next_number()
+        self.leases.add(number, lease)
         if (owner := self.leases.owners.rows.get(old)) is not None:
             self.leases.owners.set(number, (number, *owner[1:]))
         return number

@@ -28,6 +28,8 @@ Lease = tuple[int, int, int]  #: time to live in milliseconds, deadline in clust
 GRANTED: Final = 0  # created by a client
 OF_KEY: Final = 1  # created by a put for its key; ends when it has neither a key nor a ticket
 OF_LOCK: Final = 2  # created for the ticket with the same number; ends with it
+OF_RESTORED_KEY: Final = 3  # was OF_KEY before a restore or recovery; it is the same, but refuses keepalives
+_OF_KEYS: Final = (OF_KEY, OF_RESTORED_KEY)
 
 FEW_KEYS: Final = 64  #: of a small lease or delete: so many are sorted for each request, and wait for no memory
 _MOVED_AT_ONCE: Final = 8  # entries of an old heap, for each new deadline
@@ -199,13 +201,18 @@ class Leases:
         """Return whether a lease was created for a key, and has nothing but one key."""
         lease = self._by_number.get(number)
         return (
-            bool(lease and lease[2] == OF_KEY and self.key_count(number) == 1) and number not in self.named_by_tickets
+            bool(lease and lease[2] in _OF_KEYS and self.key_count(number) == 1) and number not in self.named_by_tickets
         )
 
     def is_alive(self, number: int, now_ms: int) -> bool:
         """Return whether a lease exists and its deadline has not passed."""
         lease = self._by_number.get(number)
         return lease is not None and lease[1] > now_ms
+
+    def is_renewable(self, number: int, now_ms: int) -> bool:
+        """Return whether a lease is alive, and accepts keepalives."""
+        lease = self._by_number.get(number)
+        return lease is not None and lease[1] > now_ms and lease[2] != OF_RESTORED_KEY
 
     def key_runs(self, number: int, start: bytes = b"") -> Iterable[list[bytes]]:
         """Return the keys of a lease from ``start`` on in order, as lists. The keys may change between two lists."""
@@ -273,6 +280,12 @@ class Leases:
         self._by_number[number] = renewed
         return ttl_ms
 
+    def end_renewals(self, number: int) -> None:
+        """Let the lease of a key refuse keepalives."""
+        ttl_ms, deadline_ms, _ = lease = self._by_number[number]
+        restored = self._by_number[number] = (ttl_ms, deadline_ms, OF_RESTORED_KEY)
+        self.weight += digest.numbered_weight(number, restored) - digest.numbered_weight(number, lease)
+
     def drop(self, number: int) -> None:
         """Remove a lease without keys."""
         lease = self._by_number.pop(number)
@@ -302,7 +315,7 @@ class Leases:
             del by_user[user]
             if not by_user:
                 del self._by_owner[namespace]
-        group = (namespace, lease[2])
+        group = (namespace, OF_KEY if lease[2] == OF_RESTORED_KEY else lease[2])
         self._counts[group] += change
         if not self._counts[group]:
             del self._counts[group]
@@ -369,7 +382,9 @@ class Leases:
 
     def _is_unused(self, number: int) -> bool:
         lease = self._by_number.get(number)
-        return not (lease is None or lease[2] != OF_KEY or number in self._keys or number in self.named_by_tickets)
+        return not (
+            lease is None or lease[2] not in _OF_KEYS or number in self._keys or number in self.named_by_tickets
+        )
 
     # -- snapshots -----------------------------------------------------------------------------------------------
 
@@ -385,7 +400,7 @@ class Leases:
         :raises TypeError: a value has the wrong type.
         """
         for number, ttl_ms, deadline_ms, kind in packed:
-            if number in self._by_number or number <= 0 or ttl_ms <= 0 or kind not in (GRANTED, OF_KEY, OF_LOCK):
+            if number in self._by_number or number <= 0 or ttl_ms <= 0 or kind not in (GRANTED, OF_LOCK, *_OF_KEYS):
                 raise ValueError(f"duplicate or invalid lease: {(number, ttl_ms, deadline_ms, kind)}")
             self.add(number, (ttl_ms, deadline_ms, kind))
 

@@ -75,7 +75,7 @@ class Records:
     """
 
     __slots__ = (
-        *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_preserved", "usage"),
+        *("_by_key", "_captured_revision", "_frontier", "_keys", "_leases", "_moved", "_preserved", "usage"),
         *("_open_blocks", "_open_growth", "tombstones", "history", "large_bytes", "open_slots", "revision", "weight"),
     )
     are_in_memory = True  #: whether no value has to be read from an engine
@@ -102,6 +102,7 @@ class Records:
         self._captured_revision = -1
         self._frontier = b""
         self._preserved: ShardedDict[Record] = ShardedDict()
+        self._moved: dict[bytes, int] = {}  # see move_to_lease()
 
     # -- reading -------------------------------------------------------------------------------------------------
 
@@ -558,15 +559,24 @@ class Records:
         self.tombstones = Tombstones()
 
     def move_to_lease(self, key: bytes, lease: int) -> None:
-        """Move a key from its lease to another one without a revision; only directly after :meth:`begin_anew`."""
+        """Move a key from its lease to another one without a revision; only directly after :meth:`begin_anew`.
+
+        Only :meth:`with_moves` yields the new record. Storing it would keep all leased values of an engine in memory.
+        """
         old = self._by_key.get(key)
         assert old is not None  # for mypy: it has a lease
-        record = self._by_key[key] = (*old[:4], lease)
-        self.weight += digest.token(key) * (digest.weight(record) - digest.weight(old))
+        self._moved[key] = lease
+        self.weight += digest.token(key) * (digest.weight((*old[:4], lease)) - digest.weight(old))
         self._leases.detach(old[4], key)
         self._leases.attach(lease, key)
         if key in self._leases.foreign_keys:
             self._leases.foreign_keys[key] = lease
+
+    def with_moves(self, captured: Iterator[tuple[bytes, Record]]) -> Iterator[tuple[bytes, Record]]:
+        """Return the records of :meth:`capture` with their leases from :meth:`move_to_lease`."""
+        if not (moved := self._moved):
+            return captured
+        return ((key, (*record[:4], moved[key]) if key in moved else record) for key, record in captured)
 
     def discard(self, limit: int) -> bool:
         """Free about ``limit`` records of a state that is no longer used; return whether more are left."""

@@ -23,7 +23,7 @@ from raftkv.kvstore.leases import Leases
 from raftkv.kvstore.lock_delay import prolong_blockers
 from raftkv.kvstore.locks import Locks, Ticket
 from raftkv.kvstore.namespaces import Namespace
-from raftkv.kvstore.origin import Origin
+from raftkv.kvstore.origin import REVISION_MARGIN, Origin, default_margin
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.page_cache import EncodedPage, Encoding, PageCache
 from raftkv.kvstore.read_results import Change, LeaseView, LockView, RangePage, TicketView
@@ -671,7 +671,7 @@ class Store:
         self._capture = SnapshotView(
             header=header,
             is_without_users=self.accounts.is_without_users,
-            records=self._records.capture() if with_records else iter(()),
+            records=self._records.with_moves(self._records.capture()) if with_records else iter(()),
             records_weight=self._records.weight if with_records else 0,
             history=self._records.capture_history() if with_records else iter(()),
             leases=leases_and_locks.leases.capture(),
@@ -744,35 +744,37 @@ class Store:
 
     # -- another cluster ------------------------------------------------------------------------------------------
 
-    def begin_anew(self, margin: int) -> None:
+    def begin_anew(self, margin: int | None = None) -> None:
         """Continue as the state of a new cluster, without reusing revisions and numbers of the old one.
 
-        The revision increases by ``margin``, and all earlier ones are compacted. So a client that watches from a
-        revision of the old cluster gets an error, rather than other changes than it expects (B61). The numbers of
-        leases and tickets increase, too, so that clients of the old cluster cannot end those of others. Keys, leases,
-        locks, sessions and accounts are kept. The first entry raises both further, see :mod:`raftkv.kvstore.origin`.
+        The revision increases, and all earlier ones are compacted. So a client that watches from a revision of the old
+        cluster gets an error, rather than other changes than it expects (B61). The numbers of leases and tickets
+        increase, too, so that clients of the old cluster cannot end those of others. Keys, leases, locks, sessions and
+        accounts are kept. The first entry raises both further, see :mod:`raftkv.kvstore.origin`.
 
-        :param margin: more than the revisions and numbers that the old cluster has used since this state; at least 1.
+        :param margin: the least amount to add to the revision, at least 1; ``None`` for the default.
         :raises InvariantViolation: it is smaller, or a snapshot is being taken.
         """
+        margin = default_margin(self.revision) if margin is None else margin
         if margin < 1 or self._capture is not None:
             raise InvariantViolation(f"cannot begin a new cluster: margin {margin}, or a snapshot is being taken")
         state, former_clock = self._state, self.origin.clock if self.origin else 0
-        state.continue_at(revision=self.revision + margin, last_number=self.last_number + margin)
+        # These numbers cannot wait for the first entry: depose_holders() needs some that no client has.
+        last_number = self.last_number + max(margin, REVISION_MARGIN)
+        state.continue_at(revision=self.revision + margin, last_number=last_number)
         state.origin = Origin("", former_clock, self.cluster_time_ms + DEFAULT_LOCK_TTL_MS)
 
-    def depose_holders(self, is_contender: Callable[[bytes, int], bool]) -> None:
-        """Take all locks from their clients, directly after :meth:`begin_anew`: lost entries may have passed them on.
+    def depose_holders(self) -> None:
+        """Take all locks and leases from their clients, directly after :meth:`begin_anew`. Only a snapshot may follow.
 
-        Each lock stays blocked for the longest time to live of its holder and its waiters, and at least for the default
-        one, since any of them or an unknown client may believe that it holds the lock.
+        Lost entries may have passed a lock on, and may have used any lease for a lock or a key. Each lock stays blocked
+        for the longest time to live of its holder and its waiters, and at least for the default one, since any of them
+        or an unknown client may believe that it holds the lock.
 
-        Their leases cannot be renewed, but the keys remain for one time to live. Other leases that clients were granted
-        get their full time, since their last keepalives may be lost.
-
-        :param is_contender: returns whether a key of a lease stands for a lock, too.
+        The keys of a lease remain for one time to live, since its last keepalives may be lost. A key with its own time
+        to live keeps its deadline.
         """
-        self._leases_and_locks.depose_holders(is_contender, self._state.cluster_time_ms)
+        self._leases_and_locks.depose_holders(self._state.cluster_time_ms)
         prolong_blockers(self._leases_and_locks, self._state.cluster_time_ms)
 
     def apply_up_to(self, index: int, payload: bytes, last_revision: int) -> bool:

@@ -19,7 +19,7 @@ from datetime import UTC, datetime
 from functools import partial
 from heapq import heappop, heappush
 from operator import itemgetter
-from typing import Final
+from typing import ClassVar, Final
 
 from raftkv.engine.commit_files import load_into_table
 from raftkv.engine.engine_interface import StorageEngine
@@ -114,6 +114,7 @@ class RebuiltState:
     base: str = ""
     replayed: int = 0
     last_time_ms: int | None = None
+    keeps_holders: ClassVar[bool] = False  #: whether clients keep their leases in the new cluster
 
 
 def find(

@@ -8,8 +8,8 @@ without incarnations, which the first leader adds. ``meta`` is written last, and
 snapshots but without ``meta``.
 
 **Revisions** (B61). The new cluster begins at a later revision than the old one can have reached, and all earlier ones
-are compacted: :meth:`raftkv.kvstore.store.Store.begin_anew`. No client keeps a lock, since it may have ended after the
-backup.
+are compacted: :meth:`raftkv.kvstore.store.Store.begin_anew`. No client keeps a lock or a lease, since their use
+after the backup is unknown.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from raftkv.config import NodeConfig
 from raftkv.engine.engine_directory import load_engine
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError
-from raftkv.etcd.lock_service import is_contender
 from raftkv.interfaces import IDisk
 from raftkv.kvstore import Store
 from raftkv.kvstore.commit_chunks import chunk_kind
@@ -61,8 +60,6 @@ from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotWriter
 _FOLDERS = (SNAPSHOT_FOLDER, LOG_FOLDER, COMMIT_FOLDER)
 _FILES = (META_FILE, HARD_STATE_FILE, JOINED_FILE, NEW_FILE, BOUNDS_FILE, REMOVED_FILE, FENCED_FILE)
 
-REVISION_MARGIN = 1_000_000_000  #: more than any cluster writes between a backup and its loss
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoredDirectory:
@@ -83,7 +80,7 @@ def restore(
     rebuilt: RebuiltState,
     *,
     config: NodeConfig,
-    margin: int,
+    margin: int | None,
     token: str,
     make_id: Callable[[], str],
     settings: LogSettings,
@@ -93,7 +90,7 @@ def restore(
     :param disk: the directory, locked by the caller, and empty.
     :param rebuilt: the state, which must not be used afterwards.
     :param config: of the node.
-    :param margin: how much to add to the revision.
+    :param margin: see :meth:`~raftkv.kvstore.store.Store.begin_anew`.
     :param token: equal on all nodes of the new cluster; part of its id.
     :param make_id: returns a new random id, in hex.
     :raises raftkv.errors.ConfigurationError: the directory is not empty, or there is nothing to restore.
@@ -113,7 +110,8 @@ def restore(
     if store.applied_index == 0:
         raise ConfigurationError("the backup contains no entries")
     store.begin_anew(margin)
-    store.depose_holders(is_contender)
+    if not rebuilt.keeps_holders:
+        store.depose_holders()
     peers = config.initial_peers()
     meta = Meta(
         cluster_id=make_id() if config.is_alone else _cluster_id(rebuilt, config, token),

@@ -1,8 +1,8 @@
 """Creates a new cluster with one member from the data directory of a surviving node, after the majority was lost.
 
-As in a restore, the new cluster begins with a snapshot at a much later revision, and an empty log. The state is
-that after the survivor's last entry, except that no client holds a lock. The directory gets a new cluster id and
-incarnation, so that members of the old cluster never communicate with it.
+As in a restore, the new cluster begins with a snapshot at a later revision, and an empty log. The state is
+that after the survivor's last entry, except that no client holds a lock or a lease. The directory gets a new
+cluster id and incarnation, so that members of the old cluster never communicate with it.
 
 **Order.** The snapshot is written to a temporary file, which the old node would remove. Then the new identity and the
 remaining work are written to ``meta`` in one step. A crash before that leaves the directory of the old cluster. After a
@@ -19,11 +19,10 @@ from typing import Final
 from raftkv.engine.engine_directory import SavedStates, load_engine
 from raftkv.engine.engine_interface import StorageEngine
 from raftkv.errors import ConfigurationError, CorruptData
-from raftkv.etcd.lock_service import is_contender
 from raftkv.interfaces import IDisk, Recovered
 from raftkv.kvstore import SnapshotError, Store
 from raftkv.offline.archive_replay import Progress
-from raftkv.offline.backup_restore import REVISION_MARGIN, write_state
+from raftkv.offline.backup_restore import write_state
 from raftkv.offline.survivor_replay import apply_log, opened_log, remove_unused_tables, state_loaders
 from raftkv.persistence.data_directory import (
     COMMIT_FOLDER,
@@ -136,7 +135,7 @@ def create_cluster_of_one(
     raft_addr: str,
     make_id: Callable[[], str],
     settings: LogSettings,
-    margin: int = REVISION_MARGIN,
+    margin: int | None = None,
     engine: StorageEngine | None = None,
     progress: Progress = lambda stage, done, total: None,
 ) -> RecoveredCluster:
@@ -145,7 +144,7 @@ def create_cluster_of_one(
     :param survivor: the result of :func:`read_survivor`.
     :param raft_addr: address for other members; empty for the address in the log.
     :param make_id: returns a new random id, in hex.
-    :param margin: how much to add to the revision.
+    :param margin: see :meth:`~raftkv.kvstore.store.Store.begin_anew`.
     :param engine: in place of the one that the directory names.
     :raises raftkv.errors.ConfigurationError: the log contains no address.
     :raises raftkv.errors.StorageError: the state is damaged, or the disk is full.
@@ -180,8 +179,9 @@ def create_cluster_of_one(
                 store = load()
                 apply_log(store, storage, survivor.last_index, progress)
                 store.skip(index)
+                old_revision = store.revision
                 store.begin_anew(margin)
-                store.depose_holders(is_contender)
+                store.depose_holders()
                 _write_first_snapshot(disk, new, first, store, settings.keyring, progress)
                 break
             except (CorruptData, SnapshotError) as error:
@@ -191,7 +191,7 @@ def create_cluster_of_one(
     store_meta(disk, new)
     result = RecoveredCluster(
         meta=finish_recovery(disk, new, settings),
-        old_revision=store.revision - margin,
+        old_revision=old_revision,
         revision=store.revision,
         keys=store.key_count,
         blocked_locks=store.ticket_count,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import ClassVar, Final
 
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, ConfigurationError, TooLarge
@@ -50,6 +50,7 @@ class ImportedState(RebuiltState):
     """
 
     without_login: list[str] = field(default_factory=list)
+    keeps_holders: ClassVar[bool] = True  # a migration stops the writers first
 
 
 def import_state(

@@ -11,6 +11,7 @@ from urllib.request import Request, urlopen
 
 from raftkv.cli.mirror.etcd_endpoint import RemoteEndpoint
 from raftkv.client import SemaphoreFull, sync
+from raftkv.errors import LeaseNotFound
 from tests.functional.backup_test_case import BackupTestCase
 from tests.functional.processes import RAFTKV, Node, environment
 from tests.support.released.programs import released_program
@@ -49,33 +50,59 @@ class RepeatedRestoreTests(BackupTestCase):
             self.restore(nodes, attempt, "--archive", "archive")
             self.assertEqual([nodes[0].get(key) for key in ("old", "first", "second")], values)
 
+    def test_going_back(self) -> None:
+        """Revisions rise if the first backup is restored again after that of the restored cluster."""
+        [node] = nodes = self.make_cluster(1)
+        revisions = [node.set("k", "").json["revision"]]
+        self.back_up(node, "first")
+        for backup in ("first", "latest", "first"):
+            self.restore(nodes, backup)
+            revisions.append(node.set("k", "").json["revision"])
+            self.back_up(node, "latest")
+        self.assertEqual(revisions, sorted(set(revisions)))
+
+    def test_lease_from_before_the_backup(self) -> None:
+        """A client learns that it has lost a lock which it acquired after the backup, with a lease from before it."""
+        [node] = nodes = self.make_cluster(1, engine="lmdb")
+        client = self.enterContext(sync.KVClient(node.url))
+        of_key = client.set("own", "", ttl=600).lease
+        with self.assertRaises(LeaseNotFound), client.lease(ttl=10) as lease:
+            client.set("leased", "value", lease=lease)
+            self.back_up(node, "backup")
+            held = client.lock("late", lease=lease).acquire()
+            self.restore(nodes, "backup")
+            self.assertEqual(node.request("POST", f"/v1/leases/{of_key}/keepalive").status, 404)
+            self.wait_until(lambda: held.lost and lease.lost, "the loss")
+        self.wait_until(lambda: node.get("leased") is None, "the end of the lease's key")
+        self.assertEqual(node.get("own"), "")
+
     def run_released(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        variables = environment(first_path=released_program("0.10.0"))
+        variables = environment(first_path=released_program("0.11.0"))
         return subprocess.run([*RAFTKV, *arguments], cwd=self.folder, env=variables, capture_output=True, text=True)
 
     def test_beside_a_release(self) -> None:
-        """What 0.10.0 has restored keeps its revision and its holders. It refuses what this program has restored."""
+        """A restore begins above two of 0.11.0. That release stops at the first entry, and leaves the data intact."""
         [node] = nodes = self.make_cluster(1)
-        token = node.request("POST", "/v1/locks/held", {"ttl": 600}).json["token"]
-        self.back_up(node, "backup")
-        self.assertEqual(node.stop(), 0)
-        shutil.rmtree(node.data_dir)
-        self.facts(self.run_released("snapshot", "restore", "backup", "--config", node.path.name, "--json"))
-        node.start()
-        self.wait_ready(node)
-        answer = node.request("PUT", "/v1/kv/k", headers={"X-Lock": f"held={token}"})
-        self.assertEqual(answer.json["revision"], token + 10**9 + 1)
-        self.assertEqual(node.request("POST", "/v1/locks/new", {}).status, 200)
+        node.set("k", "value")
+        self.back_up(node, "first")
+        for backup in ("first", "latest"):
+            self.assertEqual(node.stop(), 0)
+            shutil.rmtree(node.data_dir)
+            self.facts(self.run_released("snapshot", "restore", backup, "--config", node.path.name, "--json"))
+            node.start(first_path=released_program("0.11.0"))
+            self.wait_ready(node)
+            self.back_up(node, "latest")
+        ahead = node.set("k", "lost").json["revision"]
+        self.restore(nodes, "first")
+        self.assertGreater(node.set("new", "value").json["revision"], ahead)
 
-        self.restore(nodes, "backup")
-        self.back_up(node, "later")
-        self.assertIn("unknown format version 4", self.run_released("snapshot", "status", "later").stderr)
-        self.assertEqual(node.stop(), 0)
-        node.start(first_path=released_program("0.10.0"))
+        node.kill()
+        node.start(first_path=released_program("0.11.0"))
         self.wait_until(lambda: not node.is_running, "the refusal")
-        self.assertIn("unknown format version 4", node.log())
+        self.assertIn("cannot be applied", node.log())
         node.start()
         self.wait_ready(node)
+        self.assertEqual([node.get("k"), node.get("new")], ["value", "value"])
 
     def test_locks(self) -> None:
         """No kind of lock is granted within the default time to live. A known one waits for its own, and alone."""

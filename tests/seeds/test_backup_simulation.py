@@ -10,8 +10,10 @@ from typing import Any
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.kvstore import Store, entry_execution, lock_delay
+from raftkv.kvstore import Store, lock_delay
+from raftkv.kvstore.leases import Leases
 from raftkv.raft.messages import Entry
+from raftkv.server.requests import write_batches
 from raftkv.server.snapshots.log_archiver import Archiver
 from raftkv.server.snapshots.snapshot_backups import Backups
 from raftkv.server.snapshots.snapshotter import Snapshotter
@@ -122,8 +124,19 @@ class BrokenRuleTests(SynchronousTestCase):
 
     def test_revisions_without_the_clock(self) -> None:
         """A second restore that repeats the revisions of the first one is detected."""
-        self.patch(entry_execution, "clock_of", lambda wall_ms: 0)
-        self.assert_caught("revisions or leases repeat", start=1)
+        self.patch(write_batches, "clock_of", lambda wall_ms: 0)
+        self.assert_caught("revisions or leases repeat|does not learn of its loss", start=1)
+
+    def test_margin_beyond_the_clock(self) -> None:
+        """A restore that begins ahead of the clock, and so above the next one, is detected."""
+        begin_anew = Store.begin_anew
+        self.patch(Store, "begin_anew", lambda store, margin: begin_anew(store, 10**9))
+        self.assert_caught("revisions or leases repeat", start=0)
+
+    def test_lease_that_survives(self) -> None:
+        """A lease from before the backup that can still be renewed is detected."""
+        self.patch(Leases, "end_renewals", lambda leases, number: None)
+        self.assert_caught("does not learn of its loss", start=0)
 
     def test_locks_without_a_delay(self) -> None:
         """A restored cluster that grants a lock to a waiter at once is detected."""

@@ -8,8 +8,9 @@ from contextlib import suppress
 
 from raftkv.errors import CorruptData
 from raftkv.kvstore import Store
+from raftkv.kvstore.commands import OK, keepalive, pack_batch
+from raftkv.kvstore.origin import REVISION_MARGIN
 from raftkv.offline.archive_replay import StoredFile, read_snapshot
-from raftkv.offline.backup_restore import REVISION_MARGIN
 from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
 from raftkv.persistence.data_directory import REMOVED_FILE, SNAPSHOT_FOLDER, load_meta
 from raftkv.persistence.file_cipher import Keyring
@@ -73,3 +74,6 @@ def _compare(found: Store, expected: Store) -> None:
         blocked = found.lock(held.name)
         if blocked is None or blocked.token <= held.token or found.lease(held.lease) is not None:
             raise Violation("recovery", f"{held} has become {blocked}, with the old lease {found.lease(held.lease)}")
+    renewals = pack_batch(0, 0, [keepalive(lease.lease) for lease in expected.leases(limit=_ALL)])
+    if any(status == OK for status, _ in found.apply(found.applied_index + 1, renewals)):
+        raise Violation("recovery", "a lease of the old cluster can be renewed")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from operator import attrgetter
 from typing import Final, TypeVar
 
@@ -31,6 +32,7 @@ from raftkv.kvstore.commands import (
     set_feature_level,
 )
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
+from raftkv.kvstore.origin import clock_of, first_number
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
 from raftkv.server.requests.write_rates import Counted
 
@@ -158,12 +160,17 @@ def measure(commands: Sequence[Command]) -> tuple[int, int, bool, bool, bool]:
     return size, size + COMMAND_BYTES * parts, changes_accounts, reports_leases, may_return_records
 
 
-def first_write(store: Store, history_id: Callable[[], str]) -> PendingWrite:
+def first_write(store: Store, history_id: Callable[[], str], wall_ms: int) -> PendingWrite:
     """Return the write with which a leader begins its entries until the cluster has the present format and a history.
 
     :param history_id: returns the id for a restored or recovered cluster.
     """
-    commands = [set_feature_level(HIGHEST_LEVEL), *([begin_history(history_id())] if store.awaits_history else ())]
+    commands = [set_feature_level(HIGHEST_LEVEL)]
+    if store.origin and store.awaits_history:
+        first = partial(first_number, clock=clock_of(wall_ms), former_clock=store.origin.clock)
+        commands.append(
+            begin_history(history_id(), revision=first(store.revision), last_number=first(store.last_number))
+        )
     return PendingWrite(
         commands=commands,
         proposed=commands,

@@ -153,7 +153,7 @@ MUTANTS = (
         name="recovered-with-its-holders",
         rule="A survivor that lagged revives no holder of a lock.",
         reference="our design",
-        edits=(Edit(RECOVERY, "                store.depose_holders(is_contender)\n", ""),),
+        edits=(Edit(RECOVERY, "                store.depose_holders()\n", ""),),
         hints=("tests.functional.test_recover",),
     ),
     Mutant(

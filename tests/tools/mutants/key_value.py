@@ -93,7 +93,7 @@ MUTANTS = (
         name="late-keepalive-accepted",
         rule="A lease cannot be renewed after its end.",
         reference="B37",
-        edits=(Edit(LEASES, "return lease is not None and lease[1] > now_ms", "return lease is not None"),),
+        edits=(Edit(LEASES, " and lease[1] > now_ms and lease[2]", " and lease[2]"),),
         hints=LEASE_TESTS,
     ),
     Mutant(

@@ -111,7 +111,7 @@ class RequiredRightsTests(AccountsTestCase):
                 commands.set_alarm(1, 1, active=True),
             ),
             *(set_open(True), revoke_token("t"), expire_tokens(1), free_namespace(1), commands.forget_answers(b"c", 0)),
-            commands.begin_history("id"),
+            commands.begin_history("id", revision=1, last_number=1),
         ]
         self.assertEqual([command[0] for command in samples], list(range(1, len(samples) + 1)))
         for command in samples:

@@ -33,7 +33,7 @@ LONGEST = (
     c.fenced(b"k1", 1, c.put(b"k2", b"v")),
     c.transaction([c.compare(c.TARGET_VALUE, c.EQUAL, b"k", b"v")], [c.get(b"k")], [c.delete(b"k")], c.ETCD_RULES),
     *(c.compact(1), c.expire(1), c.expire_sessions(1), c.set_feature_level(1), c.set_alarm(1, 1, active=True)),
-    c.begin_history("id"),
+    c.begin_history("id", revision=1, last_number=1),
     *(a.if_unchanged(a.set_role("r"), None), a.if_unchanged(a.set_user("u"), None)),
     *(a.add_token(bytes(32), 9), a.set_namespace("n"), a.set_open(True)),
     *(a.revoke_token("t"), a.expire_tokens(1), a.free_namespace(1, with_sessions=True), c.forget_answers(b"c", 0)),

@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Compacted, InvariantViolation
-from raftkv.etcd.lock_service import is_contender
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import (
+    BEGIN_HISTORY,
     LEASE_NOT_FOUND,
     LOCK_HELD,
     LOCK_NOT_HELD,
@@ -26,10 +26,14 @@ from raftkv.kvstore.commands import (
     unlock,
     wall_time_ms,
 )
+from raftkv.kvstore.leases import OF_KEY
+from raftkv.server.requests.write_batches import first_write
 from tests.unit.kvstore.helpers import apply, restore, snapshot
 
 MARGIN = 1000
+DAY_MS = 86_400_000
 YEAR_2027_MS = 1_798_761_600_000
+YEAR_2028_MS = YEAR_2027_MS + 365 * DAY_MS
 
 
 def a_life(store: Store) -> None:
@@ -50,15 +54,15 @@ class DeposedHoldersTests(SynchronousTestCase):
         self.token = apply(store, lock(b"l", lease=1), lock(b"l", lease=2, wait_ms=99_000), at_ms=9000)[0][1]
         self.before = {key: record[:4] for key, record in store.scan(b"", None, 9)}
         store.begin_anew(MARGIN)
-        store.depose_holders(is_contender)
+        store.depose_holders()
         self.store = restore(snapshot(store))
 
     def test_clients_learn_of_the_loss(self) -> None:
-        """The token neither writes nor releases, and only the lease without a lock can be renewed."""
+        """The token neither writes nor releases, and no lease can be renewed: the lost writes may have used any."""
         refused = apply(self.store, fenced(b"l", self.token, put(b"k", b"")), unlock(b"l", token=self.token))
         self.assertEqual([result[0] for result in refused], [LOCK_NOT_HELD] * 2)
         renewed = apply(self.store, *map(keepalive, (1, 2, 3, 4)))
-        self.assertEqual([result[0] for result in renewed], [*[LEASE_NOT_FOUND] * 3, OK])
+        self.assertEqual([result[0] for result in renewed], [LEASE_NOT_FOUND] * 4)
 
     def test_blocked(self) -> None:
         """The lock is free after the whole time to live of the waiter, which may have acquired it."""
@@ -74,7 +78,7 @@ class DeposedHoldersTests(SynchronousTestCase):
             apply(store, campaign)
             for _ in range(2):  # a second recovery finds the holder that the first one has made
                 store.begin_anew(MARGIN)
-                store.depose_holders(is_contender)
+                store.depose_holders()
                 store = restore(snapshot(store))
             apply(store, campaign)
             apply(store, end, at_ms=at_ms)
@@ -86,6 +90,38 @@ class DeposedHoldersTests(SynchronousTestCase):
         self.assertEqual({key: record[:4] for key, record in self.store.scan(b"", None, 9)}, self.before)
         apply(self.store, expire(9), at_ms=19_000)
         self.assertEqual(self.store.key_count, 0)
+
+
+class KeysWithTtlTests(SynchronousTestCase):
+    """A restore at 9 s of a key that was written at 0 s with a time to live of 10 s."""
+
+    def setUp(self) -> None:
+        store = Store()
+        ((_, _, self.lease),) = apply(store, put(b"k", b"", ttl_ms=10_000))
+        apply(store, expire(9), at_ms=9000)
+        self.record = store.get(b"k")
+        store.begin_anew()
+        store.depose_holders()
+        self.store = restore(snapshot(store))
+
+    def test_holder_learns_of_the_loss(self) -> None:
+        """Its lease cannot be renewed, since the lost writes may have used it for a lock."""
+        self.assertEqual(apply(self.store, keepalive(self.lease)), [(LEASE_NOT_FOUND, self.lease)])
+
+    def test_deadline(self) -> None:
+        """The record stays as it is, for its remaining time."""
+        apply(self.store, expire(9), at_ms=9999)
+        self.assertEqual(self.store.get(b"k"), self.record)
+        apply(self.store, expire(9), at_ms=10_000)
+        self.assertEqual(self.store.key_count, 0)
+
+    def test_ends_with_its_key(self) -> None:
+        """The lease counts for quotas until the key is written again, and the new one can be renewed."""
+        self.assertEqual(self.store.holdings.leases(0, OF_KEY), 1)
+        ((_, _, lease),) = apply(self.store, put(b"k", b"", ttl_ms=10_000))
+        self.assertIsNone(self.store.lease(self.lease))
+        self.assertEqual(self.store.holdings.leases(0, OF_KEY), 1)
+        self.assertEqual(apply(self.store, keepalive(lease)), [(OK, 10_000)])
 
 
 class BeginAnewTests(SynchronousTestCase):
@@ -157,49 +193,112 @@ class BeginAnewTests(SynchronousTestCase):
 class FirstEntryTests(SynchronousTestCase):
     """The entry with which the first leader begins the history."""
 
-    def begun(self, backup: Store, wall_ms: int, margin: int = 10**9) -> Store:
+    def restored(self, backup: Store, margin: int | None) -> Store:
         store = restore(snapshot(backup))
         store.begin_anew(margin)
-        store.depose_holders(is_contender)
-        store = restore(snapshot(store))
-        self.assertTrue(store.awaits_history)
-        store.apply(store.applied_index + 1, pack_batch(store.cluster_time_ms, wall_ms, [begin_history("id")]))
+        store.depose_holders()
         return restore(snapshot(store))
+
+    def begun(self, backup: Store, wall_ms: int, margin: int | None = None) -> Store:
+        store = self.restored(backup, margin)
+        _, command = first_write(store, lambda: "id", wall_ms).commands
+        store.apply(store.applied_index + 1, pack_batch(store.cluster_time_ms, wall_ms, [command]))
+        return restore(snapshot(store))
+
+    def begun_by_0_11_0(self, backup: Store, wall_ms: int) -> Store:
+        store = self.restored(backup, 10**9)
+        store.apply(store.applied_index + 1, pack_batch(store.cluster_time_ms, wall_ms, [(BEGIN_HISTORY, "id")]))
+        return store
 
     def setUp(self) -> None:
         self.backup = Store()
         a_life(self.backup)
 
     def test_clock(self) -> None:
-        """Revisions and lease ids continue at the microseconds since 2026, and earlier revisions are compacted."""
+        """Revisions and lease ids continue at the clock's number, and earlier revisions are compacted."""
         store = self.begun(self.backup, YEAR_2027_MS)
-        self.assertEqual({store.revision, store.compact_revision, store.last_number}, {365 * 86_400 * 10**6})
+        self.assertEqual({store.revision, store.compact_revision, store.last_number}, {365 * DAY_MS * 1000 + 10**10})
         self.assertEqual(store.get(b"a"), self.backup.get(b"a"))
+
+    def test_entries_of_0_11_0(self) -> None:
+        """An entry without numbers continues at the microseconds since 2026, or with half of their progress."""
+        first = self.begun_by_0_11_0(self.backup, YEAR_2028_MS + DAY_MS)
+        self.assertEqual(first.revision, 731 * DAY_MS * 1000)
+        second = self.begun_by_0_11_0(first, YEAR_2028_MS + DAY_MS + 2)
+        self.assertEqual(second.revision, first.revision + 10**9 + 1000)
 
     def test_repeat(self) -> None:
         """A second such command changes nothing, and neither does one in a cluster that was never restored."""
         for store in (self.begun(self.backup, YEAR_2027_MS), self.backup):
             before = store.digest()
-            store.apply(store.applied_index + 1, pack_batch(0, 2 * YEAR_2027_MS, [begin_history("other")]))
+            apply(store, begin_history("other", revision=2**50, last_number=2**50))
             self.assertEqual(store.digest(), before)
 
     def test_wrong_clock(self) -> None:
         """With any clock, the margin is kept, and revisions stay far below the end of JavaScript's integers."""
-        for wall_ms in (0, YEAR_2027_MS, 2**60):
-            self.assertIn(self.begun(self.backup, wall_ms).revision, range(10**9 + self.backup.revision, 2**52 + 1))
+        for backup in (self.backup, self.begun(self.backup, YEAR_2027_MS)):
+            for wall_ms in (0, YEAR_2027_MS - 1, 2**60):
+                self.assertIn(self.begun(backup, wall_ms).revision, range(10**9 + backup.revision, 2**52))
+
+    def test_going_back(self) -> None:
+        """The revision rises if an old backup is restored a second after that of a restored cluster."""
+        for wall_ms in (YEAR_2027_MS, YEAR_2028_MS - 1000, YEAR_2028_MS + DAY_MS):
+            first = self.begun(self.backup, wall_ms)
+            second = self.begun(first, wall_ms + 1000)
+            third = self.begun(self.backup, wall_ms + 2000)
+            self.assertGreaterEqual(second.revision, first.revision + 50_000)
+            self.assertGreaterEqual(third.revision, second.revision + 50_000)
+
+    def test_after_restores_of_0_11_0(self) -> None:
+        """A restore begins above a cluster that several restores of 0.11.0 have put ahead of the clock."""
+        ahead = self.backup
+        for _ in range(10):
+            ahead = self.begun_by_0_11_0(ahead, YEAR_2028_MS - 1000)
+        first = self.begun(ahead, YEAR_2028_MS)
+        self.assertGreater(first.revision, ahead.revision + 10**9)
+        self.assertGreater(self.begun(self.backup, YEAR_2028_MS + 1000).revision, first.revision)
+
+    def test_digits(self) -> None:
+        """Revisions have 14 digits, which Lua does not round, until 2051."""
+        store = self.begun(self.backup, YEAR_2028_MS + 23 * 366 * DAY_MS - 30 * DAY_MS)
+        self.assertEqual(len(str(self.begun(store, YEAR_2028_MS + 23 * 366 * DAY_MS).revision)), 14)
 
     def test_backup_ahead_of_the_clock(self) -> None:
-        """The attempts also differ if their backup is from a cluster that was restored a moment ago."""
-        backup = self.begun(self.backup, YEAR_2027_MS)
-        first, second = (self.begun(backup, YEAR_2027_MS + later_ms) for later_ms in (60_000, 61_000))
+        """The attempts also differ if 0.11.0 has restored their backup's cluster after the clock became slower."""
+        wall_ms = YEAR_2028_MS + 100 * DAY_MS
+        backup = self.begun_by_0_11_0(self.backup, wall_ms)
+        first, second = (self.begun(backup, wall_ms + later_ms) for later_ms in (60_000, 61_000))
         self.assertGreater(first.revision, backup.revision + 10**9)
-        self.assertEqual(second.revision - first.revision, 500_000)
+        self.assertEqual(second.revision - first.revision, 25_000)
+
+    def test_given_margin(self) -> None:
+        """A margin beyond the clock is the least amount that is added."""
+        self.assertGreater(self.begun(self.backup, YEAR_2027_MS, 2**46).revision, self.backup.revision + 2**46)
+
+    def test_lost_writes_of_a_restored_cluster(self) -> None:
+        """Neither the token nor the lease of the first lost write is that of a holder after the next restore."""
+        old = self.begun(self.backup, YEAR_2027_MS)
+        apply(old, lock(b"l", ttl_ms=1000, wait_ms=99_000))
+        backup = restore(snapshot(old))
+        apply(old, unlock(b"l"))
+        token, ((_, lease),) = old.lock(b"l").token, apply(old, grant(1000))
+        for store in (self.restored(backup, None), self.begun(backup, YEAR_2027_MS + 1000)):
+            refused = apply(store, fenced(b"l", token, put(b"k", b"")), keepalive(lease))
+            self.assertEqual([result[0] for result in refused], [LOCK_NOT_HELD, LEASE_NOT_FOUND])
+
+    def test_token_of_a_blocked_lock(self) -> None:
+        """The next holder's token is greater than the one that the blocked lock has shown."""
+        store = self.begun(self.begun(self.backup, YEAR_2027_MS), YEAR_2027_MS + 1000)
+        shown = store.lock(b"l").token
+        ((_, token, _, _),) = apply(store, lock(b"l", ttl_ms=1), at_ms=99_000)
+        self.assertGreater(token, shown)
 
     def test_snapshot_in_progress(self) -> None:
         """A snapshot that has begun before the entry has the state before it."""
         self.backup.begin_anew(MARGIN)
         before, view = snapshot(self.backup), self.backup.capture()
-        self.backup.apply(9, pack_batch(0, YEAR_2027_MS, [begin_history("id"), put(b"a", b"new"), delete(b"b")]))
+        first = begin_history("id", revision=10**13, last_number=10**13)
+        self.backup.apply(9, pack_batch(0, YEAR_2027_MS, [first, put(b"a", b"new"), delete(b"b")]))
         self.assertEqual([*view], [*before])
 
     def test_unknown_lock(self) -> None:

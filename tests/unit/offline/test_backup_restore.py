@@ -303,13 +303,13 @@ class NewClusterTests(BackupTestCase):
         replica = life.replica
         life.clock.run(lambda: replica.write([put(b"new", b"1"), delete(b"k1")], answers.append))
         self.until(lambda: answers)
-        self.assertEqual(answers, [[(0, 41 + MARGIN), (0, 42 + MARGIN, True)]])
+        self.assertEqual(answers, [[(0, 10**10 + 1), (0, 10**10 + 2, True)]])  # the clock is in 1970
         stores = []
         for name in NAMES:
             life = self.cluster.nodes[name].life
             assert life is not None
             assert life.replica is not None
-            self.until(lambda replica=life.replica: replica.revision() == 42 + MARGIN)
+            self.until(lambda replica=life.replica: replica.revision() == 10**10 + 2)
             stores.append(life.replica.state())
         self.assertEqual(len({store.digest() for store in stores}), 1)
         for store in stores:

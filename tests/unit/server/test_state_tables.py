@@ -94,6 +94,7 @@ FIXED = {
     "it lasts for one snapshot, and has only what the tables had at its start": (
         "Store._capture Records._preserved Sessions._preserved"
     ),
+    "only a restore or recovery fills it, for one snapshot": "Records._moved",
     "an engine's commits empty it, see raft.engineOverlayBytes": "OverlayRecords.overlay",
     "it is no table": "Accounts.version LeasesAndLocks.accounts EntryExecution.origin",
 }
