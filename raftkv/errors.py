@@ -397,16 +397,22 @@ class LockNotHeld(RaftKVError):
     lock_prefix = ""
     fields = (("name", bytes), ("token", int))
     json_fields = ("token",)
+    _advice = ""
 
     def __init__(self, name: bytes, token: int) -> None:
         super().__init__(name, token)
         self.name = name
         self.token = token
 
+    def inherited_from(self, origin: str) -> LockNotHeld:
+        """Add to the message where a write that named no lock got its fence; return the error."""
+        self._advice = f"; the write has inherited this fence from {origin}; pass lock=False if it needs no lock"
+        return self
+
     def __str__(self) -> str:
         holder = f"the holder's token is {self.token}" if self.token else "it is free"
         name = self.lock_prefix + self.name.decode("utf-8", "backslashreplace")
-        return f"the lock {name!r} is not held with this token: {holder}"
+        return f"the lock {name!r} is not held with this token: {holder}{self._advice}"
 
 
 class AnswerNotKept(RaftKVError):

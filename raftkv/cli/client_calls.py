@@ -425,11 +425,14 @@ def _parse_lock(context: click.Context, parameter: click.Parameter, given: str |
     if not given:
         return None
     from raftkv.client.environment import parse_fence
+    from raftkv.client.lock_marker import CommandFence
 
     try:
-        return parse_fence(given)
+        fence = parse_fence(given)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
+    is_inherited = context.get_parameter_source("lock") is click.core.ParameterSource.ENVIRONMENT
+    return CommandFence.of(fence, os.environ) if is_inherited else fence
 
 
 lock_option = click.option(

@@ -17,6 +17,7 @@ from raftkv.cli.argument_parsing import Duration, ProgramArguments, check_text
 from raftkv.cli.child_program import POLL_SECONDS, caught_signals, check_program, run_while
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
 from raftkv.cli.failures import CONDITION_STATUS, Failure
+from raftkv.cli.marker_file import MarkerFile
 from raftkv.cli.printing import counted, one_line, value_fields
 from raftkv.client import Leader, LeaseInfo, LockInfo, SemaphoreInfo
 from raftkv.client.environment import lock_variables
@@ -277,18 +278,17 @@ def _hold(
     name, grace_seconds = held.fence.name, ttl * _GRACE_SHARE
     fence = f"{name}={held.token}"
     status: int | None = None  # if the lock was lost
+    marker = MarkerFile()
+
+    def may_run() -> bool:
+        marker.keep()
+        return held.remaining > grace_seconds + 2 * POLL_SECONDS
+
     try:
         if program:
             variables = calls.variables()
-            variables |= lock_variables(held.fence, variables)
-            margin_seconds = grace_seconds + 2 * POLL_SECONDS
-            status = run_while(
-                lambda: held.remaining > margin_seconds,
-                program,
-                variables,
-                grace_seconds=grace_seconds,
-                note=calls.note,
-            )
+            variables |= lock_variables(held.fence, variables) | marker.create(held.token)
+            status = run_while(may_run, program, variables, grace_seconds=grace_seconds, note=calls.note)
         else:
             with caught_signals() as signals:
                 calls.show({"name": name, "token": held.token, "lease": held.lease}, fence)
@@ -296,11 +296,15 @@ def _hold(
                     time.sleep(POLL_SECONDS)
             status = 0
     finally:
-        was_held = not held.lost
+        was_held, is_confirmed = not held.lost, False
         try:
-            was_held = release()
+            if status == 0:
+                marker.releasing()
+            was_held = is_confirmed = release()
         except RaftKVError:
             calls.note(f"The lock {name!r} could not be released; it ends with its lease.")
+        finally:
+            marker.close(has_ended_well=status == 0 and is_confirmed)
     if status is None:
         message = f"the lock {name!r} could not be renewed, so {program[0]} was stopped"
     elif not was_held:

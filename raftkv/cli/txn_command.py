@@ -16,9 +16,9 @@ from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import one_line, value_of
 from raftkv.client import Fence
 from raftkv.client.answers import fields_of
-from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers, fence_name
+from raftkv.client.fencing import chosen_fence
+from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers
 from raftkv.client.sync.runtime import run
-from raftkv.client.validation import checked_fence
 from raftkv.common.file_kinds import NotUtf8, decode_text, read_input
 
 _QUOTED = r""""(?:[^"\\]|\\.)*"|'[^']*'"""
@@ -82,7 +82,7 @@ def txn(
     else:
         document = parse_transaction(read_input(file, file.name) if file else read_standard_input())
     # The node checks the document. The client's own method would need it as objects, and return no keys.
-    fence = checked_fence(lock)
+    fence = chosen_fence(lock, (), None, None)
     operation = Operation(
         method="POST",
         target="/v1/txn",
@@ -91,7 +91,7 @@ def txn(
         read=lambda answer: fields_of(answer).raw,
         is_write=True,
         sessioned=True,
-        lock=fence_name(fence),
+        fence=fence,
     )
     with calls.client() as client:
         result = run(client._runner, lambda: client._runner.call(operation))

@@ -11,6 +11,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from raftkv.client import operations
+from raftkv.client.fencing import ClientScope
 from raftkv.client.key_calls import Fencing, KeyCalls
 from raftkv.client.model import (
     EventType,
@@ -49,7 +50,6 @@ from raftkv.client.validation import (
     LATEST,
     Pair,
     Reading,
-    checked_fence,
     positive,
     service_instance,
 )
@@ -65,7 +65,7 @@ class Calls(KeyCalls):
     def __init__(self, runner: CallRunner, *, lock: FenceLike | None = None, label: str | None = None) -> None:
         self._label = label
         self._runner = self._sender = runner
-        self._fence = checked_fence(lock)
+        self._fence = None if lock is None or lock is False else ClientScope(lock)
         self._registered = RegisteredKeys()
 
     def _update_queues(self) -> UpdateQueues:

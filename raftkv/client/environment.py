@@ -11,6 +11,7 @@ from urllib.parse import quote
 from raftkv.client.addresses import parse_addresses, split_namespace
 from raftkv.client.client_credentials import token_in_file
 from raftkv.client.discovered_route import Discovery
+from raftkv.client.lock_marker import CommandFence
 from raftkv.client.model import Fence
 from raftkv.common.node_urls import DEFAULT_ADDRESSES, node_url, split_addresses, variables_for_tests
 
@@ -33,9 +34,10 @@ def client_keywords(variables: Mapping[str, str], given: Mapping[str, Any]) -> d
         lock = not _places(keywords).isdisjoint(places)
     if lock is True:
         try:
-            keywords["lock"] = parse_fence(text)
+            fence = parse_fence(text)
         except ValueError as error:
             raise ValueError(f"RAFTKV_LOCK: {error}") from None
+        keywords["lock"] = fence if given.get("lock") else CommandFence.of(fence, variables)
     return keywords
 
 

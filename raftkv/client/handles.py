@@ -321,12 +321,12 @@ class LockHandle(Handle[LockProgram]):
 
     def _new_scope(self) -> Scope:
         """Make the scope of a ``with`` block."""
-        return Scope(self._runner, is_shared=self._program.is_shared)
+        return Scope(self._runner, "a 'with' block", is_shared=self._program.is_shared)
 
-    def _exit_scope(self) -> None:
+    def _exit_scope(self, scope: Scope | None = None) -> None:
         """End the fence of a ``with`` block in the caller's context."""
-        if (scope := self._program.scope) is not None:
-            scope.exit()
+        if (scope := scope or self._program.scope) is not None and not scope.exit():
+            self._runner.reporter.unfenced_block(scope.fence[0].decode())
 
     def __del__(self) -> None:
         if hasattr(self, "_program"):
@@ -402,7 +402,8 @@ class CallsHandle(Handle[Calls]):
         """Make a client from the variables of the ``raftkv`` command, such as ``RAFTKV_ADDRESSES``.
 
         Under ``raftkv lock`` or ``raftkv elect``, its writes are fenced with ``RAFTKV_LOCK`` if it uses the command's
-        namespace, and one of its addresses. ``lock=False`` ignores that variable, and ``lock=True`` requires it.
+        namespace, and one of its addresses. That ends when the command has succeeded with the lock held.
+        ``lock=False`` ignores the variable. ``lock=True`` requires it, and its fence never ends.
 
         :param keywords: of the constructor. They have priority over the variables.
         """

@@ -14,7 +14,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
-from raftkv.client.fencing import SCOPES, chosen_fence
+from raftkv.client.fencing import SCOPES, Scope, chosen_fence
 from raftkv.client.model import (
     ANY_REVISION,
     AnyRevision,
@@ -147,7 +147,7 @@ class KeyCalls:
 
     _encoder: Encoder
     _sender: Any
-    _fence: CheckedFence = None  # the client's keyword `lock`
+    _fence: Scope | None = None  # the client's keyword `lock`
     _registered = RegisteredKeys()  # stays empty unless the client has one of its own
 
     def _fence_for(self, lock: FenceLike | None) -> CheckedFence:

@@ -69,6 +69,8 @@ class Reporter:
     :ivar node: the address that the calls use; ``None`` before the first response.
     """
 
+    _has_unfenced_block = False
+
     def __init__(self, write: WriteLine, on_call: OnCall | None = None) -> None:
         if on_call is not None and (not callable(on_call) or iscoroutinefunction(on_call)):
             raise ValueError(f"on_call: found {on_call!r}, expected a function that is not async")
@@ -172,6 +174,18 @@ class Reporter:
         """Report a periodic job that has waited in vain for settings."""
         message = "{what} runs although the settings of {key} are not current"
         self._write(message, is_warning=True, what=what, key=repr(prefix))
+
+    def stands_aside(self, what: str, error: BaseException) -> None:
+        """Report a periodic job whose run has failed because settings are behind."""
+        message = "{what} is left to other workers until this one has its settings: {reason}"
+        self._write(message, is_warning=True, what=what, reason=str(error))
+
+    def unfenced_block(self, lock: str) -> None:
+        """Report the first block that ends in another context than it began in."""
+        if not self._has_unfenced_block:
+            self._has_unfenced_block = True
+            message = "the block of the lock {key} has changed its context, as in a FastAPI dependency without 'async'"
+            self._write(f"{message}; its writes are fenced only if they pass lock=", is_warning=True, key=repr(lock))
 
     def ignored(self, key: str, reason: str) -> None:
         """Report a setting that does not apply. The caller does so once for each value."""

@@ -56,8 +56,7 @@ class FenceLost(LockNotHeld):
     """The client has not sent a write, since the lock of its block or job is lost. Its ``token`` is 0."""
 
     def __str__(self) -> str:
-        lost = f"the lock {self.name.decode()!r} is not held any more, and this write comes from its block or job"
-        return f"{lost}; pass lock=False if the write does not depend on the lock"
+        return f"the lock {self.name.decode()!r} is not held any more{self._advice}"
 
 
 class StaleCache(RaftKVError):
@@ -71,6 +70,8 @@ class StaleCache(RaftKVError):
     """
 
     code = "stale_cache"
+    __slots__ = ("_cache",)  # the program that has raised it, if known; a slot is not pickled
+    _cache: object
 
     def __init__(self, age: float, max_stale: float, reason: str = "") -> None:
         super().__init__(age, max_stale, reason)

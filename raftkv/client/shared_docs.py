@@ -9,7 +9,8 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 _CAMPAIGN: Final = """
-The client's writes in ``work``, and in the tasks that it starts, are fenced with the leadership, also after its end.
+The client's writes in ``work``, and in the tasks that it starts, are fenced with the leadership. They stay fenced
+after its end, unless ``lead`` has returned the result of ``work`` after a confirmed resignation.
 
 It campaigns again if an operator releases the leadership or revokes its lease, and after an outage longer than ``ttl``,
 a full cluster or quota, a revoked token or role, or a recovery from the loss of the majority. Closing the client stops
@@ -41,7 +42,8 @@ run counts as missed.
 
 If you have started ``settings`` with the same client, a new leader waits until they are current before it first runs
 the job. So after an outage, the job sees the stored values. After ten seconds it runs anyway, and the client logs a
-warning.
+warning. If the job then fails because it cannot read them, the process resigns, and does not campaign until it can. The
+next leader repeats the run.
 
 If the account cannot write the key ``NAME``, the job is repeated. An interrupted run stays ``running`` in
 ``NAME.last-run`` until the next leader repeats it. A clock that is behind does not cause a run to be repeated. If the
@@ -58,7 +60,7 @@ An argument of the wrong type raises ``TypeError``, as usual.
 A client can be created before a fork. In the child:
 
 - A held lock, lease or leadership counts as lost. The parent keeps it, even if the child leaves the block or calls
-  ``release()``. A lock or lease that was not acquired yet can be acquired.
+  ``release()``. It fences only writes that pass ``lock=``. A lock or lease that was not acquired yet can be acquired.
 - An election's ``run`` or ``every`` stays the parent's; ``start()`` begins the child's own.
 - A watch continues at the same position with its own connection.
 - The first read fills a blocking cache or ``settings`` again; without ``start_within``, it can wait and fail like a

@@ -16,6 +16,84 @@ from tests.functional.processes import RAFTKV
 _STUBBORN = ("sh", "-c", "trap '' TERM HUP; (sleep 50 &); timeout 50 sh -c 'echo running; sleep 50' & wait")
 
 
+# Counts in a key until it is refused or "stop" exists. Then it prints what has ended it.
+_DAEMON = """
+import os
+from raftkv.client import LockNotHeld
+from raftkv.client.sync import KVClient
+os.setsid()
+with KVClient.from_env() as client:
+    try:
+        while client.increment("n") and not os.path.exists("stop"):
+            pass
+        print("stopped")
+    except LockNotHeld as error:
+        print(error)
+"""
+
+
+class DaemonTests(CommandTestCase):
+    """A script that leaves a daemon behind, and then ends with the status in the file ``end``."""
+
+    def start(self, *command: str) -> None:
+        self.start_node()
+        self.temporary = self.folder / "temporary"
+        self.temporary.mkdir()
+        self.variables = {**self.variables, "TMPDIR": str(self.temporary)}
+        self.client = self.enterContext(KVClient(self.nodes[0].url))
+        self.addCleanup((self.folder / "stop").touch)
+        script = 'env -0 >variables; "$0" -c "$1" & until [ -s end ]; do sleep 0.05; done; exit $(cat end)'
+        self.holder = self.spawn(*command, "--", "sh", "-c", script, sys.executable, _DAEMON)
+        self.wait_for_writes()
+
+    def wait_for_writes(self) -> None:
+        wanted = int(self.client.get("n") or 0) + 5
+        self.wait_until(lambda: int(self.client.get("n") or 0) > wanted, "the daemon's writes")
+
+    def call_in_daemon(self, line: str, status: int = 0) -> str:
+        pairs = (each.partition("=") for each in (self.folder / "variables").read_text().split("\0"))
+        variables = {name: text for name, _, text in pairs if name.startswith("RAFTKV_")}
+        done = self.raftkv(*shlex.split(line), variables=variables)
+        self.assertEqual(done.returncode, status, done)
+        return done.stderr
+
+    def test_success(self) -> None:
+        """No write of the daemon fails, even during the release. Its commands write too, unless they name the lock."""
+        self.start("elect", "e")
+        (self.folder / "end").write_text("0")
+        self.assertEqual(self.holder.wait(60), 0)
+        self.wait_for_writes()
+        (self.folder / "stop").touch()
+        self.assertEqual(self.holder.stdout.read(), "stopped\n")
+        self.call_in_daemon("set k v")
+        self.call_in_daemon("txn --then 'set l v'")
+        self.call_in_daemon("set k late --lock elections/e=1", status=3)
+        self.assertEqual(list(self.temporary.iterdir()), [])
+
+    def test_failure(self) -> None:
+        """After a script's failure, the daemon and its commands stay fenced, and their errors name the variable."""
+        self.start("lock", "deploy")
+        (self.folder / "end").write_text("7")
+        self.assertEqual(self.holder.wait(60), 7)
+        self.assertRegex(self.holder.stdout.readline(), "'deploy'.*RAFTKV_LOCK.*lock=False")
+        self.assertIn("RAFTKV_LOCK", self.call_in_daemon("set k v", status=3))
+
+    def test_frozen_holder(self) -> None:
+        """The fence stays if the script succeeds while the command is frozen, also after a cleaner of its folder."""
+        self.start("lock", "deploy", "--ttl", "120")
+        (marker,) = self.temporary.iterdir()
+        marker.unlink()
+        self.wait_until(marker.exists, "the file")
+        self.holder.send_signal(signal.SIGSTOP)
+        (self.folder / "end").write_text("0")
+        self.client.unlock("deploy")  # as the end of its lease would
+        self.assertIn("is not held", self.holder.stdout.readline())
+        self.call_in_daemon("set k v", status=3)
+        self.holder.send_signal(signal.SIGCONT)
+        self.assertEqual(self.holder.wait(60), 3)
+        self.call_in_daemon("set k v", status=3)
+
+
 class LockCommandTests(CommandTestCase):
     """Programs that run under a lock."""
 

@@ -17,8 +17,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.client.answers import Answer
-from raftkv.client.deferred.fenced_callbacks import keep_scopes_from
 from raftkv.client.deferred.http_transport import BodyStream, HTTPTransport, Requester
+from raftkv.client.fencing import keep_scopes_from
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.process import this_process
 from raftkv.client.reactors import own_reactor

@@ -14,7 +14,6 @@ from raftkv.client.operations.operation import (
     Query,
     T,
     fence_headers,
-    fence_name,
     json_body,
     path_segment,
     query_string,
@@ -64,7 +63,7 @@ def put(
         sessioned=True,
         prefer_leader=True,
         key=key,
-        lock=fence_name(fence),
+        fence=fence,
         lease=lease or 0,
     )
 
@@ -80,7 +79,7 @@ def delete(key: bytes, condition: Condition, fence: CheckedFence) -> Operation[D
         sessioned=True,
         prefer_leader=True,
         key=key,
-        lock=fence_name(fence),
+        fence=fence,
     )
 
 
@@ -113,7 +112,7 @@ def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Op
         sessioned=True,
         prefer_leader=True,
         key=key,
-        lock=fence_name(fence),
+        fence=fence,
     )
 
 
@@ -236,7 +235,7 @@ def delete_range(edges: Edges, fence: CheckedFence) -> Operation[DeletedRange]:
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=fence_name(fence),
+        fence=fence,
     )
 
 

@@ -8,7 +8,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain, repeat
 from typing import Any, Final, Generic, TypeVar
 from urllib.parse import quote, urlencode
@@ -42,7 +42,8 @@ class Operation(Generic[T_co]):
     :ivar sessioned: whether it is sent with a sequence number, with which the server applies it only once.
     :ivar idempotent: whether it is a write that can be applied twice without harm, and needs no sequence number.
     :ivar prefer_leader: whether to send it to the leader, to save a hop.
-    :ivar key: the key, for errors; empty if there is none. Likewise ``lock``, which can be the fence, and ``lease``.
+    :ivar key: the key, for errors; empty if there is none. Likewise ``lock`` and ``lease``.
+    :ivar fence: the one in ``headers``.
     :ivar queues: whether it waits for admission if there are many calls. Keepalives do not.
     :ivar wait_seconds: how long the server may wait before it responds. Such a write uses a separate session, so that
         it does not block the window of sequence numbers for others.
@@ -62,6 +63,7 @@ class Operation(Generic[T_co]):
     prefer_leader: bool = False
     key: bytes = b""
     lock: bytes = b""
+    fence: CheckedFence = None
     lease: int = 0
     queues: bool = True
     wait_seconds: float = 0.0
@@ -96,8 +98,14 @@ class Operation(Generic[T_co]):
         sending: Awaitable[T_co] = runner.call(self, timeout_seconds=timeout)
         return sending
 
+    def with_fence(self, fence: CheckedFence) -> Operation[T_co]:
+        """Return the same write with another fence, or none."""
+        others = {name: value for name, value in self.headers.items() if name != "X-Lock"}
+        return replace(self, headers=others | fence_headers(fence), fence=fence)
+
     def _error_of(self, answer: Answer) -> RaftKVError:
-        error = error_of(answer, is_write=self.is_write, key=self.key, lock=self.lock, lease=self.lease)
+        lock = self.lock if self.fence is None else self.fence[0]
+        error = error_of(answer, is_write=self.is_write, key=self.key, lock=lock, lease=self.lease)
         if isinstance(error, LockHeld | LockNotHeld) and self.target.startswith("/v1/elections/"):
             error.lock_prefix = ELECTIONS
         return error
@@ -148,11 +156,6 @@ def edge_fields(edges: Edges) -> dict[str, str]:
 def fence_headers(fence: CheckedFence) -> dict[str, str]:
     """Return the header that makes a write conditional on a lock."""
     return {} if fence is None else {"X-Lock": f"{quote(fence[0], safe='')}={fence[1]}"}
-
-
-def fence_name(fence: CheckedFence) -> bytes:
-    """Return the name of the lock of a fence; empty for ``None``."""
-    return b"" if fence is None else fence[0]
 
 
 def seconds_text(seconds: float) -> str:

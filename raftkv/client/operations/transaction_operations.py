@@ -13,7 +13,6 @@ from raftkv.client.operations.operation import (
     Operation,
     edge_fields,
     fence_headers,
-    fence_name,
     json_body,
     query_string,
     read_query,
@@ -43,7 +42,7 @@ def transaction(whole: Transaction, fence: CheckedFence) -> Operation[Transactio
         is_write=True,
         sessioned=True,
         prefer_leader=True,
-        lock=fence_name(fence),
+        fence=fence,
     )
 
 
@@ -64,7 +63,7 @@ def put_together(pairs: Sequence[Pair], fence: CheckedFence, lease: int | None =
         sessioned=True,
         prefer_leader=True,
         lease=lease or 0,
-        lock=fence_name(fence),
+        fence=fence,
     )
 
 

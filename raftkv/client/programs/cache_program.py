@@ -287,7 +287,9 @@ class CacheProgram:
 
     def _stale(self, problem: str) -> StaleCache:
         age = self.silent_seconds
-        return StaleCache(math.inf if age is None else age, self._max_stale, f"{self._what} {problem}")
+        error = StaleCache(math.inf if age is None else age, self._max_stale, f"{self._what} {problem}")
+        error._cache = self
+        return error
 
     def _fresh(self) -> _Copy:
         copy = self._current()

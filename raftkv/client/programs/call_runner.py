@@ -18,6 +18,7 @@ from weakref import WeakSet, WeakValueDictionary
 from raftkv.client.answers import Answer
 from raftkv.client.call_hook import ATTEMPTS, OnCall
 from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
+from raftkv.client.fencing import InheritedFence, Scope
 from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
@@ -30,11 +31,12 @@ from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import Backoff, GiveUp, RetryAfter, check_timeout
 from raftkv.client.runtime import ExchangeFailed, Flag, ResponseTooLarge, Runtime, Stopped, Stream, spawn
-from raftkv.errors import Conflict, RaftKVError, RequestTimeout, Unauthenticated
+from raftkv.errors import Conflict, LockNotHeld, RaftKVError, RequestTimeout, Unauthenticated
 
 T = TypeVar("T")
 
 SETTLING_SECONDS: Final = 2.0  #: how long a cancelled caller, or close(), waits until a lock or lease was returned
+_RELEASE_POLL_SECONDS: Final = 0.01
 _MAX_ERROR_BYTES: Final = 1024 * 1024  # of a response that is not a stream
 _RECENT_TENURES: Final = 10_000
 _IGNORED_TOKEN: Final = "none"  # refused once there are users, which causes another login
@@ -122,8 +124,24 @@ class CallRunner:
         :param timeout_seconds: for the whole call; ``None``: the client's.
         :param stop: cancels the call when it is set.
         """
-        result: T = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
-        return result
+        try:
+            result: T = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
+            return result
+        except LockNotHeld as refusal:
+            if not isinstance(fence := operation.fence, InheritedFence):
+                raise
+            if not await self._has_ended_well(fence.scope, stop or self.closing):
+                refusal.inherited_from(fence.scope.origin)
+                raise
+        return await self.call(operation.with_fence(fence.choose_again()), timeout_seconds=timeout_seconds, stop=stop)
+
+    async def _has_ended_well(self, scope: Scope, stop: Flag) -> bool:
+        """Wait briefly for the response to a release, which may have overtaken a write."""
+        runtime = self._parts.runtime
+        deadline = runtime.now() + SETTLING_SECONDS
+        while (has := scope.has_ended_well()) is None and runtime.now() < deadline and not stop.is_set:
+            await runtime.wait(stop, _RELEASE_POLL_SECONDS)
+        return bool(has)
 
     async def open(
         self, call: HTTPCall[Any], stop: Flag, *, on_retry: Callable[[str], None], until: float = math.inf

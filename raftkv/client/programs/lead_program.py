@@ -10,7 +10,7 @@ import _thread
 import math
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from inspect import isawaitable
 from types import TracebackType
@@ -73,7 +73,7 @@ class LeadProgram(Generic[T]):
                 lock = self._campaign()
                 lock.recovery = self._recovery
                 handle = self._leadership(self._runner, lock)  # kept here, since its collection ends the keepalives
-                scope = Scope(self._runner, is_job=True)
+                scope = Scope(self._runner, f"the function of {self._what}", is_job=True)
                 with self._settling:
                     if await self._is_elected(lock, scope) and (results := await self._serve(lock, scope, handle)):
                         return results[0]
@@ -116,7 +116,10 @@ class LeadProgram(Generic[T]):
             return [await self._end(task, lock, stop)]
         if task.error is not None:
             await self._recover(task.error, lock)
-        elif await lock.release_after_work(has_failed=False):
+            return []
+        with nullcontext() if self._persists else scope.ending():  # the work of run() has no end
+            is_lost = await lock.release_after_work(has_failed=False)
+        if is_lost:
             self._report_loss(lock)
         elif self._persists:
             self._runner.reporter.repeats(self._what, "has returned")
@@ -192,12 +195,12 @@ class LeadProgram(Generic[T]):
     async def _recover(self, error: BaseException, lock: CampaignProgram) -> None:
         """Resign after an error of the function. Then raise it, or return when the next campaign is due."""
         # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
-        is_temporary = all(remedy_of(each) is not Remedy.PROGRAM for each in _leaves(error))
+        is_temporary = all(remedy_of(each) is not Remedy.PROGRAM for each in leaves(error))
         if not is_temporary and _is_of_client(error) and await lock.release_after_work(has_failed=True):
             self._report_loss(lock)
             return
         repeats = is_temporary or self._persists
-        cause = _leaves(error)[0] if is_temporary else error
+        cause = leaves(error)[0] if is_temporary else error
         if repeats:
             self._recovery.report_repeat(cause)
         if lock.is_in_use:
@@ -290,16 +293,16 @@ class CandidateProgram:
         await self._lead.lead()  # which logs each end that the program has not asked for
 
 
-def _leaves(error: BaseException) -> list[BaseException]:
+def leaves(error: BaseException) -> list[BaseException]:
     """Return the errors within a group or Twisted's ``FirstError``, or a single error."""
     if isinstance(error, BaseExceptionGroup):
-        return [leaf for each in error.exceptions for leaf in _leaves(each)]
+        return [leaf for each in error.exceptions for leaf in leaves(each)]
     first = getattr(error, "subFailure", None)
-    return [error] if first is None else _leaves(first.value)
+    return [error] if first is None else leaves(first.value)
 
 
 def _is_of_client(error: BaseException) -> bool:
-    return all(isinstance(each, RaftKVError | Stopped) for each in _leaves(error))
+    return all(isinstance(each, RaftKVError | Stopped) for each in leaves(error))
 
 
 def exit_in(error: BaseException | None, ignored: list[BaseException | None]) -> BaseException | None:
@@ -311,4 +314,4 @@ def exit_in(error: BaseException | None, ignored: list[BaseException | None]) ->
     ignored.append(error)
     if isinstance(error.__cause__, _EXITS):  # "raise ... from" has handled it
         return None
-    return next(filter(None, (exit_in(each, ignored) for each in (*_leaves(error), error.__context__))), None)
+    return next(filter(None, (exit_in(each, ignored) for each in (*leaves(error), error.__context__))), None)

@@ -2,8 +2,9 @@
 
 - The key ``NAME`` has the start of the last finished period, in Unix time.
 - A job starts only after a fenced write has succeeded, and its end counts only if another one succeeds.
-- A job that has returned, raised or called ``sys.exit()`` is finished. One that was cancelled, or whose leadership has
-  ended, is not.
+- A job that has returned, raised or called ``sys.exit()`` is finished. One that was cancelled, whose leadership has
+  ended, or that could not read its settings, is not.
+- Each run has its own scope, which ends when its success is stored.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
-from functools import partial
 from itertools import pairwise
 from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
 from raftkv.client import operations
+from raftkv.client.fencing import SCOPES, Scope
 from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
-from raftkv.client.programs.lead_program import exit_in
+from raftkv.client.programs.lead_program import exit_in, leaves
 from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.settings_program import SettingsProgram
 from raftkv.client.requests import Put, Transaction
@@ -166,22 +167,44 @@ class PeriodicProgram:
         await self._write(lock, Put(self._last_run_key, json.dumps(run)))
         if lock.stopping.is_set or lock.keeper.is_lost:
             return
-        error = await self._call_job(leadership)
-        if error is not None:
+        assert lock.scope is not None
+        scope = lock.scope.for_run(f"a run of {self._what}")
+        error = await self._call_job(leadership, scope)
+        unread = [] if error is None else _unread_settings(error)
+        if error is not None and not unread:
             self._runner.reporter.callback_failed(self._what, error)
         if not lock.is_in_use or lock.keeper.is_lost:  # it may have returned early, and the lease can outlast an outage
             return
         run["state"], run["error"] = ("succeeded", None) if error is None else ("failed", type(error).__name__)
         run["ended"] = _now_text()
-        end = Put(self._key, str(period.start)), Put(self._last_run_key, json.dumps(run))
+        report = Put(self._last_run_key, json.dumps(run))
+        if error is not None and unread:
+            await self._write(lock, report)
+            await self._stand_aside(lock, unread, error)
+            return
+
+        async def finish(timeout_seconds: float) -> None:
+            await self._write(lock, Put(self._key, str(period.start)), report, timeout_seconds=timeout_seconds)
+            if error is None:  # otherwise its tasks may go on, as those of asyncio.gather do
+                scope.end()
+
         try:
-            await self._write(lock, *end, timeout_seconds=lock.keeper.ttl)
+            await finish(lock.keeper.ttl)
         except self._runner.runtime.cancellation:  # a stop at this moment must not repeat a finished job
             with suppress(RaftKVError):  # then the next leader does
-                await self._write(lock, *end, timeout_seconds=SETTLING_SECONDS)
+                await finish(SETTLING_SECONDS)
             raise
 
-    async def _call_job(self, leadership: object) -> BaseException | None:
+    async def _stand_aside(self, lock: LockProgram, unread: list[SettingsProgram[Any]], error: BaseException) -> None:
+        """Resign, since another worker may have the settings. Once this one has them, raise the run's error."""
+        self._runner.reporter.stands_aside(self._what, error)
+        await lock.release()
+        while any(each.is_behind for each in unread):
+            if await self._runner.runtime.wait(lock.stopping, _SETTINGS_POLL_SECONDS):
+                return
+        raise error  # which makes run() campaign again after a pause
+
+    async def _call_job(self, leadership: object, scope: Scope) -> BaseException | None:
         """Return the error of a finished job, if any. Raise a cancellation that has interrupted it, or a signal's exit.
 
         The job is a task of its own, since it can turn a cancellation into any error or result.
@@ -189,7 +212,12 @@ class PeriodicProgram:
         runtime = self._runner.runtime
         began = runtime.now()
         job = self._job_in_thread if self._has_thread else self._job
-        task: Task[object] = runtime.start_work(partial(job, leadership))
+
+        def call() -> object:
+            SCOPES.set((scope,))  # in place of the term's; the runtime reverts it
+            return job(leadership)
+
+        task: Task[object] = runtime.start_work(call)
         cancellation: BaseException | None = None
         warn_at = max(began + self._schedule.seconds, self._quiet_until)
         while True:
@@ -233,6 +261,13 @@ class PeriodicProgram:
     async def _write(self, lock: LockProgram, *puts: Put, timeout_seconds: float | None = None) -> None:
         request = operations.transaction(Transaction(success=puts), checked_fence(lock.fence))
         await self._runner.call(request, timeout_seconds=timeout_seconds)
+
+
+def _unread_settings(error: BaseException) -> list[SettingsProgram[Any]]:
+    """Return the settings whose ``StaleCache`` has caused an error; none if a part of it has another cause."""
+    found = [getattr(each, "_cache", None) or getattr(each.__cause__, "_cache", None) for each in leaves(error)]
+    settings = [each for each in found if isinstance(each, SettingsProgram)]
+    return settings if len(settings) == len(found) else []
 
 
 def _is_exit_of_job(ending: BaseException) -> bool:

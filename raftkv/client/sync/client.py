@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from datetime import time, timedelta
-from functools import partial
+from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
@@ -29,6 +29,7 @@ from raftkv.client.handles import (
     returns,
 )
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
+from raftkv.client.process import refuse_if_uwsgi_has_no_threads
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
@@ -95,6 +96,15 @@ def blocking_end(
     return documented(call, method, "{}")
 
 
+def _needs_threads(start: Callable[[Any], Awaitable[None]]) -> Callable[[Any], Coroutine[Any, Any, None]]:
+    @wraps(start)
+    async def checked(program: Any) -> None:
+        refuse_if_uwsgi_has_no_threads()
+        await start(program)
+
+    return checked
+
+
 class _Iterator(Generic[T]):
     _runner: Any
     _use: Callable[[], Any]
@@ -140,10 +150,10 @@ class Cache(CacheHandle):
         super().__init__(runner, program)
         program.run_blocking = partial(run, runner)
 
-    start = blocking_self(CacheProgram.start)
+    start = blocking_self(_needs_threads(CacheProgram.start))
     close = blocking(CacheProgram.close)
     wait_for = blocking(CacheProgram.wait_for)
-    __enter__ = blocking_self(CacheProgram.start)
+    __enter__ = blocking_self(_needs_threads(CacheProgram.start))
     __exit__ = blocking_end(CacheProgram.leave)
 
 
@@ -157,10 +167,10 @@ class LiveSettings(SettingsHandle[T]):
         super().__init__(runner, program)
         program.run_blocking = partial(run, runner)
 
-    start = blocking_self(SettingsProgram.start)
+    start = blocking_self(_needs_threads(SettingsProgram.start))
     close = blocking(SettingsProgram.close)
     wait_for = blocking(SettingsProgram.wait_for)
-    __enter__ = blocking_self(SettingsProgram.start)
+    __enter__ = blocking_self(_needs_threads(SettingsProgram.start))
     __exit__ = blocking_end(SettingsProgram.leave)
 
 
@@ -180,10 +190,10 @@ class Lease(LeaseHandle):
 class Registration(Handle[RegistrationProgram]):
     """A key that exists during a ``with`` block, or from :meth:`start` to :meth:`stop`."""
 
-    start = blocking_self(RegistrationProgram.start)
+    start = blocking_self(_needs_threads(RegistrationProgram.start))
     set = blocking(RegistrationProgram.set)
     stop = blocking(RegistrationProgram.stop)
-    __enter__ = blocking_self(RegistrationProgram.enter)
+    __enter__ = blocking_self(_needs_threads(RegistrationProgram.enter))
     __exit__ = blocking_end(RegistrationProgram.leave)
 
 
@@ -210,8 +220,7 @@ class _Block(LockHandle):
             # No call before this one, since an exception in it would leave the lock held.
             leave(runner, lambda: program.leave(kind, error, traceback), lambda make: _hooked(self, "leave", make))
         finally:
-            if scope is not None:
-                scope.exit()
+            self._exit_scope(scope)
 
 
 class Lock(_Block):
@@ -244,8 +253,10 @@ class Candidate(CandidateHandle):
 
         :raises raftkv.errors.Conflict: it runs in this process already.
         """
+        program = self._use()
+        refuse_if_uwsgi_has_no_threads()
         atexit.register(self.stop)
-        run(self._runner, self._use().start)
+        run(self._runner, program.start)
         return self
 
     def stop(self) -> None:

@@ -7,6 +7,7 @@ from tests.tools.mutants.mutant import Edit, Mutant
 FENCING = "raftkv/client/fencing.py"
 KEY_CALLS = "raftkv/client/key_calls.py"
 LEASE_PROGRAM = "raftkv/client/programs/lease_program.py"
+PERIODIC_PROGRAM = "raftkv/client/programs/periodic_program.py"
 
 
 def _mutant(name: str, rule: str, edit: Edit, test: str) -> Mutant:
@@ -23,7 +24,7 @@ MUTANTS = (
     _mutant(
         "block-without-fence",
         "A write in a block sends its lock.",
-        Edit(FENCING, "own if sent is None else sent.fence", "own"),
+        Edit(FENCING, "    return fence\n", "    return None\n"),
         "test_fencing",
     ),
     _mutant(
@@ -55,6 +56,65 @@ MUTANTS = (
         "The reactor for asyncio gives a job's fence to no other timer.",
         Edit("raftkv/client/deferred/runtime.py", "keep_scopes_from(reactor)", "pass"),
         "test_fencing",
+    ),
+    _mutant(
+        "lead-unfences-unconfirmed",
+        "The fence of lead ends only with a confirmed resignation.",
+        Edit(
+            FENCING,
+            "_State.ENDING:\n                self._state = _State.LOST",
+            "_State.ENDING:\n                self.end()",
+        ),
+        "test_fencing",
+    ),
+    _mutant(
+        "lead-unfences-after-loss",
+        "The fence of lead stays if the resignation is refused.",
+        Edit(FENCING, "if was_held and self._state", "if self._state"),
+        "test_fencing",
+    ),
+    _mutant(
+        "run-unfences",
+        "The fence of run never ends.",
+        Edit("raftkv/client/programs/lead_program.py", "nullcontext() if self._persists else ", ""),
+        "test_fencing",
+    ),
+    _mutant(
+        "failed-run-unfences",
+        "A periodic run that has raised keeps its fence.",
+        Edit(PERIODIC_PROGRAM, "if error is None:  # otherwise", "if True:  # otherwise"),
+        "test_fencing",
+    ),
+    _mutant(
+        "refused-write-sent-again",
+        "A refused write is sent again only if its fence has ended.",
+        Edit("raftkv/client/programs/call_runner.py", "return bool(has)", "return bool(has) or scope.end() is None"),
+        "test_fencing",
+    ),
+    _mutant(
+        "child-inherits-fence",
+        "The child of a fork inherits no fence.",
+        Edit(FENCING, " and self._pid == os.getpid()", ""),
+        "test_fencing",
+    ),
+    _mutant(
+        "timers-inherit-fence-of-other-clients",
+        "That reactor passes on the fence of no client.",
+        Edit(FENCING, 'keep_scopes_from(sys.modules.get("twisted.internet.reactor"))', "pass"),
+        "test_fencing",
+    ),
+    _mutant(
+        "run-without-settings-counts",
+        "A run that could not read its settings is repeated.",
+        Edit(PERIODIC_PROGRAM, "if error is not None and unread:", "if False:"),
+        "test_every",
+    ),
+    Mutant(
+        name="missing-marker-unfences-anywhere",
+        rule="A missing file ends a command's fence only in the folder that has had it.",
+        reference="our design",
+        edits=(Edit("raftkv/client/lock_marker.py", "marker_text(self.token, path) != self.marker", "False"),),
+        hints=("tests.unit.cli.test_marker_file",),
     ),
     _mutant(
         "foreign-lock-from-environment",

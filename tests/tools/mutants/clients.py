@@ -284,7 +284,7 @@ MUTANTS = (
         name="cleanup-hides-exit",
         rule="An exit ends lead, whatever the cleanup raises.",
         reference="our design",
-        edits=(Edit(LEAD_PROGRAM, "(*_leaves(error), error.__context__)", "_leaves(error)"),),
+        edits=(Edit(LEAD_PROGRAM, "(*leaves(error), error.__context__)", "leaves(error)"),),
         hints=("tests.unit.client.test_leading",),
     ),
     Mutant(

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli.connection_settings import ConnectionSettings
 from raftkv.client import Discovery, Fence, LockNotHeld, Put, Unauthenticated, environment, sync
 from raftkv.client.environment import client_keywords
+from raftkv.client.lock_marker import CommandFence
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 
@@ -46,7 +47,8 @@ class KeywordTests(SynchronousTestCase):
 
     def test_lock(self) -> None:
         """The lock of the command counts by default. It can be ignored, or required."""
-        self.assertEqual(keywords(lock="a=b=7").get("lock"), Fence(name="a=b", token=7))
+        self.assertEqual(keywords(lock="a=b=7").get("lock"), CommandFence(name="a=b", token=7, marker=""))
+        self.assertEqual(keywords({"lock": True}, lock="a=7").get("lock"), Fence(name="a", token=7))
         self.assertIs(keywords({"lock": False}, lock="a")["lock"], False)
         self.assertNotIn("lock", keywords(lock=""))
         self.assertIn("RAFTKV_LOCK", str(self.assertRaises(ValueError, keywords, lock="a")))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import pickle
 import signal
 import socket
 import sys
@@ -26,7 +27,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client import handles
+from raftkv.client import StaleCache, handles
 from raftkv.client.programs import periodic_program
 from raftkv.client.programs.lock_program import LockProgram
 from raftkv.client.programs.periodic_program import Schedule
@@ -474,7 +475,76 @@ class SettingsTests(SettingsTestCase):
         self.assertEqual(self.runs, [0])
 
 
-in_all_flavours(globals(), RunTests, LongRunTests, SettingsTests)
+class UnreadableSettingsTests(EveryTestCase):
+    """A due job, and a worker that has started after a typo."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(periodic_program, "_SETTINGS_SECONDS", 0.01)
+        self.store("settings/paused", "flase")
+        self.settings = self.client.settings("settings/", Settings, start_within=None)
+        self.run_call(self.settings.start)
+        self.addCleanup(self.run_call, self.settings.close)
+
+    async def look(self, _: object) -> None:
+        self.assertFalse(self.settings.current.paused)
+
+    def start_in_vain(self, body: Any = None) -> Any:
+        candidate = self.start(self.job(body or self.look))
+        self.cluster.wait_for(lambda: self.runs and not candidate.is_leader)
+        return candidate
+
+    def test_correction(self) -> None:
+        """The run is reported as failed, and is repeated once after the correction."""
+        self.start_in_vain()
+        self.assertEqual(self.last_run()["error"], "StaleCache")
+        self.assertIn("is left to other workers", self.warnings[-1])
+        self.store("settings/paused", "false")
+        self.cluster.wait_for(lambda: self.stored("report") != "0")
+        self.assertEqual(len(self.runs), 2)
+        self.assertEqual(self.last_run()["state"], "succeeded")
+
+    def test_other_worker(self) -> None:
+        """Another worker does the run, while the first one does not campaign."""
+        self.start_in_vain()
+        self.start(candidate=self.make().election("report").every(HOUR, self.job()))
+        self.cluster.wait_for(lambda: self.stored("report") != "0")
+        self.assertEqual(len(self.runs), 2)
+        self.assertEqual(self.count("POST /v1/elections/report"), 2)
+
+    def test_stop(self) -> None:
+        """A stop ends the wait for the settings, also if the job has wrapped their error."""
+
+        async def wrap(_: object) -> None:
+            try:
+                await self.look(None)
+            except StaleCache as error:
+                raise RuntimeError("no report") from error
+
+        self.run_call(self.start_in_vain(wrap).stop)
+        self.assertEqual(self.stored("report"), "0")
+        self.assertEqual(self.errors, [])
+
+    def test_other_cause(self) -> None:
+        """A run that has also failed for another reason, such as a stale cache, is finished."""
+
+        async def fail(_: object) -> None:
+            try:
+                await self.look(None)
+            except StaleCache as error:
+                raise ExceptionGroup("two", [error, StaleCache(2, 1)]) from None
+
+        self.start(self.job(fail))
+        self.cluster.wait_for(lambda: self.stored("report") != "0")
+        self.assertEqual(self.last_run()["error"], "ExceptionGroup")
+
+    def test_pickled(self) -> None:
+        """The error of settings can be passed to another process."""
+        error = self.assertRaises(StaleCache, lambda: self.settings.current)
+        self.assertEqual(str(pickle.loads(pickle.dumps(error))), str(error))
+
+
+in_all_flavours(globals(), RunTests, LongRunTests, SettingsTests, UnreadableSettingsTests)
 
 
 class ForkTests(SettingsTestCase):

@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import gc
 import os
+import sys
 import warnings
 from contextvars import copy_context
 from functools import partial
 from typing import Any
+from unittest import mock
 from urllib.parse import unquote
 
 from twisted.application.internet import TimerService
@@ -18,13 +20,15 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import ElectedService, Fence, KVClient, LockHeld, LockNotHeld, Put
+from raftkv.client import ElectedService, Fence, KVClient, LockHeld, LockNotHeld, Put, aio
+from raftkv.client.programs import call_runner, lock_program
+from raftkv.errors import Forbidden
 from raftkv.kvstore import commands
 from raftkv.testing import MemoryStore
 from tests import marks
 from tests.unit.client import native_cases
 from tests.unit.client.fakecluster import GUARD_SECONDS
-from tests.unit.client.flavour_drivers import BlockingDriver, DeferredDriver, awaited, in_all_flavours
+from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, DeferredDriver, awaited, in_all_flavours
 from tests.unit.client.logged_case import LoggedTestCase
 
 
@@ -65,7 +69,8 @@ class FencingTestCase(LoggedTestCase):
         """Write; return the name of the lock in the request, or ``"refused"``."""
         try:
             await awaited(lambda: (client or self.client).set("k", "v", **options))
-        except LockNotHeld:
+        except LockNotHeld as error:
+            self.refusal = error
             return "refused"
         return self.last_fence()
 
@@ -289,6 +294,39 @@ class BlockTests(FencingTestCase):
         self.cluster.wait_for(lambda: self.stored("e") != "0")
         self.assertEqual(found, ["elections/e"])
 
+    def test_refusal_names_the_block(self) -> None:
+        """The cluster's refusal says where the fence came from, unless the write has named the lock."""
+
+        async def body() -> None:
+            async with block(self.client.lock("a")) as lock:
+                self.take_away("a")
+                await self.sent()
+                self.assertRegex(str(self.refusal), "it is free; .* from a 'with' block; pass lock=False")
+                await self.sent(lock=lock)
+                self.assertRegex(str(self.refusal), "it is free$")
+
+        self.play(body)
+
+    def test_other_context(self) -> None:
+        """The first block that ends in a context without its fence is logged, and an ordinary one is not."""
+
+        async def body() -> None:
+            async with block(self.client.lock("a")):
+                pass
+
+        self.play(body)
+        self.assertEqual(self.warnings, [])
+        for name in "bc":
+            lock = self.client.lock(name)
+            if self.is_blocking:
+                copy_context().run(lock.__enter__)
+                lock.__exit__(None, None, None)
+            else:
+                self.run_call(partial(copy_context().run, lock.__aenter__))
+                self.run_call(partial(lock.__aexit__, None, None, None))
+        (line,) = self.warnings
+        self.assertRegex(line, "the lock 'b' .* pass lock=")
+
     def test_invalid(self) -> None:
         """``lock=True`` names no lock."""
         self.assertIn("or False", str(self.fails(TypeError, lambda: self.client.set("k", "v", lock=True))))
@@ -316,18 +354,89 @@ class JobTests(FencingTestCase):
             self.assertEqual(found[:2], ["elections/e", "refused"])
             found.clear()
 
-    def test_tasks_that_outlive_it(self) -> None:
-        """They stay fenced after the leader has resigned, unlike the caller of ``lead``."""
+    def leaving_a_task(self, then: Any = lambda leadership: None) -> Any:
+        """Return a job that adds its context to ``self.left``, and calls a function in its first run."""
+        self.left: list[Any] = []
 
-        async def job(_: object) -> Any:
-            return copy_context()
+        async def job(leadership: Any) -> None:
+            self.left.append(copy_context())
+            if len(self.left) == 1:
+                await awaited(lambda: then(leadership))
 
-        async def body() -> Any:
-            context = await awaited(lambda: self.client.election("e").lead(self.as_function(job)))
-            self.assertIsNone(await self.sent())
-            return context
+        return self.as_function(job)
 
-        self.assertEqual(self.sent_later(self.play(body)), "refused")
+    def lead(self, then: Any = lambda leadership: None) -> None:
+        self.run_call(lambda: self.client.election("e").lead(self.leaving_a_task(then)))
+
+    def start_every(self, then: Any = lambda leadership: None) -> Any:
+        self.store("e", "0")
+        candidate = self.run_call(self.client.election("e").every(3600, self.leaving_a_task(then)).start)
+        self.addCleanup(self.run_call, candidate.stop)
+        return candidate
+
+    def test_lead_returns(self) -> None:
+        """The tasks of a function that has returned have no fence after the resignation."""
+        self.lead()
+        self.assertIsNone(self.sent_later(self.left[0]))
+
+    def test_lead_raises(self) -> None:
+        """The tasks of a function that has raised stay fenced, and their error names the function and the remedy."""
+        self.assertRaises(ZeroDivisionError, self.lead, lambda _: 1 / 0)
+        self.assertEqual(self.sent_later(self.left[0]), "refused")
+        self.assertRegex(str(self.refusal), r"'elections/e'.* from the function of lead\(\) .*lock=False")
+
+    def test_lead_loses(self) -> None:
+        """They stay fenced after a loss that only the resignation reveals, although the next term succeeds."""
+        self.lead(lambda _: self.take_away("elections/e"))
+        self.assertEqual(list(map(self.sent_later, self.left)), ["refused", None])
+
+    def test_lead_resigns_early(self) -> None:
+        """They stay fenced if the function has worked on after its own resignation."""
+        self.lead(lambda leadership: leadership.resign())
+        self.assertEqual(self.sent_later(self.left[0]), "refused")
+
+    def test_resignation_fails(self) -> None:
+        """They are fenced while the resignation is under way, and for good if the cluster does not confirm it."""
+        found = []
+
+        def refuse(_: object) -> None:
+            found.append(self.left[0].run(self.client._program._fence_for, None))
+            raise Forbidden
+
+        self.cluster.before["DELETE /v1/elections/e"] = refuse
+        self.lead()
+        self.assertEqual(found[0][0], b"elections/e")
+        self.assertEqual(self.sent_later(self.left[0]), "refused")
+
+    def test_run_returns(self) -> None:
+        """The tasks of the function of ``run`` stay fenced."""
+        candidate = self.run_call(self.client.election("e").run(self.leaving_a_task()).start)
+        self.cluster.wait_for(lambda: len(self.left) >= 2)
+        self.run_call(candidate.stop)
+        self.assertEqual(self.sent_later(self.left[0]), "refused")
+
+    def test_periodic_run_succeeds(self) -> None:
+        """The tasks of a run have no fence after its end was stored."""
+        candidate = self.start_every()
+        self.cluster.wait_for(lambda: self.stored("e") != "0")
+        self.run_call(candidate.stop)
+        self.assertIsNone(self.sent_later(self.left[0]))
+
+    def test_periodic_run_raises(self) -> None:
+        """The tasks of a run that has raised can write only during the term."""
+        candidate = self.start_every(lambda _: 1 / 0)
+        self.cluster.wait_for(lambda: self.stored("e") != "0")
+        self.assertEqual(self.sent_later(self.left[0]), "elections/e")
+        self.run_call(candidate.stop)
+        self.assertEqual(self.sent_later(self.left[0]), "refused")
+        self.assertRegex(str(self.refusal), "any more.* from a run of the job of the election 'e'.*lock=False")
+
+    def test_periodic_run_loses(self) -> None:
+        """They stay fenced if the cluster refuses to store the run's end, although its repetition succeeds."""
+        candidate = self.start_every(lambda _: self.take_away("elections/e"))
+        self.cluster.wait_for(lambda: self.stored("e") != "0")
+        self.run_call(candidate.stop)
+        self.assertEqual(list(map(self.sent_later, self.left)), ["refused", None])
 
     def test_within_a_lock(self) -> None:
         """``lead`` is part of the block around it."""
@@ -424,6 +533,31 @@ class MemoryTests(SynchronousTestCase):
         """Nor does it if the job moves another timer forward."""
         self.check_unrelated_timer(lambda reactor: reactor.callLater(60, lambda: None).reset(0.001))
 
+    def test_other_client_on_that_reactor(self) -> None:
+        """Nor does it get the fence of the client for asyncio, which does not use the reactor."""
+        loop = asyncio.new_event_loop()
+        self.addCleanup(loop.close)
+        reactor = AsyncioSelectorReactor(loop)
+        self.addCleanup(reactor.waker.connectionLost, None)
+        client = self.store.client(aio.KVClient)
+        written: Deferred[Any] = Deferred()
+        written.addCallback(lambda _: Deferred.fromFuture(loop.create_task(client.set("k", "v"))))
+
+        async def job(leadership: Any) -> None:
+            await leadership.resign()
+            unrelated.run(reactor.callLater, 0.01, written.callback, None)
+            await deferLater(reactor, 0.001).asFuture(loop)
+
+        async def main() -> None:
+            async with client:
+                await client.election("e").lead(job)
+                await written.asFuture(loop)
+
+        unrelated = copy_context()
+        with mock.patch.dict(sys.modules, {"twisted.internet.reactor": reactor}):
+            loop.run_until_complete(asyncio.wait_for(main(), GUARD_SECONDS))
+        self.assertEqual(self.client.get("k"), "v")
+
     def check_unrelated_timer(self, set_next_timer: Any) -> None:
         loop = asyncio.new_event_loop()
         self.addCleanup(loop.close)
@@ -458,17 +592,67 @@ class ForkTests(FencingTestCase):
     driver_class = BlockingDriver
     skip = None if hasattr(os, "fork") else "this system has no fork"
 
+    def sent_by_child(self, **options: Any) -> str | None:
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # the process has threads
+            child = os.fork()
+        if child == 0:
+            try:
+                self.client.set("k", "v", **options)
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        return self.last_fence()
+
     def test_child(self) -> None:
-        """It writes with the parent's fence."""
-        with self.client.lock("a"), warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # the process has threads
-            if (child := os.fork()) == 0:
-                try:
-                    self.client.set("k", "v")
-                finally:
-                    os._exit(0)
-            os.waitpid(child, 0)
-        self.assertEqual(self.last_fence(), "a")
+        """Like a thread, it writes with a fence only if it names the lock."""
+        with self.client.lock("a") as lock:
+            self.assertIsNone(self.sent_by_child())
+            self.assertEqual(self.sent_by_child(lock=lock), "a")
+
+    def test_child_leaves_the_block(self) -> None:
+        """That is not logged as a change of the context."""
+        quiet = warnings.catch_warnings(action="ignore", category=DeprecationWarning)
+        with quiet, contextlib.suppress(LockNotHeld), self.client.lock("a"):
+            child = os.fork()
+        if child == 0:
+            os._exit(len(self.warnings))
+        self.assertEqual(os.waitpid(child, 0)[1], 0)
+
+
+class OvertakenTests(FencingTestCase):
+    """A write that the resignation of ``lead`` overtakes."""
+
+    driver_class = AsyncioDriver
+
+    def test_sent_again(self) -> None:
+        """It waits for the response to the resignation, and then has the fence of the block around ``lead``."""
+        tasks = []
+        release = lock_program.give_back
+
+        async def slow_release(*arguments: Any, **options: Any) -> None:
+            await release(*arguments, **options)
+            released.set()
+            while not any(each.line == "PUT /v1/kv/k" for each in self.cluster.seen):
+                await asyncio.sleep(0.005)
+            await asyncio.sleep(0.05)
+
+        async def write() -> str | None:
+            await released.wait()
+            return await self.sent()
+
+        async def job(_: object) -> None:
+            tasks.append(asyncio.create_task(write()))
+
+        async def body() -> None:
+            async with self.client.lock("a"):
+                await self.client.election("e").lead(job)
+                self.assertEqual(await tasks[0], "a")
+
+        released = asyncio.Event()
+        self.patch(lock_program, "give_back", slow_release)
+        self.patch(call_runner, "SETTLING_SECONDS", GUARD_SECONDS)
+        self.play(body)
+        self.assertEqual(sum(each.line == "PUT /v1/kv/k" for each in self.cluster.seen), 2)
 
 
 class BothPortsTests(native_cases.AgreementTestCase):
