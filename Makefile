@@ -33,7 +33,7 @@ BENCH ?=
 CLIENT_MODULES := $(addprefix test_,client_package pythons windows other_systems example_types green_threads \
 	frozen_clients recipes periodic_jobs elected_application surviving_applications leases_and_locks \
 	semaphore_workers short_clients name_servers lost_network more_commands fleet web_workers django_jobs \
-	impatient_callers unknown_outcomes uwsgi celery_beat editor_docs)
+	impatient_callers unknown_outcomes uwsgi celery_beat editor_docs inherited_fences)
 
 .PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls planted mutants released bench docs screenshot lint format upgrade clean distclean
 
@@ -101,7 +101,7 @@ components: ## Install programs that some tests need (as root)
 
 # One process more than cores, since most modules wait for much of their time.
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites that are due: upgrades, other programs, browsers (FLAGS="test_way_back", FLAGS=--all)
-	@$(APT_INSTALL) debootstrap e2fsprogs gcc iproute2 libc6-dev nftables postgresql python3-dev qemu-system-common wine wine64 xfsprogs >/dev/null
+	@$(APT_INSTALL) debootstrap e2fsprogs gcc iproute2 libc6-dev nftables postgresql python3-dev qemu-system-common uwsgi-plugin-python3 wine wine64 xfsprogs >/dev/null
 	@test -d .components/debian-12 || tests/bootstrap_debian.sh .components/debian-12
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
 		--platform win-64 --override-channels -c conda-forge python=3.11
