@@ -231,9 +231,7 @@ class Access:
         """Record the leader's decision, and return the result that the client gets."""
         rights = self.rights
         if result[0] in REFUSALS:
-            error = rights.refused(
-                rights.for_client(error_of_refusal(result)), WRITE, command_fields(rights.caller, command)
-            )
+            error = rights.refused(rights.error_of(result), WRITE, command_fields(rights.caller, command))
             return (UNAUTHENTICATED, rights.caller.user) if isinstance(error, Unauthenticated) else result
         if self._journal.records_writes:
             rights.record(WRITE, command_fields(rights.caller, command))

@@ -21,7 +21,7 @@ from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.authorization import MOVED, refusal_of, rights_for
 from raftkv.kvstore.callers import ANONYMOUS_USER, Caller
 from raftkv.kvstore.command_table import leases_of
-from raftkv.kvstore.commands import error_of_result, missing_right, range_fields
+from raftkv.kvstore.commands import FOREIGN_LEASE, error_of_result, missing_right, range_fields
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import RANGE_RIGHTS, Permissions
@@ -170,7 +170,12 @@ class CallerRights:
             result = refusal_of(self._state(), self.caller, command)
         except BaseUnreadable as error:  # for a key of a lease
             return error
-        return None if result is None else self.for_client(error_of_refusal(result))
+        return None if result is None else self.error_of(result)
+
+    def error_of(self, refusal: Result) -> RaftKVError:
+        """Return the error for a result. In an open cluster, no login is missing if a lease is another user's."""
+        error = error_of_refusal(refusal)
+        return error if refusal[0] == FOREIGN_LEASE and self._local.accounts.is_open else self.for_client(error)
 
     def for_client(self, error: RaftKVError) -> RaftKVError:
         """Return the error that the client gets: without credentials, it has to log in."""

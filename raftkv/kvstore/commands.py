@@ -583,7 +583,11 @@ def _error_of_refusal(result: Result) -> errors.RaftKVError:
         )
         return errors.MissingRight(message, {"right": right})
     if status == FOREIGN_LEASE:
-        return errors.MissingRight(f"lease: {result[1]} belongs to another user", {"right": "admin"})
+        message = (
+            f"lease: {result[1]} belongs to another user or to the control socket; to change one of its keys, first "
+            "set that key without this lease, with a new ttl if it should expire"
+        )
+        return errors.MissingRight(message, {"right": "admin"})
     if status == NAMESPACE_NOT_FOUND:
         return errors.NotFound(f"there is no namespace {result[1]!r}")
     if status == RATE_EXCEEDED:
