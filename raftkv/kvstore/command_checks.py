@@ -31,8 +31,7 @@ MAX_RANGE_RECORDS: Final = 1_000  #: in one range of a transaction
 MAX_DEPTH: Final = 8  #: of nested transactions; less than commands.MAX_DEPTH
 #: etcd limits each list of a transaction, and a write that returns the previous record takes two operations.
 ETCD_OPERATIONS_FACTOR: Final = 4
-#: Without ``limits.maxTransactionOperations``. Nodes up to 0.9.0 close a connection after a longer array.
-_DEFAULT_OPERATIONS: Final = 1024
+_DEFAULT_OPERATIONS: Final = 1024  # without ``limits.maxTransactionOperations``
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

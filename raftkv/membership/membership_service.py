@@ -136,7 +136,7 @@ class Membership:
         If a member of this name has another data directory, it has lost that one, and the new node takes its place.
 
         :param document: ``id``, ``incarnation``, ``raft_addr``, ``rpc_addr`` and ``http_addr`` of the node, and
-            whether it ``encrypts`` its files; 0.10.0 does not say that.
+            whether it ``encrypts`` its files.
         """
 
         def plan(configuration: Configuration) -> Configuration:
@@ -163,7 +163,7 @@ class Membership:
             member = _joining_member(document)
         except BadRequest as error:
             return _failed(error)
-        if document.get("encrypts") is False and self._encrypts():
+        if self._encrypts() and not document.get("encrypts"):
             advice = "set encryption.keyFile to a copy of the members' key file"
             return _failed(Conflict(f"the cluster encrypts its files, but {member.id} would not; {advice}"))
         return self._perform("join_at_leader", document, lead, forwarded=forwarded)

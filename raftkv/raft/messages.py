@@ -156,7 +156,6 @@ class Heartbeat(Message):
     :ivar lease: whether the leader requests a promise for its lease (thesis 6.4.1).
     :ivar sent_at: the leader's own clock in seconds; the receiver only returns it.
     :ivar turn: how many voters should campaign before the receiver if the leader fails; ``None`` if unknown.
-    :ivar is_outranked: ignored; 0.10.0 expects its place in the message.
     """
 
     commit_index: int
@@ -164,7 +163,6 @@ class Heartbeat(Message):
     lease: bool = False
     sent_at: float = 0.0
     turn: int | None = None
-    is_outranked: bool = False
 
 
 @quick_value

@@ -48,7 +48,7 @@ READ_INDEX_REQUEST: Final = 17  # (17, term, context, lease)
 READ_INDEX_RESPONSE: Final = 18  # (18, term, context, index)
 TIMEOUT_NOW: Final = 19  # (19, term)
 # On the connection that the receiver has dialed, which is the usual route for them:
-RANKED_HEARTBEAT: Final = 50  # (50, the elements of 14, turn, is_outranked)
+RANKED_HEARTBEAT: Final = 50  # (50, the elements of 14, turn, an unused flag)
 RANKED_HEARTBEAT_RESPONSE: Final = 51  # (51, the elements of 15, priority, is_fit)
 _MEMORY_FACTOR: Final = 16  # room includes the level of the memory, times this
 IDLE_HEARTBEAT_RESPONSE: Final = 52  # (52, the elements of 51), from a node without listeners
@@ -84,7 +84,7 @@ def encode(message: Message) -> Wire:
 def encode_ranked(message: Message) -> Wire:
     """Return the value for a message like :func:`encode`, with the fields for the choice of a leader."""
     if type(message) is Heartbeat and message.turn is not None:
-        return (RANKED_HEARTBEAT, *_encode_heartbeat(message)[1:], message.turn, message.is_outranked)
+        return (RANKED_HEARTBEAT, *_encode_heartbeat(message)[1:], message.turn, False)
     if type(message) is HeartbeatResponse and message.priority is not None:
         code = RANKED_HEARTBEAT_RESPONSE if message.has_listeners else IDLE_HEARTBEAT_RESPONSE
         return (code, *_encode_heartbeat_response(message)[1:], message.priority, message.is_fit)
@@ -341,7 +341,7 @@ def _decode_append_entries_response(value: Wire, sender: str, to: str) -> Messag
 
 def _decode_heartbeat(value: Wire, sender: str, to: str) -> Message:
     _, term, commit_index, read_round, lease, sent_at = value[:6]
-    turn, is_outranked = value[6:] or (None, False)
+    turn, _ = value[6:] or (None, False)
     if not math.isfinite(sent_at):
         raise ProtocolViolation("a Heartbeat with an invalid time")
     return Heartbeat(
@@ -353,7 +353,6 @@ def _decode_heartbeat(value: Wire, sender: str, to: str) -> Message:
         lease=lease,
         sent_at=sent_at,
         turn=turn,
-        is_outranked=is_outranked,
     )
 
 

@@ -25,9 +25,7 @@ MUTANTS = (
         name="plain-node-joins",
         rule="An encrypted cluster refuses a node without an active key.",
         reference="our design",
-        edits=(
-            Edit("raftkv/membership/membership_service.py", "is False and self._encrypts():", "is False and False:"),
-        ),
+        edits=(Edit("raftkv/membership/membership_service.py", "if self._encrypts() and not", "if False and not"),),
         hints=("tests.unit.membership.test_cluster",),
     ),
     Mutant(

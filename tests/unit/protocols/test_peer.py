@@ -419,7 +419,13 @@ class HandshakeTests(PeerTestCase):
         dialer = self.dial("a", hello("b", max_version=4))
         self.assertTrue(dialer.lost)
         self.assertIn("0.7.2 or older (protocol version 4) is not supported; stop all nodes", dialer.messages[0][1])
-        self.assertEqual(self.dial("a", hello("b")).messages[0][2:4], (1, 5), "or the old node would refuse first")
+        self.assertEqual(self.dial("a", hello("b")).messages[0][2], 1, "or the old node would refuse first")
+
+    def test_offered_version(self) -> None:
+        """A node offers a higher version than 0.11.0, and accepts both that release and one that requires its own."""
+        self.node("a")
+        self.assertEqual(self.dial("a", hello("b", max_version=5)).messages[0][2:4], (1, 6))
+        self.assertFalse(self.dial("a", hello("b", min_version=6, max_version=7)).lost)
 
     def test_incompatible_version(self) -> None:
         """A node with unsupported protocol versions gets the reason before its connection is closed."""

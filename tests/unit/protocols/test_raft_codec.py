@@ -194,9 +194,9 @@ class RankedTests(SynchronousTestCase):
         """They have types of their own, and version 1 leaves them out."""
         for message, old, new in (
             (
-                Heartbeat(term=3, **WAY, commit_index=4, turn=1, is_outranked=True),
+                Heartbeat(term=3, **WAY, commit_index=4, turn=1),
                 (14, 3, 4, 0, False, 0.0),
-                (50, 3, 4, 0, False, 0.0, 1, True),
+                (50, 3, 4, 0, False, 0.0, 1, False),
             ),
             (
                 HeartbeatResponse(term=3, **WAY, priority=0, is_fit=False),
