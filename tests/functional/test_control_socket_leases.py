@@ -17,4 +17,4 @@ class LeaseTests(CommandTestCase):
         refusal = self.assertRaises(Forbidden, client.update, "k", lambda value: f"{value}0")
         self.assertIn("set that key without this lease", str(refusal))
         client.set("k", "1", ttl=60)
-        self.assertEqual(client.update("k", lambda value: f"{value}0").value, "10")
+        self.assertEqual(client.update("k", lambda value: f"{value}0").value, b"10")
