@@ -282,8 +282,8 @@ class Calls(KeyCalls):
         This client's writes within the block are fenced, also those of tasks that it starts: they fail with
         :exc:`~raftkv.errors.LockNotHeld` once the lock is lost. ``acquire()`` fences nothing; pass ``lock=`` then.
 
-        A held lock is ``lost`` if an operator releases it or revokes its lease, or if the cluster is recovered from the
-        loss of its majority. It is also lost if it cannot be renewed, as with a full cluster or quota, or a revoked
+        A held lock is ``lost`` if an operator releases it or revokes its lease, or if the cluster is restored or
+        recovered. It is also lost if it cannot be renewed, as with a full cluster or quota, or a revoked
         token or role. It can survive an outage longer than ``ttl``, unless it has been reported as lost. A wait for the
         lock continues through a release, an outage and a recovery until ``wait`` ends, and fails if it is refused.
 
@@ -296,7 +296,8 @@ class Calls(KeyCalls):
         :param ttl: seconds after which the lock is released if this program stops.
         :param wait: seconds to wait for the lock before :exc:`raftkv.errors.LockHeld` is raised; ``None``: no limit.
             Locks are granted in the order of the requests.
-        :param lease: hold the lock with this lease instead of a new one.
+        :param lease: hold the lock with this lease instead of a new one. ``lost`` then reports only the end of that
+            lease, and not a release by an operator.
         :param label: names the holder, in at most 256 bytes; ``""``: no label; ``None``: the client's.
         :param timeout: seconds for the calls that acquire and release the lock, in addition to ``wait``; ``None``: the
             client's.
