@@ -130,7 +130,7 @@ class Mirror:
             raise self._range.conflict(self._refusal)
         self._refuse_foreign_keys(checkpoint, header.revision)
         if checkpoint.refusal:
-            raise self._range.conflict(f"the mirror has stopped, since {checkpoint.refusal}")
+            raise self._range.conflict(f"an earlier check has failed: {checkpoint.refusal}")
         self._foreign.restart(header.revision)
         current, history_id = self._range.source_revision(), self._range.source.history_id
         if history_id and checkpoint.history_id not in ("", history_id):
