@@ -430,7 +430,7 @@ class ElectionProgram:
         :param ttl: seconds after which another candidate can be elected if this program stops.
         :param wait: seconds to wait for the election; ``None``: no limit. The wait then outlasts a full cluster, and
             credentials or rights that end after the cluster has accepted them.
-        :param lease: lead with this lease instead of a new one.
+        :param lease: lead with this lease instead of a new one. ``lost`` then reports only the end of that lease.
         :param label: names the leader, as for a lock.
         :param timeout: seconds for the calls that campaign and resign, in addition to ``wait``; ``None``: the client's.
         """
