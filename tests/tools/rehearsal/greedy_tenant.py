@@ -51,7 +51,7 @@ class GreedyTenant:
         self._run = run
         self._token = run.cluster.administer("POST", "/v1/auth/tokens", {"user": GREEDY})["token"]
         self._numbers = itertools.count()
-        self._leases: list[int] = []  # of its locks, and of its waits for one of them; then spare ones
+        self._leases: list[int] = []  # of its locks, and of its waits for one of them
         self._waiters: list[http.client.HTTPConnection] = []
         self._watches: dict[str, deque[ExitStack]] = {node.name: deque() for node in run.cluster.nodes}
         self._turns = itertools.cycle(run.cluster.nodes)
@@ -60,7 +60,7 @@ class GreedyTenant:
         """Return when all limits of the cluster are reached."""
         run, cluster, node = self._run, self._run.cluster, next(self._turns)
         call, lock = partial(cluster.call, node, "POST", **self._headers), f"{_PATH}/locks/wanted"
-        self._leases = [call(f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})["lease"] for _ in range(20)]
+        self._leases = [call(f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})["lease"] for _ in range(2)]
         call(lock, {"lease": self._leases[0]})
         waiting = {"ttl": _KEPT_SECONDS, "wait": _KEPT_SECONDS}
         self._waiters = [send(node, "POST", lock, waiting, **self._headers) for _ in range(_WAITERS)]
@@ -92,7 +92,8 @@ class GreedyTenant:
                 if found.get("error", {}).get("code") == "lease_not_found":
                     if not self._run.ledger.recovered_at:
                         raise Fault(f"the greedy tenant has lost its lease: {found}")
-                    self._leases[wait > 0] = self._leases.pop()  # a recovery ends the leases of locks
+                    granted = ask("POST", f"{_PATH}/leases", {"ttl": _KEPT_SECONDS})  # a recovery ends all leases
+                    self._leases[wait > 0] = granted.get("lease", self._leases[wait > 0])
                 return found
 
             def lease(number: int) -> Any:

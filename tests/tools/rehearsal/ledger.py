@@ -59,7 +59,7 @@ class Ledger:
                 self._acknowledged[key] = {each: writes[each] for each in writes.keys() - lost}
             for seen in self._seen.values():
                 seen -= {each for each in seen if each > last_kept}
-            self.revision, self.recovered_at = max(self.revision, continued), continued
+            self.revision = self.recovered_at = max(self.revision + 1, continued)  # the printed one is a lower bound
         return len(lost)
 
     def revisions(self, first: int, last: int) -> set[int]:
