@@ -65,15 +65,15 @@ class LongQueueTests(FunctionalTestCase):
     """Three nodes."""
 
     def test_tasks(self) -> None:
-        """2,000 tasks of one client pass a semaphore with the default time limits."""
+        """5,000 tasks of one client pass a semaphore with the default ``ttl``."""
         urls = [node.url for node in self.make_cluster()]
 
         async def work(client: aio.KVClient) -> None:
-            async with client.semaphore("api", 10):
-                await asyncio.sleep(0)
+            async with client.semaphore("api", 5, wait=400):
+                await asyncio.sleep(0.01)
 
         async def run() -> list[BaseException | None]:
             async with aio.KVClient(urls) as client:
-                return await asyncio.gather(*(work(client) for _ in range(2000)), return_exceptions=True)
+                return await asyncio.gather(*(work(client) for _ in range(5000)), return_exceptions=True)
 
         self.assertEqual(Counter(type(error).__name__ for error in asyncio.run(run()) if error), {})

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, DeferredList
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import Delete, SemaphoreFull
+from raftkv.client import ClientClosed, Delete, SemaphoreFull
+from raftkv.client.programs import semaphore_waiters
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.lease_program import LeaseKeeper
 from raftkv.client.programs.semaphore_program import SemaphoreProgram
+from raftkv.errors import RequestTimeout
 from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.semaphore_simulation import SemaphoreSimulation, run_semaphore_seed
@@ -30,6 +32,11 @@ class SeedTests(SynchronousTestCase):
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
         self.assertLessEqual({"keys_imported", "last_slots_held", "waits_cancelled", "waits_given_up"}, set(+counts))
         self.assertTrue(moves)
+
+    def test_few_places(self) -> None:
+        """The same rules hold if callers have to wait in their process."""
+        self.patch(semaphore_waiters, "_MAX_JOINS", 1)
+        self.assertEqual([run_semaphore_seed(seed).details for seed in (0, 1, 2)], [""] * 3)
 
     def test_one_too_many(self) -> None:
         """A client that does not count its own key is caught."""
@@ -171,6 +178,81 @@ class OutageTests(SynchronousTestCase):
         self.clock.advance(1)
         self.assertEqual(len(served), 400)
         self.assertCountEqual(served[200:], queue[200:])
+
+    def crowd(self, client, count, limit, name="s", **options):
+        """Begin waits at the same moment."""
+        return [client.semaphore(name, limit, ttl=600, **options).acquire() for _ in range(count)]
+
+    def test_crowd(self) -> None:
+        """A client has 32 waiters in the queue. The others follow in order, and do not block another semaphore."""
+        client = self.simulation.machine().client
+        calls = self.waiters(client, 40)
+        self.assertEqual(len(self.queue(client)), 1 + 32)
+        self.result(client.semaphore("other", 1, wait=0).acquire())
+        for call in calls:
+            self.result(self.result(call).release())
+        self.assertEqual(self.queue(client), [])
+
+    def test_crowd_without_a_wait(self) -> None:
+        """Callers with ``wait=0`` get all slots, and only the others are refused."""
+        client = self.simulation.machine().client
+        for limit in (5, 60, 100):
+            outcomes = self.result(
+                DeferredList(self.crowd(client, 100, limit, f"s{limit}", wait=0), consumeErrors=True)
+            )
+            self.assertEqual(sum(is_held for is_held, _ in outcomes), limit)
+            self.assertTrue(all(is_held or failure.check(SemaphoreFull) for is_held, failure in outcomes))
+
+    def test_large_limit(self) -> None:
+        """A client has as many waiters as slots, but joins the queue with only 32 at a time."""
+        client, joins, join = self.simulation.machine().client, [0], SemaphoreProgram._join
+
+        async def counted(*arguments):
+            joins.append(joins[-1] + 1)
+            result = await join(*arguments)
+            joins.append(joins[-1] - 1)
+            return result
+
+        self.patch(SemaphoreProgram, "_join", counted)
+        self.crowd(client, 150, 50)
+        self.clock.advance(5)
+        self.assertEqual(len(self.queue(client)), 50 + 50)
+        self.assertLessEqual(max(joins), 32)
+
+    def test_no_wait_after_a_cancelled_crowd(self) -> None:
+        """Earlier callers that never take a slot are no reason for a refusal."""
+        client = self.simulation.machine().client
+        earlier = self.crowd(client, 32, 40)
+        late = client.semaphore("s", 40, wait=0).acquire()
+        for call in earlier:
+            call.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+        self.assertTrue(self.result(self.result(late).release()))
+
+    def test_ends_of_a_wait_in_the_process(self) -> None:
+        """Such a wait ends with its time, a cancellation or its client, and admits no further caller."""
+        client = self.simulation.machine().client
+        _, *queued = self.waiters(client, 33)
+        (late,), (cancelled, last) = self.crowd(client, 1, 1, wait=2), self.crowd(client, 2, 1)
+        cancelled.cancel()
+        self.clock.advance(1.5)
+        self.failureResultOf(cancelled, CancelledError)
+        self.assertNoResult(late)
+        self.clock.advance(1)
+        self.failureResultOf(late, SemaphoreFull)
+        self.assertEqual(len(self.queue(client)), 33)
+        self.result(client.close())
+        self.clock.advance(5)
+        for call in (*queued, last):
+            self.failureResultOf(call, ClientClosed)
+
+    def test_crowd_in_an_outage(self) -> None:
+        """A caller in the process does not take an outage for a full semaphore."""
+        machine = self.simulation.machine(timeout=2)
+        machine.cut_until = self.clock.seconds() + 1000
+        self.crowd(machine.client, 32, 1, wait=None)
+        call = machine.client.semaphore("s", 1, wait=0).acquire()
+        self.clock.advance(3)
+        self.failureResultOf(call, RequestTimeout)
 
     def test_waiter(self) -> None:
         """A wait outlasts an outage that is longer than its lease and than the client's time limit."""

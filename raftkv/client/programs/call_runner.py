@@ -112,8 +112,8 @@ class CallRunner:
         return self._here().update_queues
 
     @property
-    def semaphore_waiters(self) -> SemaphoreWaiters:
-        """The callers that wait for a slot of a semaphore."""
+    def semaphore_waiters(self) -> WeakValueDictionary[tuple[str, int], SemaphoreWaiters]:
+        """The callers that wait for a slot, by the name and the limit of their semaphore."""
         return self._here().semaphore_waiters
 
     async def call(
@@ -522,7 +522,7 @@ class _Parts:
         self.leader_checks = LeaderChecks(core, runtime, closing)
         self.node_checks = NodeChecks(core, runtime, self.leader_checks)
         self.update_queues = UpdateQueues()
-        self.semaphore_waiters = SemaphoreWaiters()
+        self.semaphore_waiters: WeakValueDictionary[tuple[str, int], SemaphoreWaiters] = WeakValueDictionary()
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
         self.tenures: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()

@@ -25,7 +25,7 @@ from raftkv.client.programs.grants import see_through
 from raftkv.client.programs.iteration import ItemIteration, PageIteration
 from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL, LeaseKeeper
 from raftkv.client.programs.lock_program import LockProgram
-from raftkv.client.programs.semaphore_waiters import Waiter
+from raftkv.client.programs.semaphore_waiters import SemaphoreWaiters, Waiter
 from raftkv.client.programs.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.requests import Compare, Put, Range, Transaction
 from raftkv.client.results import ClientClosed, Record, SemaphoreFull, name_bytes
@@ -122,12 +122,36 @@ class SemaphoreProgram(LockProgram):
         )
 
     async def _acquire(self, persists: bool) -> None:
+        deadline = self._runner.runtime.now() + self._wait_seconds
+        waiters = self._runner.semaphore_waiters.setdefault((self._name, self._limit), SemaphoreWaiters(self._limit))
+        with waiters.admission() as admitted:
+            if not admitted.is_set:
+                await self._wait_for_admission(waiters, admitted, deadline)
+            await self._queue(waiters, deadline, persists)
+
+    async def _wait_for_admission(self, waiters: SemaphoreWaiters, admitted: Flag, deadline: float) -> None:
+        """Wait without a lease. After the deadline, wait until earlier callers have found the semaphore full or not."""
+        runner, runtime = self._runner, self._runner.runtime
+        timeout = self._timeout or runner.core.policy.timeout_seconds
+        await wait_for_any(runtime, (admitted, runner.closing), deadline - runtime.now())
+        is_known, before = False, None
+        while not is_known and waiters.admissions != before:
+            before = waiters.admissions
+            is_known = await wait_for_any(runtime, (admitted, runner.closing, waiters.is_full), timeout)
+        await runtime.wait(Flag(), 0)  # as in _wait_for_turn
+        if runner.closing.is_set:
+            raise ClientClosed
+        if not is_known:
+            raise RequestTimeout(f"earlier requests for the semaphore {self._name!r} did not end", "not_applied")
+        if not admitted.is_set:
+            raise SemaphoreFull(self._name.encode(), 0)
+
+    async def _queue(self, waiters: SemaphoreWaiters, deadline: float, persists: bool) -> None:
         now = self._runner.runtime.now
-        deadline = now() + self._wait_seconds
         while True:
             try:
                 with self._runner.settling():
-                    return await self._queue_once(deadline, persists)
+                    return await self._queue_once(waiters, deadline, persists)
             except SemaphoreFull:
                 raise
             except (LeaseNotFound, LockHeld) as refusal:  # the latter if the lock has ended before its response
@@ -146,7 +170,7 @@ class SemaphoreProgram(LockProgram):
         if await runtime.wait(runner.closing, min(_RESTORE_PAUSE_SECONDS, deadline - runtime.now())):
             raise ClientClosed
 
-    async def _queue_once(self, deadline: float, persists: bool) -> None:
+    async def _queue_once(self, waiters: SemaphoreWaiters, deadline: float, persists: bool) -> None:
         """Take a place in the queue, and wait until it is a slot. Give it up after any error.
 
         :raises LeaseNotFound: the place was lost.
@@ -168,7 +192,7 @@ class SemaphoreProgram(LockProgram):
         try:
             length, revision = await self._join(key, keeper.id)
             if length > self._limit:
-                with runner.semaphore_waiters.joined(self._name, revision) as waiter:
+                with waiters.joined(revision) as waiter:
                     await self._wait_for_turn(waiter, keeper, deadline)
                     await self._wait_for_slot(waiter, key, keeper.id, deadline)
             await self._confirm(keeper, deadline)

@@ -1,17 +1,20 @@
-"""Lets the waiters of one client take turns to follow the queue of a semaphore, and pass on their copy of it.
+"""Limits the places that one client takes in the queue of a semaphore, and lets its waiters take turns to follow it.
 
-The turns only save requests and events. The cluster's queue decides who holds a slot, so a waiter may always follow it
+Both only save requests and events. The cluster's queue decides who holds a slot, so a waiter may always follow it
 out of turn.
 """
 
 from __future__ import annotations
 
 from bisect import insort
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from raftkv.client.runtime import Flag
+
+_MAX_JOINS: Final = 32  # at a time; the keepalives and releases of holders would wait behind more
 
 
 class _Closable(Protocol):
@@ -42,26 +45,58 @@ class Waiter(Generic[C]):
 
 
 class SemaphoreWaiters:
-    """The waiters of one client, for each semaphore."""
+    """The callers of one client that want a slot of one semaphore. Holders do not count.
 
-    def __init__(self) -> None:
-        self._waiters: dict[str, list[Waiter[Any]]] = {}
+    :ivar is_full: set while no further caller is admitted, since earlier ones wait for a slot.
+    :ivar admissions: how many callers were admitted so far.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self.is_full = Flag()
+        self.admissions = 0
+        self._max_places = max(_MAX_JOINS, limit)  # enough for all slots that can become free at once
+        self._places = 0
+        self._unadmitted: OrderedDict[Flag, None] = OrderedDict()
+        self._waiters: list[Waiter[Any]] = []
 
     @contextmanager
-    def joined(self, name: str, revision: int) -> Iterator[Waiter[Any]]:
+    def admission(self) -> Iterator[Flag]:
+        """Return a flag that is set, in order of arrival, when the caller may take a place during the block."""
+        admitted = Flag()
+        self._unadmitted[admitted] = None
+        try:
+            self._admit()
+            yield admitted
+        finally:
+            self._unadmitted.pop(admitted, None)
+            self._places -= admitted.is_set
+            self._admit()
+
+    def _admit(self) -> None:
+        if self._unadmitted and self._places < min(self._max_places, len(self._waiters) + _MAX_JOINS):
+            self._places += 1
+            self.admissions += 1
+            self._unadmitted.popitem(last=False)[0].set()
+        if self._waiters and self._places == self._max_places:
+            self.is_full.set()
+        elif self.is_full.is_set:
+            self.is_full = Flag()
+
+    @contextmanager
+    def joined(self, revision: int) -> Iterator[Waiter[Any]]:
         """Be a waiter during a block. The order is that of the revisions, since responses can overtake each other."""
         waiter: Waiter[Any] = Waiter(revision)
-        waiters = self._waiters.setdefault(name, [])
+        waiters = self._waiters
         insort(waiters, waiter, key=lambda each: each.revision)
         if waiters[0] is waiter:
             waiter.turn.set()
+        self._admit()
         try:
             yield waiter
         finally:
             waiters.remove(waiter)
-            if not waiters:
-                del self._waiters[name]
-            elif not (successor := waiters[0]).turn.is_set:
+            self._admit()
+            if waiters and not (successor := waiters[0]).turn.is_set:
                 if successor.copy is None:
                     successor.copy, waiter.copy = waiter.copy, None
                 successor.turn.set()
