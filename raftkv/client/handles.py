@@ -424,7 +424,7 @@ class CallsHandle(Handle[Calls]):
         """Make typed settings that follow the keys with a prefix, during a ``with`` block or after ``start()``.
 
         With the prefix ``shop/settings/``, ``current.page_size`` is the value of ``shop/settings/page_size``, or else
-        the field's default. An invalid value, or another key with the prefix, is logged and ignored.
+        the field's default. An invalid value, or another key with the prefix, is logged and does not apply.
 
         **Values.** The client tries to read a stored value in these ways, and takes the first result that fits:
 
@@ -439,8 +439,9 @@ class CallsHandle(Handle[Calls]):
 
         **Invalid values.** After an invalid value, a running worker keeps the field's last value, and a new one takes
         the last valid one from the history. Without one, the field has its value in ``fallback``, or else ``current``
-        raises until the key is corrected. If a transaction has an invalid value, a running worker takes none of its
-        values, and a new worker takes the valid ones. A forked worker inherits the last values of its parent.
+        raises until the key is corrected, and running workers log an error. If a transaction has an invalid value, a
+        running worker takes none of its values, and a new worker only the valid keys that it has created. A forked
+        worker inherits the last values of its parent.
 
         A worker checks ignored values again after each change, so such a value takes effect as soon as a change to
         another field makes it valid. If the worker has ignored a transaction because of one invalid value, the other

@@ -191,6 +191,10 @@ class Reporter:
         """Report a setting that does not apply. The caller does so once for each value."""
         self._write("the setting {key} is ignored: {reason}", is_warning=True, key=repr(key), reason=reason)
 
+    def new_workers_fail(self, error: Exception) -> None:
+        """Report the error that the settings of a new worker would raise."""
+        self._write("new workers will fail to read their settings: {reason}", error=error, reason=str(error))
+
     def warn(self, now: float, message: str, **fields: object) -> None:
         """Report a problem that no caller receives as an error, at most once a minute."""
         self._log(now, message, 1, is_warning=True, **fields)

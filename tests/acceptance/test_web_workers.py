@@ -119,6 +119,20 @@ class WebWorkerTests(ClosedNodeTestCase):
         options = ("--preload", "--max-requests=15", "--max-requests-jitter=10", "-c", "hooks.py")
         self.check(lambda: None, "gunicorn", f"--bind=127.0.0.1:{self.port}", *options, "django_site")
 
+    def test_first_value_is_mistyped(self) -> None:
+        """A running worker serves the default, and logs that its successors will fail, as they then do."""
+        self.program.spawn([sys.executable, "-Bm", "gunicorn", f"--bind=127.0.0.1:{self.port}", "django_site"])
+        self.visit_until(lambda pages: pages, "a worker")
+        self.client.set("shop/settings/page_size", "5O")
+        self.wait_until(lambda: self.program.events("new workers will fail .*'shop/settings/page_size'"), "the error")
+        self.client.set("shop/settings/dark", "on")
+        self.visit_until(lambda pages: (20, True) in [page[1:] for page in pages], "the default")
+        self.assertEqual(self.failures, [])
+        os.kill(self.pages[-1][0], signal.SIGTERM)
+        self.visit_until(lambda _: any("500" in failure for failure in self.failures), "a failing successor")
+        self.client.set("shop/settings/page_size", "50")
+        self.visit_until(lambda pages: 50 in [size for _, size, _ in pages], "the correction")
+
     def test_uvicorn(self) -> None:
         """A worker that starts after a mistyped value takes the last valid one from the history."""
 

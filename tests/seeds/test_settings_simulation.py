@@ -30,6 +30,16 @@ class SeedTests(SynchronousTestCase):
         self.patch(SettingsProgram, "_read_earlier", cache_program.CacheProgram._read_earlier)
         assert_caught(self, run_settings_seed, "^Violation: wrong setting:")
 
+    def test_split_transaction(self) -> None:
+        """A new worker that undoes only the mistyped key of a transaction is caught."""
+        read = SettingsProgram._read_earlier
+
+        async def undo_one(program, records, read_at):
+            return {**await read(program, records, read_at), "shop/copy": records["shop/copy"]}
+
+        self.patch(SettingsProgram, "_read_earlier", undo_one)
+        assert_caught(self, run_settings_seed, "^Violation: split transaction:")
+
     def test_endless_refusals(self) -> None:
         """A copy that serves through refusals is caught."""
         self.patch(cache_program, "_REFUSED_SECONDS", math.inf)

@@ -1,6 +1,7 @@
 """Simulates one seed of workers with settings and caches that restart and are cut off, while an operator makes typos.
 
-The key always exists, so no worker may see its default. At the end, a proxy refuses all workers for over a minute.
+The key always exists, so no worker may see its default. Each transaction also writes a copy, for which a typo is valid.
+At the end, a proxy refuses all workers for over a minute.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any, Final
 from twisted.internet.protocol import Protocol
 from twisted.internet.task import deferLater
 
-from raftkv.client import StaleCache
+from raftkv.client import Put, StaleCache
 from raftkv.errors import OutcomeUnknown, RequestTimeout
 from raftkv.interfaces import Result
 from raftkv.raft.messages import Entry
@@ -28,6 +29,7 @@ from tests.simulator.shrinking import COMPLETE, Reduction
 
 _FAULT_SECONDS: Final = 12.0
 _KEY: Final = "shop/limit"
+_COPY: Final = "shop/copy"
 _DEFAULT: Final = "default"
 _FALLBACK: Final = "fallback"
 _TYPO: Final = "typo"
@@ -37,10 +39,16 @@ _KINDS: Final = (("settings", False), ("settings", True), ("cache", False), ("ca
 @dataclass(frozen=True)
 class _Settings:
     limit: str = _DEFAULT
+    copy: str = _DEFAULT
 
     def __post_init__(self) -> None:
         if self.limit == _TYPO:
             raise ValueError("mistyped")
+
+    def checked_limit(self) -> str:
+        if self.limit not in (self.copy, _FALLBACK, _DEFAULT):  # the last is checked as a wrong setting
+            raise Violation("split transaction", f"a worker has {self}")
+        return self.limit
 
 
 class _RefusingProxy(Protocol):
@@ -65,7 +73,7 @@ class _Worker:
         if kind == "settings":
             fallback = _Settings(_FALLBACK) if has_fallback else None
             self.view = settings = machine.client.settings("shop/", _Settings, start_within=0.5, fallback=fallback)
-            self._read = lambda: settings.current.limit
+            self._read = lambda: settings.current.checked_limit()
         else:
             values = {"limit": _FALLBACK} if has_fallback else None
             self.view = cache = machine.client.cache("shop/", start_within=0.5, fallback=values)
@@ -168,21 +176,22 @@ class SettingsSimulation(ClientScenario):
 
     async def _operate(self, rng: Random) -> None:
         while not self._is_over:
-            await self._write(_KEY, _TYPO if rng.random() < 0.5 else f"v{next(self._numbers)}")
+            await self._write(_TYPO if rng.random() < 0.5 else f"v{next(self._numbers)}", _KEY, _COPY)
             await deferLater(self.cluster.clock, rng.expovariate(2))
 
     async def _set_valid(self) -> None:
-        await self._operator.set(_KEY, f"v{next(self._numbers)}", timeout=60)
+        value = f"v{next(self._numbers)}"
+        await self._operator.transaction(success=[Put(_KEY, value), Put(_COPY, value)], timeout=60)
 
-    async def _write(self, key: str, value: str) -> None:
+    async def _write(self, value: str, *keys: str) -> None:
         try:
-            await self._operator.set(key, value)
+            await self._operator.transaction(success=[Put(key, value) for key in keys])
         except (RequestTimeout, OutcomeUnknown):
             self.counts["failed_calls"] += 1
 
     def _burst(self, node: str, calls: int) -> None:
         for _ in range(min(calls, 4)):
-            self._start(self._write("other", ""))
+            self._start(self._write("", "other"))
 
     def _machine(self) -> ClientMachine:
         return ClientMachine(self.cluster, self._accept, Random(self._rng.getrandbits(64)), label="c", timeout=2)

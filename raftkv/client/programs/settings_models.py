@@ -23,6 +23,7 @@ _SCALARS: Final = (bool, int, float, str, NoneType)
 _ONE_LINE: Final = re.compile(r"([^\r\n]+)(?:\r\n|\r|\n)")
 # If pydantic-settings cannot parse a variable, only the text of its error names the field.
 _UNPARSED_FIELD: Final = re.compile(r'^Value error, error parsing value for field "(\w+)"')
+_OF_VALIDATORS: Final = ("value_error", "assertion_error")
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "on", "yes", "1"), b"true"),
     **dict.fromkeys(("false", "off", "no", "0"), b"false"),
@@ -30,7 +31,14 @@ _BOOLEANS: Final = {
 
 
 class InvalidValue(Exception):
-    """A value does not fit its field. The text can contain the value."""
+    """A value does not fit its field. The text can contain the value.
+
+    :ivar mistyped: the keys that a type or a constraint has refused, and no validator of the user.
+    """
+
+    def __init__(self, reason: str, mistyped: Iterable[str]) -> None:
+        super().__init__(reason)
+        self.mistyped = set(mistyped)
 
 
 class SettingsModel(Generic[T]):
@@ -89,7 +97,7 @@ def _meanings(key: str, value: bytes) -> list[bytes]:
     try:
         text = value.decode("utf-8-sig")  # editors on Windows can add a byte order mark
     except UnicodeDecodeError:
-        raise InvalidValue(f"{key}: the value is not UTF-8") from None
+        raise InvalidValue(f"{key}: the value is not UTF-8", [key]) from None
     if line := _ONE_LINE.fullmatch(text):  # from echo or a file
         text = line[1]
     meanings = []
@@ -117,14 +125,15 @@ def _build_dataclass(
     given: Mapping[str, Any],
 ) -> T:
     arguments = {name: factory() for name, factory in factories.items()} | dict(given)
-    for key, value in values.items():
-        hint = hints[key]
-        fitting = [each for meaning in _meanings(key, value) for each in _fits(orjson.loads(meaning), hint)]
-        if not fitting:
-            expected = hint.__name__ if isinstance(hint, type) else hint
-            raise InvalidValue(f"{key}: found {value.decode()!r:.80}, expected {expected}")
-        arguments[key] = fitting[0]
-    return model(**arguments)
+    fitting = {
+        key: [each for meaning in _meanings(key, value) for each in _fits(orjson.loads(meaning), hints[key])]
+        for key, value in values.items()
+    }
+    if mistyped := [key for key in values if not fitting[key]]:
+        hint = hints[key := mistyped[0]]
+        expected = hint.__name__ if isinstance(hint, type) else hint
+        raise InvalidValue(f"{key}: found {values[key].decode()!r:.80}, expected {expected}", mistyped)
+    return model(**arguments | {key: found[0] for key, found in fitting.items()})
 
 
 def _is_supported(hint: Any) -> bool:
@@ -261,7 +270,8 @@ def _validate(model: Any, values: Mapping[str, bytes]) -> Any:
             and (left[1] not in _BOOLEANS.values() or problem["type"].startswith("bool_"))
         }
         if not refused:
-            raise InvalidValue("; ".join(_reason(problem, first) for problem in problems))
+            mistyped = [key for each in problems if each["type"] not in _OF_VALIDATORS for key in each["loc"][:1]]
+            raise InvalidValue("; ".join(_reason(problem, first) for problem in problems), mistyped)
         for key in refused:
             del meanings[key][0]
 

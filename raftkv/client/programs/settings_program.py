@@ -9,7 +9,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import math
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
@@ -21,18 +22,23 @@ from raftkv.client.programs.cache_program import CacheProgram, ReadAt
 from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.results import Record
+from raftkv.client.runtime import Flag
+from raftkv.client.validation import LATEST
 from raftkv.errors import BadRequest, Compacted, RaftKVError
 
 T = TypeVar("T")
 
 _MAX_EARLIER_READS: Final = 100  # after a change of a field's type, its whole history is invalid
+_CHECK_SECONDS: Final = 60.0  # no event reports a compaction
+_CHECK_PAUSE_SECONDS: Final = 1.0  # limits the reads after a series of invalid writes
 
 
 class _Write(NamedTuple):
     """The last write of a key.
 
     :ivar value: ``None`` for a delete.
-    :ivar is_early: whether it was there at the start, and so can apply without the rest of its transaction.
+    :ivar is_early: whether it can apply without the rest of its transaction, since it was there at the start, and
+        has not replaced a known value together with an invalid write.
     """
 
     value: bytes | None
@@ -84,7 +90,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
         self._fallback_instance = fallback
         self._state = self._defaults = SettingsState(current=self._model.build({}))
         self._readable = fallback
-        self._problem = "has no copy yet"  # why there is nothing readable
+        self._checked_until = self._stop  # while that is the present flag, _check_new_workers runs
         self._warned: set[tuple[str, bytes | None]] = set()  # ignored keys, with the values of those that are known
         self._resumed_in: Process | None = None  # the process in which a job has started them, and the user has not
 
@@ -93,7 +99,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
         if problem := self._current().problem:
             raise self._stale(problem)
         if (readable := self._readable) is None:
-            raise self._stale(self._problem)
+            raise self._stale(self._problem(self._state))
         return readable
 
     @property
@@ -142,7 +148,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
         }
 
     async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Mapping[str, Record]:
-        """Undo invalid writes, the newest first, since it can make older ones invalid. Return the valid records."""
+        """Undo invalid transactions, newest first, since one can make older ones invalid. Return the valid records."""
         valid, reads = dict(records), 0
         while pending := self._applied(self._defaults, self._writes_of(valid)).pending:
             newest = max(write.revision for write in pending.values())
@@ -150,32 +156,40 @@ class SettingsProgram(CacheProgram, Generic[T]):
             if newest > 1 and (reads := reads + 1) <= _MAX_EARLIER_READS:
                 with suppress(Compacted):  # the keys have no earlier value
                     before = await read_at(newest - 1)
-            for key in [self.prefix + key for key, write in pending.items() if write.revision == newest]:
-                del valid[key]
+            for key in [key for key, record in valid.items() if record.mod_revision == newest]:
                 if key in before:
                     valid[key] = before[key]
+                elif key.removeprefix(self.prefix) in pending:  # a valid one stays, or its default would replace it
+                    del valid[key]
         return valid
 
     def _before_copy(self, records: Mapping[str, Record], earlier: Mapping[str, Record]) -> None:
-        known = self._state.writes
-        writes = dict.fromkeys(self._state.accepted, _Write(None, 0))
+        self._show_state(self._with_copy(self._state, records, earlier))
+
+    def _with_copy(
+        self, state: SettingsState[T], records: Mapping[str, Record], earlier: Mapping[str, Record]
+    ) -> SettingsState[T]:
+        known, valid = state.writes, self._writes_of(earlier)
+        writes = dict.fromkeys(state.accepted, _Write(None, 0))
+        undone = {records[key].mod_revision for key in earlier if earlier[key] != records[key]}
         unseen = set()
         for key, early in self._writes_of(records).items():
             late = early._replace(is_early=False)
-            writes[key] = early if known is None or known.get(key) == early else late
+            is_undone = early.revision in undone and valid.get(key) != early
+            writes[key] = early if (not is_undone if known is None else known.get(key) == early) else late
             if known is None or known.get(key) not in (early, late):
                 unseen.add(key)
-        state = self._applied(self._state, writes)
+        state = self._applied(state, writes)
         # A valid value may have preceded such a write. A worker that has seen the write has seen that value too.
         if missed := (unseen | state.lacking) & state.pending.keys():
             last_valid = {
                 key: write
-                for key, write in self._writes_of(earlier).items()
+                for key, write in valid.items()
                 if key in missed and (key not in state.accepted or write.revision != writes[key].revision)
             }
             state = self._applied(self._applied(state, writes | last_valid), writes)
             state = replace(state, lacking=frozenset(missed.difference(state.accepted)))
-        self._show_state(state)
+        return state
 
     def _before_events(self, events: Iterable[Event]) -> None:
         # One revision at a time, so that the result does not depend on which events arrive together.
@@ -191,28 +205,56 @@ class SettingsProgram(CacheProgram, Generic[T]):
         if before.writes is None or state.current is not before.current or state.lacking != before.lacking:
             self._readable = self._completed(state) if state.lacking else state.current
         self._report(state.ignored, state.pending)
+        if state.pending and self._checked_until is not self._stop:
+            self._checked_until = self._stop
+            self._runner.spawn(self._check_new_workers(self._stop))
+
+    async def _check_new_workers(self, stop: Flag) -> None:
+        """While writes are invalid, read the settings as a new worker would, and log an error if it could not."""
+        runtime, checked, due = self._runner.runtime, None, 0.0
+        while not stop.is_set and (pending := self._state.pending):
+            if pending != checked or runtime.now() >= due:
+                checked, due = pending, runtime.now() + _CHECK_SECONDS
+                try:
+                    copy = await self._read_copy(LATEST, stop)
+                except RaftKVError as error:
+                    if not stop.is_set:
+                        self._runner.reporter.failed(runtime.now(), f"the check of {self._what}", error)
+                else:
+                    state = self._with_copy(self._defaults, copy.records, copy.earlier)
+                    if state.lacking and self._completed(state) is None:
+                        self._runner.reporter.new_workers_fail(self._stale(self._problem(state)))
+                        due = math.inf
+            await runtime.wait(stop, _CHECK_PAUSE_SECONDS)
+        if self._checked_until is stop:
+            self._checked_until = Flag()
 
     def _completed(self, state: SettingsState[T]) -> T | None:
-        """Return the settings with the fallback's values for the lacking keys; if there are none, note why."""
-        keys = ", ".join(repr(self.prefix + key) for key in sorted(state.lacking))
-        self._problem = f"has no valid value for {keys}; correct or delete the key ('ignored' has the reason)"
+        """Return the settings with the fallback's values for the lacking keys, if that is possible."""
         if self._fallback_instance is None:
             return None
         try:
             return self._model.complete(state.accepted, self._fallback_instance, state.lacking)
         except (Exception, SystemExit):  # a validator can raise anything
-            self._problem += "; the fallback's value is invalid beside the stored ones"
             return None
+
+    def _problem(self, state: SettingsState[T]) -> str:
+        """Return why a state has nothing readable."""
+        if not (keys := ", ".join(repr(self.prefix + key) for key in sorted(state.lacking))):
+            return "has no copy yet"
+        more = "" if self._fallback_instance is None else "; the fallback's value is invalid beside the stored ones"
+        return f"has no valid value for {keys}; correct or delete the key ('ignored' has the reason){more}"
 
     def _applied(self, state: SettingsState[T], writes: Mapping[str, _Write]) -> SettingsState[T]:
         """Return the state after all writes that leave the settings valid."""
         current, accepted, fields = state.current, state.accepted, self._model.keys
         pending = {key: write for key, write in writes.items() if key in fields and write.value != accepted.get(key)}
         reasons: dict[str, str] = {}
+        mistyped: set[str] = set()
         before = None
         while pending and len(pending) != before:  # one value may need another
             before = len(pending)
-            for attempt in _attempts(pending):
+            for attempt in _attempts(pending, mistyped):
                 if not (changes := {key: pending[key].value for key in attempt if key in pending}):
                     continue
                 values = {key: value for key, value in {**accepted, **changes}.items() if value is not None}
@@ -221,9 +263,11 @@ class SettingsProgram(CacheProgram, Generic[T]):
                 except (Exception, SystemExit) as error:  # a validator can raise anything
                     reason = str(error) if isinstance(error, InvalidValue) else f"{type(error).__name__}: {error}"
                     reasons |= dict.fromkeys(changes, reason)
+                    mistyped.update(error.mistyped if isinstance(error, InvalidValue) else ())
                 else:
                     accepted = values
-                    pending = {key: write for key, write in pending.items() if key not in changes}
+                    for key in changes:
+                        del pending[key]
         writes = {key: write for key, write in writes.items() if write.value is not None or key in pending}
         ignored = {key: "there is no such field" for key in writes if key not in fields}
         ignored |= {key: reasons[key] for key in pending}
@@ -247,13 +291,24 @@ class SettingsProgram(CacheProgram, Generic[T]):
             self._runner.reporter.ignored(self.prefix + key, reason)
 
 
-def _attempts(pending: Mapping[str, _Write]) -> list[list[str]]:
-    """Return the sets of keys to try in turn. The last one with a key is the smallest, and explains its refusal."""
+def _attempts(pending: Mapping[str, _Write], mistyped: set[str]) -> Iterator[Iterable[str]]:
+    """Yield the sets of keys to try in turn. The last one with a key is the smallest, and explains its refusal.
+
+    The caller updates both arguments after each attempt.
+    """
     keys = sorted(pending, key=lambda key: pending[key].revision)
     revisions = [list(group) for _, group in groupby(keys, lambda key: pending[key].revision)]
     early = [[key] for key in keys if pending[key].is_early]
     deletes = [[key] for key in keys if pending[key].value is None]
+    yield keys
+    refused = {write.revision for key, write in pending.items() if key in mistyped}
+    suspects = [
+        key for key, write in pending.items() if (key in mistyped if write.is_early else write.revision in refused)
+    ]
     # All but one, for values that are valid only together. Of two that conflict, running workers have the older one.
-    omissions = dict.fromkeys(map(frozenset, reversed(early + revisions)))
-    others = [[key for key in keys if key not in omitted] for omitted in omissions]
-    return [keys, *others, *revisions, *early, *deletes]
+    for omitted in dict.fromkeys(map(frozenset, [suspects, *reversed(early + revisions)])):
+        if omitted:
+            yield [key for key in keys if key not in omitted]
+        if len(pending) < len(keys):
+            return  # the next round has only the omitted keys
+    yield from revisions + early + deletes

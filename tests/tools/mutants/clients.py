@@ -114,6 +114,13 @@ MUTANTS = (
         hints=("tests.unit.client.test_stored_values",),
     ),
     Mutant(
+        name="new-worker-splits-transaction",
+        rule="A new worker ignores all changes of existing keys in a transaction with an invalid value.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "early.revision in undone and ", "False and "),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
         name="typo-ignores-history",
         rule="A new worker takes the last valid value from the history.",
         reference="our design",

@@ -561,7 +561,7 @@ class WriteTests(SynchronousTestCase):
         self.assertEqual(self.running.ignored, {"password": "KeyError: 'only one of  and other'"})
 
     def test_transaction(self) -> None:
-        """A running worker takes all values of a transaction or none, and a new one each valid one."""
+        """A running worker takes all values of a transaction or none, and a new one the valid keys that it created."""
         self.write(size="5O", dark="on")
         self.write(high="20")
         self.running.program._before_copy(self.records, {})

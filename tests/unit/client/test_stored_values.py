@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import gc
 import pickle
+from dataclasses import make_dataclass
 from typing import Any
 from unittest import mock
 
 import pydantic
 
 from raftkv import errors
-from raftkv.client import StaleCache
-from raftkv.client.programs import cache_program
+from raftkv.client import Put, StaleCache
+from raftkv.client.programs import cache_program, settings_program
+from raftkv.client.programs.settings_models import SettingsModel
 from raftkv.client.runtime import ExchangeFailed
 from tests.unit.client.fakes import FakeResponse
 from tests.unit.client.flavour_drivers import BlockingDriver, in_all_flavours
@@ -34,6 +36,19 @@ class StoredTestCase(SettingsTestCase):
         except StaleCache as error:
             return str(error)
         return ""
+
+    def transact(self, **values: str) -> None:
+        self.run_call(lambda: self.client.transaction(success=[Put(f"s/{key}", text) for key, text in values.items()]))
+
+    def count_checks(self) -> list[None]:
+        """Let running workers check the history at short intervals. Return a list that grows with each check."""
+        checks, read = [], settings_program.SettingsProgram._read_earlier
+        self.patch(settings_program, "_CHECK_SECONDS", 0.01)
+        self.patch(settings_program, "_CHECK_PAUSE_SECONDS", 0.01)
+        self.patch(
+            settings_program.SettingsProgram, "_read_earlier", lambda *given: checks.append(None) or read(*given)
+        )
+        return checks
 
     def compact(self) -> None:
         self.run_call(lambda: self.client.compact(self.cluster.store.revision))
@@ -148,6 +163,39 @@ class TypoTests(StoredTestCase):
         self.write(settings, size="60")
         self.assertEqual(settings.current, Plain(size=60, dark=True))
 
+    def test_transaction(self) -> None:
+        """It ignores the other changes of the transaction too, like a running worker, until the key is corrected."""
+        self.transact(size="50", low="1", dark="on")
+        running = self.start()
+        self.write(running, size="3,200", low="2", dark="off")
+        new = self.start()
+        self.assertEqual([running.current, new.current], [Plain(size=50, low=1, dark=True)] * 2)
+        self.assertEqual(new.ignored, running.ignored)
+        self.write(new, size="3200")
+        self.assertEqual(new.current, Plain(size=3200, low=2, dark=False))
+
+    def test_error_of_a_running_worker(self) -> None:
+        """If it would fail, a running worker keeps the default, and logs one error without the value."""
+        self.count_checks()
+        running = self.start()
+        self.write(running, size="secret")
+        self.cluster.wait_for(lambda: bool(self.errors))
+        self.write(running, dark="on")
+        ((line, _),) = self.errors
+        self.assertRegex(line, "^new workers will fail .* 's/size'; correct or delete the key")
+        self.assertNotIn("secret", line)
+        self.assertEqual(running.current, Plain(dark=True))
+
+    def test_error_after_a_compaction(self) -> None:
+        """While the history has a valid value, the running worker only warns."""
+        self.store("s/size", "50")
+        running, checks = self.start(), self.count_checks()
+        self.write(running, size="5O")
+        self.cluster.wait_for(lambda: len(checks) > 1)
+        self.assertEqual(self.errors, [])
+        self.compact()
+        self.cluster.wait_for(lambda: bool(self.errors))
+
 
 class BlockingRuleTests(StoredTestCase):
     """The rules that do not depend on the flavour."""
@@ -163,6 +211,60 @@ class BlockingRuleTests(StoredTestCase):
         self.assertIn("'s/dark'", str(pickle.loads(pickle.dumps(error))))
         self.write(settings, dark=None)
         self.assertEqual(settings.current, Plain(low=1))
+
+    def test_key_that_a_transaction_has_created(self) -> None:
+        """Such a key applies beside a mistyped one, since its default must not replace it."""
+        self.transact(size="50", low="1")
+        self.transact(size="5O", low="2", dark="on")
+        self.assertEqual(self.start().current, Plain(size=50, low=1, dark=True))
+
+    def test_mistyped_key_that_a_transaction_has_created(self) -> None:
+        """The changes of existing keys do not apply beside its fallback."""
+        self.transact(low="1")
+        self.transact(size="5O", low="2")
+        self.assertEqual(self.start(fallback=Plain(size=7)).current, Plain(size=7, low=1))
+
+    def test_valid_transaction_after_a_typo(self) -> None:
+        """It applies as a whole, even if it needs the mistyped key's last value."""
+        self.transact(high="20", low="1", dark="off")
+        self.transact(high="2O")
+        self.transact(low="15", dark="on")
+        self.assertEqual(self.start().current, Plain(high=20, low=15, dark=True))
+
+    def test_no_error_with_a_fallback(self) -> None:
+        """A worker that would start with the fallback's value is no reason for an error."""
+        running, checks = self.start(fallback=Plain()), self.count_checks()
+        self.write(running, size="5O")
+        self.cluster.wait_for(lambda: len(checks) > 1)
+        self.assertEqual(self.errors, [])
+
+    def test_error_after_a_delete(self) -> None:
+        """A new worker can also fail because a default is invalid beside a stored value."""
+        running = self.start()
+        self.write(running, low="15", high="20")
+        self.write(running, high=None)
+        self.cluster.wait_for(lambda: bool(self.errors))
+        self.assertIn("'s/low'", self.problem(self.start()))
+
+    def test_builds_at_the_start(self) -> None:
+        """Their number does not depend on that of the fields, even if these were written after the typo."""
+        builds, build = [], SettingsModel.build
+        self.patch(SettingsModel, "build", lambda *given: builds.append(None) or build(*given))
+        self.patch(settings_program.SettingsProgram, "_check_new_workers", mock.AsyncMock())
+        self.transact(typo="1")
+        self.transact(typo="0s")
+        counts = []
+        for size in (5, 60):
+            names = [f"field{number}" for number in range(size)]
+            for name in names:
+                self.store(f"s/{name}", "1")
+            plain = make_dataclass("S", [(name, int, 0) for name in ["typo", *names]])
+            for model in (plain, pydantic.create_model("S", **dict.fromkeys(["typo", *names], (int, 0)))):
+                builds.clear()
+                with self.client.settings("s/", model, start_within=None) as settings:
+                    self.assertEqual(set(vars(settings.current).values()), {1})
+                counts.append(len(builds))
+        self.assertEqual(counts, counts[:1] * 4)
 
     def test_dependent_value(self) -> None:
         """A value that needs the mistyped key's last one stays."""
