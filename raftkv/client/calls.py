@@ -329,6 +329,7 @@ class Calls(KeyCalls):
         """Make a lock that several callers can hold at a time. The keywords are those of :meth:`lock`.
 
         Slots are granted in the order of the requests. The keys and locks below ``NAME.semaphore/`` are its queue.
+        A client has at most 32 waiters there, or ``limit`` if that is more. Other clients can overtake the rest.
         The result stands for one slot, so each task or thread makes its own. In a failure, a slot behaves like a lock.
 
         :meth:`semaphore_info` and ``raftkv lock --list`` show the holders. To free a slot, revoke its holder's lease.
