@@ -79,6 +79,12 @@ class Unauthenticated(RaftKVError):
         return super().__str__() or "the credentials are missing, wrong or expired"
 
 
+class AnonymousRefused(Unauthenticated):
+    """The cluster is open, but this node lacks the setting ``auth.anonymous``. Another node may serve the client."""
+
+    kind = "anonymous_refused"
+
+
 class Forbidden(RaftKVError):
     """The request is not allowed for this user, or from this origin or address.
 

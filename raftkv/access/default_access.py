@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.config import NodeConfig
-from raftkv.errors import RaftKVError, TlsRequired, Unauthenticated
+from raftkv.errors import AnonymousRefused, RaftKVError, TlsRequired, Unauthenticated
 from raftkv.kvstore.accounts import Accounts
 from raftkv.transport.connection_facts import OTHER_MACHINES_NEED_TLS, ConnectionFacts
 
@@ -37,6 +37,10 @@ class LoginRequired(Unauthenticated):
     """The cluster is open, but not to this client. Unlike wrong credentials, it keeps its message in etcd's API."""
 
 
+class _NoWaiver(LoginRequired, AnonymousRefused):
+    """Only this node's lack of ``auth.anonymous`` is the reason."""
+
+
 def may_be_refused(config: NodeConfig, peer: ConnectionFacts) -> bool:
     """Return whether :func:`default_refusal` can ever apply to a connection; a reload does not change that."""
     return not peer.is_control and (bool(config.auth_initial) or not peer.is_local)
@@ -55,7 +59,7 @@ def default_refusal(
         return None
     if config.auth_initial:
         return LoginRequired(_unapplied(accounts))
-    return None if config.auth_anonymous or peer.has_certificate else LoginRequired(_NO_LOGIN)
+    return None if config.auth_anonymous or peer.has_certificate else _NoWaiver(_NO_LOGIN)
 
 
 def tls_refusal(config: NodeConfig, peer: ConnectionFacts) -> TlsRequired | None:

@@ -11,7 +11,7 @@ from raftkv.cli.argument_parsing import InputFile
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, json_option
 from raftkv.cli.file_checks import all_warnings
 from raftkv.config import SETTINGS, NodeConfig, Setting, check_file
-from raftkv.config.file_warnings import more_nodes_advice, refused_machines
+from raftkv.config.file_warnings import more_nodes_advice, refused_anonymous, refused_machines
 from raftkv.config.value_text import value_text
 from raftkv.config.yaml_document import FileMistake
 from raftkv.errors import ConfigurationError
@@ -40,6 +40,8 @@ def check(file: str, as_json: bool) -> None:
     if checked.config is not None and (expected := checked.config.missing_tls()):
         mistakes.append(FileMistake(file, None, key="tls.dir", found="nothing", expected=expected))
     elif checked.config is not None and (note := refused_machines(checked.config)):
+        notes.append(note)
+    if checked.config is not None and (note := refused_anonymous(checked.config)):
         notes.append(note)
     if checked.config is not None and checked.config.is_alone:
         advice = more_nodes_advice(checked.config)

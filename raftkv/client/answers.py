@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.common.json_library import orjson
-from raftkv.errors import BY_CODE, Forbidden, LockHeld, MissingRight, Outcome, RaftKVError
+from raftkv.errors import BY_CODE, AnonymousRefused, Forbidden, LockHeld, MissingRight, Outcome, RaftKVError
 
 MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024  #: of a response or an event; many times the largest value in JSON
 _SHOWN_BYTES: Final = 200  # of a malformed response, in messages
@@ -136,6 +136,8 @@ def error_of(answer: Answer, *, is_write: bool, key: bytes = b"", lock: bytes = 
         cls = BY_CODE.get((code, ""))
         if cls is Forbidden and body.has("needs"):
             made: RaftKVError | None = MissingRight(message, dict(body.object("needs").raw))
+        elif code == AnonymousRefused.code and body.raw.get("setting") == "auth.anonymous":
+            made = AnonymousRefused(message)
         elif cls is LockHeld and body.has("holder"):  # a node of 0.10.0 has it in "token"
             made = LockHeld(lock, body.integer("holder"))
         elif cls is None or not cls.fields:

@@ -57,6 +57,7 @@ _SORTED: Final[Mapping[Remedy, tuple[type[errors.RaftKVError], ...]]] = {
         errors.SnapshotFailed,
     ),
     Remedy.ACCESS: (
+        errors.AnonymousRefused,
         errors.Forbidden,
         errors.MissingRight,
         errors.NotFound,  # such as the client's namespace

@@ -76,6 +76,14 @@ def refused_machines(config: NodeConfig) -> str:
     return "this node serves only its own machine; others need tls.dir, or tls.mode: plaintext"
 
 
+def refused_anonymous(config: NodeConfig) -> str:
+    """Return a note for a node that listens for other machines, but refuses them while its cluster is open."""
+    has_login = config.auth_anonymous or config.auth_initial or config.tls_requires_client_cert
+    if has_login or (config.http_addr.is_loopback and config.rpc_addr.is_loopback):
+        return ""
+    return "while the cluster is open, other machines need a login, a client certificate, or auth.anonymous: true"
+
+
 def more_nodes_advice(config: NodeConfig) -> str:
     """Return how a node that is alone gets other members, in one line."""
     others = [name for name in ("node2", "node3", "node1") if name != config.node_id][:2]

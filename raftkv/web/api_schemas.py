@@ -294,7 +294,7 @@ def _node_responses() -> dict[str, Schema]:
     voter = _response({"state": {"enum": list(get_args(VoterState))}, "reason": _TEXT})
     snapshot = {"cluster_id": _TEXT, **dict.fromkeys(("index", "term", "revision", "bytes"), count), "checksum": _TEXT}
     return {
-        "Error": _response({"error": error}, {"needs": _response({"right": _TEXT}), **numbers}),
+        "Error": _response({"error": error}, {"needs": _response({"right": _TEXT}), "setting": _TEXT, **numbers}),
         "OpenApi": {"type": "object"},
         "Health": _response({"status": {"enum": ["live", "ready"]}}),
         "Status": _response(

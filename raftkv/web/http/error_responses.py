@@ -80,6 +80,8 @@ def error_response(error: errors.RaftKVError, *, is_write: bool) -> HttpResponse
     document.update(error.json_values())
     if isinstance(error, errors.MissingRight):
         document["needs"] = error.needs
+    if isinstance(error, errors.AnonymousRefused):
+        document["setting"] = "auth.anonymous"
     if isinstance(error, errors.Unauthenticated):
         # Not Basic: a browser would ask for a password, and then add it to the requests of other pages too.
         headers = (*headers, (b"WWW-Authenticate", b'Bearer realm="raftkv"'))
