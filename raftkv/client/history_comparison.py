@@ -19,7 +19,7 @@ class HistoryComparison:
 
     :ivar refusal: why calls fail; empty if they may be sent.
     :ivar is_due: whether calls have to wait for a comparison of all addresses, from :meth:`begin` to :meth:`end`.
-    :ivar checked: the addresses that may get writes: their nodes have peers, or a comparison has found no rival.
+    :ivar checked: the addresses that may get calls: their nodes have peers, or a comparison has found no rival.
     :ivar rivals: the histories that had a leader at the same time as the client's own.
     """
 

@@ -23,6 +23,7 @@ from raftkv.client.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Rou
 from raftkv.client.session import ClientSession, session_owner
 from raftkv.common.tls import ClientTls
 from raftkv.errors import (
+    AnonymousRefused,
     KeyNotFound,
     NodeAlone,
     Outcome,
@@ -37,7 +38,7 @@ T = TypeVar("T")
 
 #: In a request, the history that the server has to show on the same connection before the request is sent.
 HISTORY_HEADER: Final = "X-Raft-History"
-#: In the first write to one of several addresses. A cluster of one refuses it, so no other cluster needs a round trip.
+#: In the first call to one of several addresses. A cluster of one refuses it, so no other cluster needs a round trip.
 PEERS_HEADER: Final = "X-Raft-If-Peers"
 #: Marks a request that may wait for a lock, and the health check during such a wait. Only the pool of connections reads
 #: it; it is a header because nothing else passes through treq.
@@ -155,6 +156,7 @@ class Core:
             leader=_leader_address(headers["x-raft-leader"], asked=address),
             term=int(term) if term.isascii() and term.isdigit() else 0,
             history=headers.get("x-raft-history", ""),
+            members_id=headers.get("x-raft-members", ""),
         )
 
     def url_of(self, address: str, headers: dict[str, str]) -> str:
@@ -271,7 +273,7 @@ class HTTPCall(Generic[T]):
         headers = dict(operation.headers)
         if attempt.handshake_factor != 1:
             headers[HANDSHAKE_HEADER] = str(attempt.handshake_factor)
-        if operation.is_write and attempt.address not in self._core.route.comparison.checked:
+        if attempt.address not in self._core.route.comparison.checked:
             self._needs_peers = self._core.route.needs_peers(attempt.address)
             if self._needs_peers:
                 headers[PEERS_HEADER] = "true"
@@ -302,7 +304,8 @@ class HTTPCall(Generic[T]):
         except RaftKVError as error:
             if self._operation.none_if_missing and isinstance(error, KeyNotFound):
                 return Finished(None)
-            if isinstance(error, Unauthenticated) and self._token and self._core.credentials.is_renewable:
+            is_wrong_token = isinstance(error, Unauthenticated) and not isinstance(error, AnonymousRefused)
+            if is_wrong_token and self._token and self._core.credentials.is_renewable:
                 if self._core.token == self._token:  # otherwise another call has replaced it
                     self._core.token = None
                 has_waited = bool(self._operation.wait_seconds) and now - self._sent > _ACCEPTED_SECONDS

@@ -6,6 +6,7 @@
   before its ``Retry-After``. After a response that the cluster is overloaded, this applies to all addresses.
 - A handshake that is repeated after a time-out gets a longer limit; see :class:`LateHandshakes`.
 - A call ends at once when a certificate was refused at all addresses. A watch that has worked waits for new files.
+- A node that lacks ``auth.anonymous`` ends a call only if each other address refuses it too, or does not respond.
 - The whole call has one deadline, far below the lifetime of a session on the servers.
 - A write that was refused is not sent again if the time is too short for another response. Otherwise the client would
   not know whether it was applied.
@@ -24,6 +25,7 @@ from raftkv.client.history_comparison import HistoryComparison
 from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
 from raftkv.common.dialing.host_names import LOOKUP_PENDING, NO_HANDSHAKE
 from raftkv.errors import (
+    AnonymousRefused,
     AnswerNotKept,
     BadRequest,
     Compacted,
@@ -85,15 +87,49 @@ class NamedLeader(NamedTuple):
     address: str
 
 
+class Members:
+    """The members as the nodes list them, and when the client has to check them in the background.
+
+    :ivar id: changes with their addresses; ``None`` until a node with a leader has responded.
+    :ivar source: the address that has reported it last.
+    :ivar is_outdated: whether ``listed`` belongs to an earlier id.
+    :ivar due: when to read the list, or to check the listed addresses that have not responded yet.
+    """
+
+    def __init__(self) -> None:
+        self.id: str | None = None
+        self.source = ""
+        self.listed: Sequence[str] = ()
+        self.is_outdated = False
+        self.due = math.inf
+        self._began = -math.inf
+        self._pauses = Backoff(_BETWEEN_CHECKS)
+
+    def heard(self, address: str, members_id: str) -> None:
+        """Note the id that a node reports; empty if it has none."""
+        self.source = address
+        if members_id != self.id and (members_id or self.id is None):
+            self.id, self.is_outdated, self._pauses = members_id, True, Backoff(_BETWEEN_CHECKS)
+            self.due = min(self.due, self._began + 1)  # a node that lags behind can make the ids alternate
+
+    def begin_check(self, now: float, random: Random) -> bool:
+        """Return whether a check is due. If so, another one follows unless it reaches all members."""
+        if now < self.due:
+            return False
+        self._began, self.due = now, self._pauses.next_attempt(now, random)
+        return True
+
+
 class Route:
     """The addresses of a cluster, in the order in which to try them.
 
     An address that a node advertises may lead elsewhere from the client's machine. So the given addresses define the
     cluster, and each connection to another one has to show the same history first; see :meth:`history_to_verify`.
+    A member's address joins the given ones only after it has responded, since each unreachable one would delay calls.
 
     :param addresses: those that the user gave; at least one.
-    :param follow_leader: whether to use a leader's address that a server returns and that is not in ``addresses``. Set
-        it to ``False`` if clients cannot reach the advertised addresses.
+    :param follow_leader: whether to use the addresses that the leader and the other members advertise. Set it to
+        ``False`` if clients cannot reach them.
     :param may_be_empty: for a subclass that finds addresses itself.
     :ivar source_problem: why it has found none, or no newer ones.
     :ivar history: the identity of the cluster's history; empty until a given address has reported one.
@@ -113,6 +149,8 @@ class Route:
         self.addresses = tuple(dict.fromkeys(addresses))
         self.source_problem = ""
         self._follow_leader = follow_leader
+        self.members = Members()
+        self._former: set[str] = set()  # given addresses that were listed earlier; a proxy's never is
         self._current = 0
         self._leader: str | None = None
         self._leader_term = 0
@@ -147,22 +185,68 @@ class Route:
             self._advertised |= frozenset(added)
             self.addresses += added
 
+    @property
+    def given(self) -> list[str]:
+        """The addresses for which :meth:`is_given` is true."""
+        return [address for address in self.addresses if address not in self._advertised]
+
+    @property
+    def unreached(self) -> list[str]:
+        """The addresses of members that need a check."""
+        return [address for address in self.members.listed if address not in self.addresses]
+
+    def list_members(self, listed: Sequence[str], random: Random) -> None:
+        """Note the addresses of all members. Each client puts them into another order, to spread the watches."""
+        left = set(self.members.listed).difference(listed)
+        self.proven -= left
+        self._former = (self._former | left).difference(listed).intersection(self.given)
+        self.members.listed, self.members.is_outdated = sorted(listed, key=lambda _: random.random()), False
+        self._use(self.given)
+
+    def reached(self, address: str, history: str) -> None:
+        """Note the history that the check of a member's address has found."""
+        if history == self.history and address in self.members.listed:
+            self.proven.add(address)
+            self._use(self.given)
+
+    def _use(self, given: Sequence[str]) -> None:
+        """Use these addresses, and after them those of the members that have responded."""
+        current = self.addresses[self._current] if self.addresses else None
+        learned = [each for each in dict.fromkeys(self.members.listed) if each in self.proven and each not in given]
+        self.addresses, self._advertised = (*given, *learned), frozenset(learned)
+        self._current = self.addresses.index(current) if current in self.addresses else len(self.addresses) - 1
+        if current in self._former:
+            self._rotate()
+        if not self.members.is_outdated and not self.unreached:
+            self.members.due = math.inf
+
+    def _rotate(self) -> None:
+        """Prefer the next address, if possible that of another member. Two given ones may be proxies of one node."""
+        old, following = self.addresses[self._current], self._current + 1
+        node_id = self.node_ids.get(old)
+
+        def is_useless(new: str) -> bool:
+            is_alias = node_id is not None and node_id == self.node_ids.get(new) and bool({old, new} & self._advertised)
+            return new == old or is_alias or new in self._former
+
+        best = min(self.addresses[following:] + self.addresses[:following], key=is_useless)
+        self._current = self.addresses.index(best)
+
     def take_uncompared(self) -> Sequence[str]:
         """Return the given addresses whose history the client should compare in the background; once for each."""
         if self._is_compared or not self.history or self.comparison.is_due:
             return ()
         self._is_compared = True
-        return [address for address in self.addresses if address != self._history_source and self.is_given(address)]
+        return [address for address in self.given if address != self._history_source]
 
     def begin_comparison(self) -> Sequence[str]:
         """Return all given addresses, for a comparison that calls wait for."""
         self._is_compared = True
-        given = [address for address in self.addresses if self.is_given(address)]
-        self.comparison.begin(given)
-        return given
+        self.comparison.begin(self.given)
+        return self.given
 
     def needs_peers(self, address: str) -> bool:
-        """Return whether the addresses have to be compared before a write, if the node at one is a cluster of one."""
+        """Return whether the addresses have to be compared before a call, if the node at one is a cluster of one."""
         if len(self.addresses) - len(self._advertised) < 2:
             self.comparison.checked.add(address)
         return address not in self.comparison.checked
@@ -188,7 +272,11 @@ class Route:
         if self._leader is not None and prefer_leader:
             ordered = [self._leader, *(address for address in ordered if address != self._leader)]
         # The sort is stable: addresses that failed recently move to the end, in the same order.
-        return sorted(ordered, key=lambda address: self._avoided_until.get(address, now) > now)
+        return sorted(ordered, key=lambda address: (self.has_failed(address, now), address in self._former))
+
+    def has_failed(self, address: str, now: float) -> bool:
+        """Return whether an address has failed recently, and has not responded since."""
+        return self._avoided_until.get(address, now) > now
 
     def choose(self, now: float, *, prefer_leader: bool, backoff_until: Mapping[str, float] | None = None) -> str:
         """Return the best address whose back-off is over; the best of all if there is none."""
@@ -197,7 +285,7 @@ class Route:
         candidates, until = self.candidates(now, prefer_leader=prefer_leader), backoff_until or {}
         return next((address for address in candidates if until.get(address, now) <= now), candidates[0])
 
-    def heard(self, address: str, *, leader: str | None, term: int, history: str = "") -> None:
+    def heard(self, address: str, *, leader: str | None, term: int, history: str = "", members_id: str = "") -> None:
         """Note the leader that a response contains.
 
         A partitioned node can report an old leader, so the highest term wins. But a response from the current leader's
@@ -206,7 +294,7 @@ class Route:
         :param address: the node that responded.
         :param leader: the leader's address that it returned; ``None`` if it does not know a leader.
         :param term: the node's term; 0 if unknown.
-        :param history: the node's; empty if it reports none.
+        :param history: the node's; empty if it reports none. Likewise ``members_id``.
         """
         if history and history != self.history and not self._adopt(address, history, has_leader=leader is not None):
             if address == self._leader:
@@ -224,6 +312,8 @@ class Route:
             leader = None
         self._leader = leader
         self._leader_term = term
+        if leader is not None and history and self._follow_leader:
+            self.members.heard(address, members_id)
 
     def _adopt(self, address: str, history: str, *, has_leader: bool) -> bool:
         """Continue with another history if this address may introduce it; return whether it may."""
@@ -247,6 +337,8 @@ class Route:
             self.replacements += 1
             self._leader, self._leader_term, self._current = None, 0, self.addresses.index(address)
             self.proven.clear()
+            self.members, self._former = Members(), set()
+            self._use(self.given)
         self.history, self._history_source = history, address
         comparison.note(address, history, has_leader=has_leader)
         return True
@@ -261,14 +353,14 @@ class Route:
             self._leader_term = 0
         # Many calls can fail at the same address at once; only the first of them advances the rotation.
         if address == self.addresses[self._current]:
-            self._current = (self._current + 1) % len(self.addresses)
+            self._rotate()
 
     def cancelled(self, address: str, now: float) -> None:
         """Note that a caller has cancelled an attempt. With a short limit of its own, no attempt would ever fail."""
         if now >= (since := self.unanswered_since.get(address, now)) + _SILENT_SECONDS:
             self.failed(address, now)
             following = self.addresses[self._current]
-            node_id = None if address in self.addresses else self.node_ids.get(address)  # given ones may be two proxies
+            node_id = None if self.is_given(address) else self.node_ids.get(address)  # given ones may be two proxies
             if node_id and node_id == self.node_ids.get(following):
                 self.failed(following, now)
             # The next address may be in the same failed zone, so it gets one call and not another second.
@@ -285,8 +377,10 @@ class Refusals:
     def is_final(self, address: str, now: float) -> bool:
         """Note a refusal, and return whether further attempts are useless."""
         self._since.setdefault(address, now)
-        is_everywhere = all(each in self._since for each in self._route.addresses)
-        return is_everywhere and now >= min(self._since.values()) + self._route.refusal_seconds
+        route = self._route
+        others = [each for each in route.addresses if each not in self._since]
+        is_everywhere = all(not route.is_given(each) and route.has_failed(each, now) for each in others)
+        return is_everywhere and now >= min(self._since.values()) + route.refusal_seconds
 
 
 def time_limit(name: str, seconds: float | None) -> float:
@@ -362,6 +456,7 @@ class RetryPolicy:
 
 
 _BETWEEN_CALLS: Final = RetryPolicy(first_backoff_seconds=1.0, max_backoff_seconds=8.0)
+_BETWEEN_CHECKS: Final = RetryPolicy(first_backoff_seconds=2.0, max_backoff_seconds=30.0)
 _QUIET_SECONDS: Final = 30.0  # more than a call and a registration's wait for its next check take together
 
 
@@ -447,6 +542,8 @@ class RetryState:
     # A copy of the route's: responses on older connections must not shorten the limits of a watch that needs a new one.
     _late: LateHandshakes | None = None
     _has_changed_id = False
+    _anonymous_refusal: AnonymousRefused | None = None
+    _useless: frozenset[str] = frozenset()  # addresses that have refused an anonymous client, or have not responded
 
     def __init__(
         self,
@@ -515,7 +612,8 @@ class RetryState:
         self._failures.clear()
         self._backoff_until.clear()
         self._maybe_received = self._was_unauthenticated = False
-        self._answer = self._failure = self._late = None
+        self._answer = self._failure = self._late = self._anonymous_refusal = None
+        self._useless = frozenset()
 
     def attempted(self, address: str, started: float) -> None:
         """Note an attempt. The native client calls this itself, since its calls share a connection.
@@ -540,10 +638,16 @@ class RetryState:
             now < self.deadline or self._failure is None
         ):  # an attempt that was cut off by the deadline explains nothing
             self._failure = self._address, error
-        if not worth_retrying(error):
+        if isinstance(error, AnonymousRefused):
+            self._anonymous_refusal = error
+        elif not worth_retrying(error):
             return GiveUp(self._final(error))
         self._was_unauthenticated = False  # the retries can outlast the new token too
         self._back_off(now, error)
+        if error is self._anonymous_refusal or not answered:
+            self._useless |= {self._address}
+        if self._anonymous_refusal is not None and self._useless.issuperset(self._route.addresses):
+            return GiveUp(self._final(self._anonymous_refusal))
         if isinstance(error, CertificateRefused) and not self._has_succeeded:
             self._refusals = self._refusals or Refusals(self._route)
             if self._refusals.is_final(self._address, now):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import zlib
 from collections.abc import Iterable, Mapping, Sequence
 
 #: The default address of a node, and those of the other two nodes in ``conf/``.
@@ -18,6 +19,11 @@ TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
 #: Set during its fixtures: the ID of pytest's process, and each :func:`endpoint` that other processes must not use.
 REAL_CLUSTER = "PYTEST_RAFTKV_REFUSED"
 COMPARISON_SECONDS = 0.5  #: how long a comparison of histories waits for a silent address
+
+
+def members_id(http_addrs: Iterable[str]) -> str:
+    """Return the value of ``X-Raft-Members`` for the ``host:port`` of all members."""
+    return f"{zlib.crc32(' '.join(sorted(http_addrs)).encode(errors='replace')):08x}"
 
 
 def without_secrets(address: str) -> str:

@@ -545,6 +545,8 @@ class Leadership:
     :ivar is_leader: whether this node is the leader.
     :ivar history_id: the id of the cluster's history; empty if unknown.
     :ivar leaderless_seconds: if there is no leader, for how long.
+    :ivar members_id: changes with the HTTP addresses of the members; empty if unknown.
+    :ivar rpc_addrs: of the members, as far as they are known.
     """
 
     node_id: str
@@ -555,6 +557,8 @@ class Leadership:
     is_leader: bool
     history_id: str = ""
     leaderless_seconds: float = float("inf")
+    members_id: str = ""
+    rpc_addrs: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

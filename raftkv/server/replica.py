@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv import __version__
+from raftkv.common.node_urls import members_id
 from raftkv.config import NodeConfig
 from raftkv.errors import DigestTie, RaftKVError, Removed, ShuttingDown
 from raftkv.interfaces import (
@@ -50,6 +51,7 @@ from raftkv.membership.successor_check import SuccessorCheck
 from raftkv.membership.vote_return import VoteReturn
 from raftkv.persistence.disk_reserve import DiskReserve
 from raftkv.persistence.node_keyring import NodeKeyring
+from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import RaftStatus, Role
@@ -192,6 +194,9 @@ class Replica(Service):
         self._accounts_index = parts.accounts_index
         self._started = clock.seconds()
         self._own_leadership: Leadership | None = None  # of the latest term in which this node led
+        self._listed: Configuration | None = None  # the source of the next two
+        self._members_id = ""
+        self._rpc_addrs: tuple[str, ...] = ()
         self._is_handing_over = False
         self._missing_login: Callable[[], str] = lambda: ""
         parts.driver.on_failure(self._give_up)
@@ -427,6 +432,8 @@ class Replica(Service):
         return self._parts.watches.open(request, receiver)
 
     def leadership(self) -> Leadership:
+        if self._node.configuration is not self._listed:
+            self._list_members(self._node.configuration)
         node, own, history_id = self._node, self._own_leadership, self._parts.history.history_id
         is_leader = node.role is Role.LEADER
         if is_leader and own is not None and own.term == node.current_term and own.history_id == history_id:
@@ -441,10 +448,18 @@ class Replica(Service):
             is_leader=is_leader,
             history_id=history_id,
             leaderless_seconds=self._parts.reads.leaderless_seconds(),
+            members_id=self._members_id,
+            rpc_addrs=self._rpc_addrs,
         )
         if is_leader:
             self._own_leadership = leadership
         return leadership
+
+    def _list_members(self, configuration: Configuration) -> None:
+        members = configuration.members.values()
+        self._listed, self._own_leadership = configuration, None
+        self._members_id = members_id(member.http_addr for member in members)
+        self._rpc_addrs = tuple(sorted(member.rpc_addr for member in members if member.rpc_addr))
 
     def status(self) -> dict[str, Any]:
         raft, store, tls = self._node.status(), self.state_machine.store, self._parts.tls_status()

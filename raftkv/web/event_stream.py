@@ -32,6 +32,7 @@ PATIENCE_SECONDS: Final = 30.0  #: how long a stream waits to begin; proxies clo
 COMPACTED_ID: Final = b"compacted"  #: ``Last-Event-ID`` of a browser that has received the event ``compacted``
 
 _RETRY_SECONDS: Final = 1.0
+_MEMBERS_SECONDS: Final = 1.0  # between two checks for a change of the members
 _TEMPORARY: Final = frozenset({429, 503, 504})  # statuses after which a retry may succeed
 _NAMES: Final = {False: b"put", True: b"delete"}
 
@@ -48,6 +49,42 @@ def gives_up_on_errors(headers: Mapping[bytes, bytes], *, progress: bool) -> boo
     return accepts_events and (not progress or b"cache-control" in headers)
 
 
+class MemberEvents:
+    """Sends the event ``members`` when ``X-Raft-Members`` changes, since a client that only watches gets no response.
+
+    All streams share one timer, which runs only while there are any.
+
+    :param current: returns the value of that header.
+    """
+
+    def __init__(self, current: Callable[[], str], clock: IReactorTime) -> None:
+        self._current = current
+        self._clock = clock
+        self._known: dict[EventStream, str] = {}
+        self._timer: IDelayedCall | None = None
+
+    def add(self, stream: EventStream) -> None:
+        """Add a stream whose headers are sent next."""
+        self._known[stream] = self._current()
+        if self._timer is None:
+            self._timer = self._clock.callLater(_MEMBERS_SECONDS, self._check)
+
+    def discard(self, stream: EventStream) -> None:
+        """Remove a stream, if it was added."""
+        self._known.pop(stream, None)
+        if not self._known and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _check(self) -> None:
+        self._timer = self._clock.callLater(_MEMBERS_SECONDS, self._check)
+        current = self._current()
+        behind = [stream for stream, known in self._known.items() if known != current]
+        self._known.update(dict.fromkeys(behind, current))
+        for stream in behind:
+            stream.members_changed(current)
+
+
 class EventStream(BodySource):
     """Receives the events of a watch (:class:`raftkv.interfaces.watches.WatchReceiver`) and sends them.
 
@@ -56,7 +93,7 @@ class EventStream(BodySource):
 
     __slots__ = (
         *("_body", "_buffer_bytes", "_exchange", "_is_over", "_make_watch", "_with_previous", "watch"),
-        *("_clock", "_give_up_at", "_has_begun", "_retry"),
+        *("_clock", "_give_up_at", "_has_begun", "_member_events", "_retry"),
     )
 
     def __init__(
@@ -67,12 +104,15 @@ class EventStream(BodySource):
         with_previous: bool,
         buffer_bytes: int,
         clock: IReactorTime | None,
+        member_events: MemberEvents | None = None,
     ) -> None:
         """
         :param make_watch: returns a watch that sends its events to this stream.
         :param buffer_bytes: how much may be unsent before the watch pauses.
         :param clock: for clients that give up on errors, whose streams retry; ``None`` for all others.
+        :param member_events: for clients that have asked for them.
         """
+        self._member_events = member_events
         self._make_watch = make_watch
         self._buffer_bytes = buffer_bytes
         self._clock = clock
@@ -90,6 +130,10 @@ class EventStream(BodySource):
         self._retry = None
         self.watch = self._make_watch(self)
         self.watch.begin()
+
+    def members_changed(self, members_id: str) -> None:
+        """Send the new value of ``X-Raft-Members``."""
+        self._write(b"event: members\ndata: %b\n\n" % orjson.dumps({"id": members_id}))
 
     # -- WatchReceiver ------------------------------------------------------------------------------------------------
 
@@ -161,7 +205,7 @@ class EventStream(BodySource):
         self._body = None
         if self.watch is not None:
             self.watch.cancel()
-        self._stop_waiting()
+        self._stop_timers()
 
     def stopping(self) -> None:
         if self.watch is not None:
@@ -173,19 +217,23 @@ class EventStream(BodySource):
     def _open(self) -> None:
         exchange, self._exchange = self._exchange, None
         if exchange is not None and not self._is_over:
+            if self._member_events is not None:
+                self._member_events.add(self)
             exchange.stream(StreamedResponse(200, EVENT_STREAM, self, buffer_bytes=self._buffer_bytes))
 
     def _write(self, data: bytes) -> None:
         if self._body is not None:
             self._body.write(data)
 
-    def _stop_waiting(self) -> None:
+    def _stop_timers(self) -> None:
+        if self._member_events is not None:
+            self._member_events.discard(self)
         retry, self._retry = self._retry, None
         if retry is not None:
             retry.cancel()
 
     def _finish(self) -> None:
-        self._stop_waiting()
+        self._stop_timers()
         body, self._body = self._body, None
         self._is_over = True
         if body is not None:

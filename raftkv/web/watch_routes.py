@@ -17,7 +17,7 @@ from raftkv.interfaces import INode
 from raftkv.interfaces.watches import PROGRESS_SECONDS, WatchRequest
 from raftkv.kvstore.command_checks import checked_key
 from raftkv.kvstore.commands import prefix_range
-from raftkv.web.event_stream import COMPACTED_ID, EVENT_STREAM, EventStream, gives_up_on_errors
+from raftkv.web.event_stream import COMPACTED_ID, EVENT_STREAM, EventStream, MemberEvents, gives_up_on_errors
 from raftkv.web.http.error_responses import fail
 from raftkv.web.http.exchange import NO_STORE, Exchange, HttpResponse, json_response
 from raftkv.web.http.request_parser import shown
@@ -54,6 +54,7 @@ class WatchRoutes:
         self._node = node
         self._limits = limits
         self._clock = clock
+        self._member_events = MemberEvents(lambda: node.leadership().members_id, clock)
 
     @app.route("/v1/watch", methods=["GET"])
     @Operation(
@@ -136,6 +137,7 @@ class WatchRoutes:
             with_previous=with_previous,
             buffer_bytes=self._limits.watch_buffer_bytes,
             clock=self._clock if gives_up_on_errors(exchange.headers, progress="progress" in parameters) else None,
+            member_events=self._member_events if b"x-raft-member-events" in exchange.headers else None,
         )
         if exchange.method == b"HEAD":
             access.rights.require_range("read", start, end)

@@ -1,10 +1,11 @@
-"""Simulates programs that call the Twisted client while nodes die, go silent and return.
+"""Simulates programs that call the Twisted client while nodes die, go silent, move and return.
 
 A seed draws the calls, their ``timeout``, the callers' own limits, cancellations, ``close()`` and the faults.
 It checks:
 
 - ``late``: each call ends within its ``timeout`` and its caller's limit, plus the allowances of the manual.
 - ``unserved``: once a majority has had a leader for two seconds, new calls succeed; see :meth:`Program._check_failure`.
+- ``unlearned``: a client that is served for five seconds without a fault knows the addresses of all members.
 - ``applied``: a write is applied once if it succeeded, never if it was ``not_applied``, and otherwise at most once.
 - ``leak``: after ``close()``, no timer, task or connection remains.
 
@@ -44,6 +45,7 @@ DEFAULT_TIMEOUT_SECONDS = 10.0
 GIVE_BACK_SECONDS = 2.0
 RECOVERY_SECONDS = 2.0
 SILENT_SECONDS = 1.0
+LEARNING_SECONDS = 5.0
 
 
 class Run:
@@ -54,6 +56,7 @@ class Run:
     :ivar writes: the outcome of each write, by its key, which no other call writes.
     :ivar stable_since: the last change of the leader or the faults; infinite without a working leader.
     :ivar faults_since: the last time that a node failed or returned.
+    :ivar has_only_moved: whether no node has failed. Otherwise a client's checks may have begun to back off.
     """
 
     def __init__(self, seed: int) -> None:
@@ -66,6 +69,7 @@ class Run:
         self.writes: dict[str, str] = {}
         self.stable_since = inf
         self.faults_since = 0.0
+        self.has_only_moved = True
         self._leader: str | None = None
         self._tasks: list[Deferred[None]] = []
 
@@ -77,7 +81,7 @@ class Run:
         end = self.clock.seconds() + RUN_SECONDS
         for number in range(PROGRAMS):
             self.start(Program(self, f"p{number}").work(end))
-        self.start(self._inject_faults(end))
+        self.start(self._inject_faults(end, moves=self.random.random() < 0.4))
         self.clock.run_until(end)
         if not self.clock.run_while(lambda: not all(task.called for task in self._tasks), limit_seconds=30):
             self.violate("late: a call never ends")
@@ -106,7 +110,7 @@ class Run:
             self.note(f"the working leader is {leader}")
         self.clock.callLater(0.05, self._follow_leader)
 
-    async def _inject_faults(self, end: float) -> None:
+    async def _inject_faults(self, end: float, *, moves: bool) -> None:
         cluster, random = self.cluster, self.random
         pause = random.uniform(0, 2)
         while self.clock.seconds() + pause < end:
@@ -114,12 +118,15 @@ class Run:
             name = random.choice([*cluster.names, *(3 * [*cluster.faults] or 3 * [cluster.leader() or "n1"])])
             if name in cluster.faults:
                 cluster.recover(name)
+            elif moves and random.random() < 0.7:
+                cluster.move(name)
             else:
                 cluster.fail(name, random.choice(FAULTS))
-            self.note(f"{name} is {cluster.faults.get(name, 'back')}")
+                self.has_only_moved = False
+            self.note(f"{name} is {cluster.faults.get(name, 'at ' + cluster.addresses[name])}")
             self._leader, self.stable_since = None, inf
             self.faults_since = self.clock.seconds()
-            pause = random.uniform(0, 12 if len(cluster.faults) == 1 else 3)
+            pause = random.uniform(0, 12 if len(cluster.faults) == 1 else 8 if moves else 3)
 
     def _check_writes(self) -> None:
         cluster = self.cluster
@@ -156,7 +163,9 @@ class Program:
         self._pending_calls = 0
         self._is_closed = False
         self._reactor = ClientReactor(run.cluster)
-        nodes = random.sample(run.cluster.names, len(ADDRESSES))
+        nodes = random.sample(run.cluster.names, random.choice((1, 2, 3, 3)))
+        self._given = {ADDRESSES[node] for node in nodes}
+        self._served: list[float] = []  # the end of each successful call
         self._client = KVClient(
             [f"http://{ADDRESSES[node]}" for node in nodes],
             reactor=self._reactor,
@@ -222,7 +231,7 @@ class Program:
         :param wait: the seconds that it may wait for a lock.
         :param allowance: the seconds that it may take to give back a lock or lease.
         """
-        began = self._clock.seconds()
+        began, knew_all = self._clock.seconds(), self._knows_all()
         is_abandoned = self._random.random() < self._cancelled_share
         limit = self._draw_moment() if is_abandoned else self._random.choice(self._limits)
         if limit < inf:
@@ -246,9 +255,27 @@ class Program:
         if seconds > min(limit, timeout + wait) + allowance + INSTANT_SECONDS:
             self._run.violate(f"late: {text}")
         needs_others = kind == "event" or (kind == "shared lock" and wait > 0 and outcome == "cancelled")
-        if outcome not in ("ok", "held") and not (is_abandoned or needs_others or self._is_closed):
+        if outcome not in ("ok", "held") and knew_all and not (is_abandoned or needs_others or self._is_closed):
             self._check_failure(text, began, is_patient=min(limit, timeout) >= DEFAULT_TIMEOUT_SECONDS)
+        if outcome == "ok" and kind not in ("event", "release") and not self._is_closed:
+            self._check_members(text)
         return outcome
+
+    def _knows_all(self) -> bool:
+        """Return whether the client can use all nodes. Otherwise it may have lost each one that it knows."""
+        known = self._client._runner.core.route.addresses
+        return all(f"http://{address}" in known for address in self._run.cluster.addresses.values())
+
+    def _check_members(self, text: str) -> None:
+        """Nodes need two seconds to announce a new address. After a call, the client may take three more."""
+        run, now = self._run, self._clock.seconds()
+        if self._knows_all():
+            run.outcomes["member", "learned"] += not self._given.issuperset(run.cluster.addresses.values())
+        elif not run.cluster.faults and run.has_only_moved:
+            since = run.stable_since + RECOVERY_SECONDS
+            if any(since <= served <= now - (LEARNING_SECONDS - RECOVERY_SECONDS) for served in self._served):
+                run.violate(f"unlearned: {text}")
+        self._served.append(now)
 
     def _check_failure(self, text: str, began: float, *, is_patient: bool) -> None:
         """With a working leader, a call may only fail for a short limit, and while its client discovers a fault.

@@ -28,8 +28,9 @@ FAULTS = ("killed", "without power", "suspended", "unplugged", "cut off from its
 
 
 class ListeningCluster(SimulatedCluster):
-    """Three nodes with the default election timeout, which serve HTTP at :data:`ADDRESSES`.
+    """Three nodes with the default election timeout, which serve HTTP.
 
+    :ivar addresses: by node; at first, :data:`ADDRESSES`.
     :ivar faults: by node, one of :data:`FAULTS`.
     """
 
@@ -42,7 +43,8 @@ class ListeningCluster(SimulatedCluster):
             snapshot_threshold_bytes=2**30,
         )
         super().__init__(settings=settings, network_settings=NetworkSettings(), seed=seed, compose=self._serve)
-        self.adapt = lambda config: replace(config, http_advertised_addr=ADDRESSES[config.node_id])
+        self.addresses = dict(ADDRESSES)
+        self.adapt = lambda config: replace(config, http_advertised_addr=self.addresses[config.node_id])
         self.clock.after_event = None  # it knows only the clocks of nodes
         self.streams = StreamNetwork(self.network)
         self.faults: dict[str, str] = {}
@@ -62,6 +64,13 @@ class ListeningCluster(SimulatedCluster):
         self._block_links()
         self.mend(name)
 
+    def move(self, name: str) -> None:
+        """Restart a node without a fault at a new address."""
+        host, _, port = self.addresses[name].partition(":")
+        self.fail(name, "killed")
+        self.addresses[name] = f"{host}:{int(port) + 1}"
+        self.recover(name)
+
     def working_leader(self) -> str | None:
         """Return the leader if it belongs to a majority without faults."""
         leader = self.leader()
@@ -77,12 +86,14 @@ class ListeningCluster(SimulatedCluster):
 
     def _serve(self, config: NodeConfig, environment: Environment) -> Replica:
         replica, clock = assemble(config, environment), environment.clock
+        replica._parts.history.adopt(32 * "1")  # the simulated transport agrees on none
         random = Random(environment.random.random())
         ports = client_ports(
             replica, config, PortEnvironment(clock=clock, wall_seconds=self.wall_seconds, random=random)
         )
         ports.authorizer.startService()
-        self.streams.server(ADDRESSES[config.node_id], clock).listen(Factory.forProtocol(lambda: _Accepted(ports.site)))
+        factory = Factory.forProtocol(lambda: _Accepted(ports.site))
+        self.streams.server(self.addresses[config.node_id], clock).listen(factory)
         return replica
 
 

@@ -323,7 +323,7 @@ class KVClient(CallsHandle):
         after a time-out gets up to eight times as long, which extends its attempt, but not ``timeout``.
     :param max_connections: the maximum number of concurrent calls; others wait, within ``timeout``. Watches and
         requests for locks have additional connections.
-    :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.
+    :param follow_leader: whether to use the advertised addresses of the leader and the other members too.
     :param tls: a context for ``https`` addresses, instead of ``ca``, ``cert`` and ``key``.
     :param ca: a file with the certificate authorities to trust; ``None``: those of the system.
     :param cert: a file with the client's certificate, and its key unless that is in the file ``key``.

@@ -97,7 +97,7 @@ class NativeClient:
     :param connect_timeout: seconds to open a connection and complete the handshake. A handshake that is repeated after
         a time-out gets up to eight times as long.
     :param max_outstanding: the maximum number of commands and keys in flight; others wait, within ``timeout``.
-    :param follow_leader: whether to connect to a leader address that a node returns and that is not in ``addresses``.
+    :param follow_leader: whether to use the advertised addresses of the leader and the other members too.
     :param connect: makes an endpoint for a ``host:port``; ``None``: TCP.
     :param tls: ``True`` for TLS with the system's certificate authorities, or a context. ``ca`` and ``cert`` imply TLS.
         So does a token or password with an address outside the loopback, unless this is ``False``.

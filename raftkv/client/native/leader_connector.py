@@ -24,7 +24,7 @@ from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.common.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.common.node_urls import COMPARISON_SECONDS
 from raftkv.common.tls import REFUSED
-from raftkv.errors import RaftKVError, Unauthenticated
+from raftkv.errors import AnonymousRefused, RaftKVError, Unauthenticated
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import ProtocolFactory
@@ -101,6 +101,7 @@ class LeaderConnector:
         self._failures = 0  # consecutive ones
         self._refusals = Refusals(route)
         self._refusal = ""  # the latest one, which says more than the failure of another address
+        self._anonymous_refusal: AnonymousRefused | None = None  # reported if no other address works
         self._refused = 0  # certificates; each address of a name gets an attempt
         self._hops = 0
         self._stopped = False
@@ -180,7 +181,7 @@ class LeaderConnector:
         )
 
     def _compare(self, addresses: Sequence[str], done: Callable[[], None]) -> None:
-        """Ask given addresses for their clusters. A node that is down is compared when it is used."""
+        """Ask addresses for their clusters. A given node that is down is compared when it is used."""
         pending, seconds = set(addresses), self._policy.connect_timeout_seconds
         self._comparisons = [attempt for attempt in self._comparisons if not attempt.called]
 
@@ -216,7 +217,10 @@ class LeaderConnector:
         def ask(_: object = None) -> None:
             connection.call("leader", {}, answered)
 
-        if (history == self._route.history and not comparison.is_due) or (host and host.dialing.is_remembered):
+        if not self._route.is_given(address):
+            self._route.reached(address, history)
+            connection.close()
+        elif (history == self._route.history and not comparison.is_due) or (host and host.dialing.is_remembered):
             connection.close()  # a remembered IP address may have a new owner, who must not get the credentials
         elif self._secret is None:
             ask()
@@ -280,8 +284,8 @@ class LeaderConnector:
         if self.connection is not None:
             self._late.reset(self.address)
             return  # the current connection stays in use
-        if not self._route.is_given(address):
-            self._connect_next()  # a given node forwards the requests
+        if address not in self._route.addresses:
+            self._connect_next()  # another node forwards the requests
             return
         if REFUSED in reason:
             refusal = self._refusal = f"{address}: {reason[reason.index(REFUSED) :]}"
@@ -295,6 +299,10 @@ class LeaderConnector:
         if left:
             self._connect_next()
             return
+        if error := self._anonymous_refusal:
+            self._forget_failures()
+            self._unreachable(error)
+            return
         delay_seconds = 0.0 if reason == LOOKUP_PENDING else self._policy.backoff_seconds(rounds, self._random)
         self._timer = self._reactor.callLater(delay_seconds, self._connect_next)
         self._unreachable(NotReached(self._refusal or f"{address}: {reason}"))
@@ -307,6 +315,7 @@ class LeaderConnector:
 
     def _forget_failures(self) -> None:
         self._failures, self._refused, self._refusals, self._refusal = 0, 0, Refusals(self._route), ""
+        self._anonymous_refusal = None
 
     # -- a connection's life ---------------------------------------------------------------------------------------
 
@@ -333,7 +342,7 @@ class LeaderConnector:
         credentials = self._credentials
 
         def answered(answer: Any) -> None:
-            if connection.closing:
+            if connection.closing or self._try_another(connection, answer):
                 return
             if isinstance(answer, Unauthenticated):
                 self._secret = None
@@ -359,6 +368,14 @@ class LeaderConnector:
         self.logins[connection] = self._login_number
         connection.call("login", self._login_arguments(), answered, changes=False)
 
+    def _try_another(self, connection: RpcClientProtocol, answer: Any) -> bool:
+        """Close a new connection if its node lacks ``auth.anonymous``; return whether it does."""
+        if not isinstance(answer, AnonymousRefused) or connection is self.connection:
+            return False
+        self._anonymous_refusal, connection.refusal = answer, str(answer)
+        connection.close()
+        return True
+
     def _login_arguments(self) -> dict[str, str]:
         credentials = self._credentials
         kind = "token" if credentials.user is None else "password"
@@ -371,7 +388,7 @@ class LeaderConnector:
 
     def _leader_reported(self, connection: RpcClientProtocol, address: str, answer: Any) -> None:
         """Handle the response of a node that was asked for the leader."""
-        if self._stopped or connection.closing or connection in self._retired:
+        if self._stopped or connection.closing or connection in self._retired or self._try_another(connection, answer):
             return
         # If the leader has not completed a handshake, this connection is too costly to close before another attempt.
         elsewhere = self._learn(address, answer) and not self._late.get(self._route.preferred)
@@ -406,7 +423,15 @@ class LeaderConnector:
         leader, term, leads = answer.get("rpc_addr"), answer.get("term"), answer.get("is_leader")
         named = address if leads is True else parse_rpc_address_or_none(leader)
         history = str(answer.get("history_id") or "")  # the hello has none if it was sent before the first election
-        self._route.heard(address, leader=named, term=term if isinstance(term, int) else 0, history=history)
+        listed = [*filter(None, map(parse_rpc_address_or_none, answer.get("rpc_addrs", ())))]
+        route, members_id = self._route, " ".join(listed)
+        route.heard(
+            address, leader=named, term=term if isinstance(term, int) else 0, history=history, members_id=members_id
+        )
+        if route.members.is_outdated and route.members.id == members_id:
+            route.list_members(listed, self._random)
+        if address == self.address and route.members.begin_check(self._now(), self._random):  # not while it connects
+            self._compare(route.unreached, lambda: None)
         if answer.get("is_alone") is True and history:
             self._route.comparison.found_alone(address)
         self._compare(self._route.take_uncompared(), self._route.comparison.accept)

@@ -1,18 +1,30 @@
-"""Asks the given addresses of an HTTP client for their histories; :mod:`raftkv.client.history_comparison` decides."""
+"""Checks the addresses of an HTTP client in the background: the given ones, and those that the members advertise.
+
+:mod:`raftkv.client.history_comparison` and :class:`raftkv.client.retry.Route` decide what follows from the responses.
+The checks have connections of their own, so that no call waits for a new one.
+"""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
+from typing import Final
 
+from raftkv.client.addresses import leader_address
+from raftkv.client.answers import fields_of
 from raftkv.client.http_call import Core
-from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
-from raftkv.common.node_urls import COMPARISON_SECONDS
+from raftkv.client.results import UnexpectedAnswer
+from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, read_whole, spawn
+from raftkv.common.node_urls import COMPARISON_SECONDS, members_id
+
+_MEMBER_LIST: Final = "/v3/cluster/member/list"  # unlike /v1/cluster, it needs no right
+_LIST_DELAY_SECONDS: Final = 0.4  # to twice that; spares clients that make only a few calls, and spreads a crowd
 
 
 class AddressChecks:
-    """The comparisons of one client. They are health checks without credentials.
+    """The checks of one client. Only the request for the list of members has credentials.
 
     :param closing: ends them.
     """
@@ -25,9 +37,38 @@ class AddressChecks:
         self._until = 0.0
 
     def start(self) -> None:
-        """Ask the other addresses in the background, once for each history."""
-        if addresses := self._core.route.take_uncompared():
-            self._ask_all(addresses, self._core.route.comparison.accept)
+        """Ask the other addresses in the background, once for each history, and the members if that is due."""
+        route = self._core.route
+        if addresses := route.take_uncompared():
+            self._ask_all(addresses, route.comparison.accept)
+        if route.members.due < math.inf and route.members.begin_check(self._runtime.now(), self._core.random):
+            if route.members.id == members_id(address.partition("://")[2] for address in route.given):
+                route.list_members(route.given, self._core.random)
+            else:
+                with suppress(RuntimeError):  # without a thread, until the next check
+                    spawn(self._runtime, self._check_members())
+
+    async def _check_members(self) -> None:
+        if self._core.route.members.is_outdated:
+            if await self._runtime.wait(self._closing, _LIST_DELAY_SECONDS * (1 + self._core.random.random())):
+                return
+            with suppress(ExchangeFailed, Stopped, UnexpectedAnswer):  # the next check asks again
+                await self._list_members()
+        self._ask_all(self._core.route.unreached, lambda: None)
+
+    async def _list_members(self) -> None:
+        core, members = self._core, self._core.route.members
+        if not (source := members.source):
+            return  # another history has begun meanwhile
+        request = core.probe(source, _MEMBER_LIST, core.policy.attempt_timeout_seconds)
+        request.method, request.body = "POST", b"{}"
+        request.headers = {**request.headers, **({"Authorization": f"Bearer {core.token}"} if core.token else {})}
+        with closing(await self._runtime.open(request, self._closing)) as response:
+            answer = await read_whole(response, request.timeout_seconds, self._closing)
+        urls = [url for each in fields_of(answer).objects("members") for url in each.raw.get("clientURLs", ())]
+        is_current = answer.headers.get("x-raft-members", members.id) == members.id  # a proxy may choose any node
+        if is_current and answer.headers.get("x-raft-history") == core.route.history:
+            core.route.list_members([each for url in urls if (each := leader_address(url, asked=source))], core.random)
 
     async def compare(self, deadline: float, stop: Flag) -> None:
         """Wait for a comparison of all addresses, which concurrent calls share."""
@@ -65,7 +106,7 @@ class AddressChecks:
                 ended(address)
 
     async def _ask(self, address: str, ended: Callable[[str], None]) -> None:
-        core = self._core
+        core, is_given = self._core, self._core.route.is_given(address)
         with suppress(ExchangeFailed, Stopped):  # a node that is down is compared when a call uses it
             probe = core.probe(address, "/health/live", core.policy.attempt_timeout_seconds)
             response = await self._runtime.open(probe, self._closing)
@@ -73,5 +114,9 @@ class AddressChecks:
             headers = response.headers
             if "x-raft-leader" in headers:  # otherwise it is the response of a proxy
                 history, has_leader = headers.get("x-raft-history", ""), bool(headers["x-raft-leader"])
-                core.route.comparison.note(address, history, has_leader=has_leader)
+                if is_given:
+                    core.route.comparison.note(address, history, has_leader=has_leader)
+                else:
+                    core.route.node_ids[address] = headers.get("x-raft-node")
+                    core.route.reached(address, history)
         ended(address)

@@ -30,14 +30,13 @@ from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.retry import Backoff, GiveUp, RetryAfter, check_timeout
-from raftkv.client.runtime import ExchangeFailed, Flag, ResponseTooLarge, Runtime, Stopped, Stream, spawn
+from raftkv.client.runtime import ExchangeFailed, Flag, ResponseTooLarge, Runtime, Stopped, Stream, read_whole, spawn
 from raftkv.errors import Conflict, LockNotHeld, RaftKVError, RequestTimeout, Unauthenticated
 
 T = TypeVar("T")
 
 SETTLING_SECONDS: Final = 2.0  #: how long a cancelled caller, or close(), waits until a lock or lease was returned
 _RELEASE_POLL_SECONDS: Final = 0.01
-_MAX_ERROR_BYTES: Final = 1024 * 1024  # of a response that is not a stream
 _RECENT_TENURES: Final = 10_000
 _IGNORED_TOKEN: Final = "none"  # refused once there are users, which causes another login
 
@@ -188,6 +187,10 @@ class CallRunner:
         delay = min(verdict.delay_seconds, until - runtime.now())
         if stop.is_set or (delay > 0 and await runtime.wait(stop, delay)):
             raise Stopped
+
+    def check_addresses(self) -> None:
+        """Start the checks of addresses that are due. Each call does that itself."""
+        self._parts.address_checks.start()
 
     def next_login(self) -> float:
         """Return when a task in the background should continue after its credentials were refused.
@@ -486,7 +489,7 @@ class CallRunner:
         if stream.status == 200 and kind == "text/event-stream":
             return stream
         try:
-            answer = await _whole(stream, send.timeout_seconds, stop)
+            answer = await read_whole(stream, send.timeout_seconds, stop)
         except ExchangeFailed as broken:
             return self.broke(call, broken)
         finally:
@@ -520,7 +523,7 @@ class _Parts:
         self.admission = _Admission(max_running)
         self.address_checks = AddressChecks(core, runtime, closing)
         self.leader_checks = LeaderChecks(core, runtime, closing)
-        self.node_checks = NodeChecks(core, runtime, self.leader_checks)
+        self.node_checks = NodeChecks(core, runtime, self.leader_checks, self.address_checks)
         self.update_queues = UpdateQueues()
         self.semaphore_waiters: WeakValueDictionary[tuple[str, int], SemaphoreWaiters] = WeakValueDictionary()
         self.running: dict[Flag, None] = {}
@@ -584,18 +587,6 @@ class _Admission:
                 return call, turn
             self._waiting_for_number[call] = turn
         return None
-
-
-async def _whole(stream: Stream, timeout_seconds: float, stop: Flag) -> Answer:
-    """Read a response to its end: an error that came instead of a stream."""
-    parts: list[bytes] = []
-    size = 0
-    while part := await stream.read(timeout_seconds, stop):
-        parts.append(part)
-        size += len(part)
-        if size > _MAX_ERROR_BYTES:
-            raise ExchangeFailed("the response is too large", maybe_received=True)
-    return Answer(status=stream.status, headers=stream.headers, body=b"".join(parts))
 
 
 def _no_stream(answer: Answer) -> RaftKVError:

@@ -19,6 +19,7 @@ from typing import Final
 
 from raftkv.client.answers import Answer
 from raftkv.client.http_call import WAIT_CHECK, WAIT_HEADER, WAIT_REQUEST, Core, HTTPRequest
+from raftkv.client.programs.address_checks import AddressChecks
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 
@@ -35,10 +36,13 @@ def _marked(send: HTTPRequest, purpose: str) -> HTTPRequest:
 class NodeChecks:
     """Checks each node at which requests of one client wait, once for all of them."""
 
-    def __init__(self, core: Core, runtime: Runtime, leader_checks: LeaderChecks) -> None:
+    def __init__(
+        self, core: Core, runtime: Runtime, leader_checks: LeaderChecks, address_checks: AddressChecks
+    ) -> None:
         self._core = core
         self._runtime = runtime
         self._leader_checks = leader_checks
+        self._address_checks = address_checks
         self._checks: dict[str, tuple[Flag, Flag]] = {}  # by address: the failure, and the end of the checks
 
     def on_failure(self, address: str, callback: Callable[[], object]) -> Callable[[], None]:
@@ -94,9 +98,13 @@ class NodeChecks:
         seconds = self._core.policy.attempt_timeout_seconds * (1 - _PAUSE_SHARE)
         check = _marked(self._core.probe(address, "/health/ready", seconds), WAIT_CHECK)
         try:
-            return (await self._runtime.exchange(check, stop)).status
+            answer = await self._runtime.exchange(check, stop)
         except ExchangeFailed:
             return None
+        if answer.headers.get("x-raft-members") not in (None, self._core.route.members.id):
+            self._core.heard(address, answer.headers)  # a client that only waits gets no other response
+        self._address_checks.start()
+        return answer.status
 
 
 class LongWait:

@@ -225,9 +225,8 @@ class WatchProgram(Iteration[Event]):
 
     async def _connect(self, until: float) -> None:
         operation = self._make(self._silence_seconds / PROGRESS_PER_SILENCE)
-        if self._is_resumable:
-            headers = {**operation.headers, "Last-Event-ID": str(self._position)}
-            operation = replace(operation, headers=headers)
+        resumed = {"Last-Event-ID": str(self._position)} if self._is_resumable else {}
+        operation = replace(operation, headers={**operation.headers, **resumed, "X-Raft-Member-Events": "true"})
         if self._call is None:
             now = self._runner.runtime.now()
             self._call = self._runner.core.call(operation, timeout_seconds=self._patience_seconds, now=now)
@@ -286,6 +285,7 @@ class WatchProgram(Iteration[Event]):
             self._failure = ExchangeFailed(str(error), maybe_received=True)
         except (ExchangeFailed, RaftKVError) as error:
             self._failure = error.with_traceback(None)  # whose frames refer to this watch
+        self._runner.check_addresses()
 
     async def _read_the_rest(self) -> None:
         """Read what has arrived already. A stream that fails is closed; the next step opens another one."""
@@ -363,6 +363,11 @@ class WatchProgram(Iteration[Event]):
         self._part.clear()
         self._move_to(body.integer("revision"))
 
+    def _on_members(self, message: StreamMessage, body: Fields) -> None:
+        members = self._runner.core.route.members
+        if self._call is not None and members.id is not None:  # otherwise the client does not follow them
+            members.heard(self._call.address, body.text("id"))
+
     def _on_compacted(self, message: StreamMessage, body: Fields) -> None:
         raise Compacted(body.integer("compact_revision"))
 
@@ -381,6 +386,7 @@ _HANDLERS: Final[dict[str, Callable[[WatchProgram, StreamMessage, Fields], None]
     "put": WatchProgram._on_event,
     "delete": WatchProgram._on_event,
     "progress": WatchProgram._on_progress,
+    "members": WatchProgram._on_members,
     "compacted": WatchProgram._on_compacted,
     "overflow": WatchProgram._on_overflow,
 }

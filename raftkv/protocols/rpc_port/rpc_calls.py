@@ -81,6 +81,7 @@ def node_calls(node: INode) -> dict[str, Call]:
             "rpc_addr": known.leader_rpc_addr,
             "is_leader": known.is_leader,
             "history_id": known.history_id,
+            "rpc_addrs": known.rpc_addrs,
             **({"is_alone": len(node.local_cluster()["members"]) == 1} if arguments.get("is_alone") else {}),
         }
 

@@ -236,6 +236,7 @@ class CommonHeaders:
             (b"X-Raft-Term", b"%d" % leadership.term),
             (b"X-Raft-Leader", _one_line(leadership.leader_http_addr)),
             *([(b"X-Raft-History", _one_line(leadership.history_id))] if leadership.history_id else []),
+            *([(b"X-Raft-Members", leadership.members_id.encode())] if leadership.members_id else []),
         )
         self._lines = header_lines(self._pairs)
 

@@ -67,7 +67,7 @@ MUTANTS = (
         name="one-refusal-ends-a-call",
         rule="A call ends only if a certificate was refused at every address.",
         reference="our design",
-        edits=(Edit("raftkv/client/retry.py", "all(each in self._since for", "any(each in self._since for"),),
+        edits=(Edit("raftkv/client/retry.py", "is_everywhere and now >=", "now >="),),
         hints=("tests.unit.client.test_addresses",),
     ),
 )

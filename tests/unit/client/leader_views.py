@@ -79,5 +79,5 @@ class ChecksTestCase(ClientTestCase):
         self.treq.views = dict.fromkeys((B, C), view(leader, term))
 
     def nodes(self) -> list[str]:
-        """Return where the requests went."""
-        return [url.partition("/v1/")[0] for url in self.treq.urls]
+        """Return where the requests of calls went."""
+        return [url.partition("/v1/")[0] for url in self.treq.urls if "/v1/" in url]

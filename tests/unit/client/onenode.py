@@ -27,6 +27,7 @@ class OneNode(FakeNode):
         self.applied = 0
         self.refusals: list[errors.RaftKVError] = []
         self.leader_rpc_addr = "127.0.0.1:8081"
+        self.rpc_addrs: tuple[str, ...] = ()
         self.leads = False
         self.history = ""
         self.after_write: Callable[[], None] | None = None
@@ -80,6 +81,7 @@ class OneNode(FakeNode):
             leader_rpc_addr=self.leader_rpc_addr,
             is_leader=self.leads,
             history_id=self.history,
+            rpc_addrs=self.rpc_addrs,
         )
 
     def status(self) -> dict[str, Any]:

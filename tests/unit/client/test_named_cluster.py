@@ -118,6 +118,11 @@ class HttpTests(FlavouredTestCase):
         self.refusal()
         self.assertEqual((self.cluster.store.revision, self.other.store.revision), (0, 0))
 
+    def test_first_read(self) -> None:
+        """They serve no read either."""
+        self.mixed_client()
+        self.fails(DifferentClusters, lambda: self.client.get("k"))
+
     def test_rival_ends(self) -> None:
         """The client continues when the other cluster has been shut down."""
         self.mixed_client()

@@ -1,0 +1,1 @@
+The Python clients learn the members of their cluster, so a running program survives the replacement of all machines whose addresses it was given. They use a member's address only after a check in the background has reached it; `follow_leader=False` turns this off. A restarted program, or one whose cluster was restored, still needs a given address that works.

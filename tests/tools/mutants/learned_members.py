@@ -1,0 +1,51 @@
+"""Violations of the rules by which clients use the addresses of members."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+RETRY = "raftkv/client/retry.py"
+HINTS = ("tests.unit.client.test_members",)
+
+MUTANTS = (
+    Mutant(
+        name="unchecked-member-is-used",
+        rule="Calls use a member's address only after a check has reached it.",
+        reference="our design",
+        edits=(Edit(RETRY, "if each in self.proven and each not in given", "if each not in given"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="member-of-other-history-is-used",
+        rule="A member's address has to show the client's history.",
+        reference="our design",
+        edits=(Edit(RETRY, "history == self.history and address in", "address in"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="check-of-member-logs-in",
+        rule="The native client's check of a member's address has no credentials.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/client/native/leader_connector.py",
+                "reached(address, history)\n            connection.close()",
+                'reached(address, history)\n            connection.call("login", self._login_arguments(), ask)',
+            ),
+        ),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="first-read-is-not-compared",
+        rule="With the addresses of two clusters of one, the first read is refused.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/client/http_call.py",
+                "if attempt.address not in",
+                "if operation.is_write and attempt.address not in",
+            ),
+        ),
+        hints=("tests.unit.client.test_named_cluster",),
+    ),
+)

@@ -1,0 +1,245 @@
+"""Clients learn the addresses of the members, and leave a node that lacks ``auth.anonymous``."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from raftkv.client import KVClient
+from raftkv.client.retry import Refusals, Route
+from raftkv.errors import AnonymousRefused
+from tests import marks
+from tests.support.client_network import ADDRESSES, ClientReactor, ListeningCluster
+from tests.unit.client import native_cases
+from tests.unit.client.native_cases import A, B
+from tests.unit.client.onenode import OneNode
+
+C, D = "c:8081", "d:8081"
+PROXY = "192.0.2.100:80"
+
+
+class SimulatedTestCase(SynchronousTestCase):
+    """The Twisted client and three simulated nodes.
+
+    :ivar dialed: the address of each connection that a client has begun.
+    """
+
+    def start(self, *, without_waiver: tuple[str, ...] = ()) -> None:
+        self.cluster = cluster = ListeningCluster(1)
+        adapt = cluster.adapt
+        cluster.adapt = lambda config: replace(adapt(config), auth_anonymous=config.node_id not in without_waiver)
+        self.clock = cluster.clock
+        cluster.start_all()
+        self.clock.advance(6)
+        self.dialed: list[str] = []
+        dial = cluster.streams.client
+        self.patch(
+            cluster.streams, "client", lambda address, clock: self.dialed.append(address) or dial(address, clock)
+        )
+
+    def make(self, *addresses: str, **options: Any) -> KVClient:
+        urls = [f"http://{address}" for address in addresses]
+        client = KVClient(urls, reactor=ClientReactor(self.cluster), random=Random(1), **options)
+        self.addCleanup(lambda: self.result(client.close()))
+        return client
+
+    def settled(self, call: Deferred[Any]) -> Deferred[Any]:
+        ended: list[None] = []
+        call.addBoth(lambda result: ended.append(None) or result)
+        self.clock.run_while(lambda: not ended, limit_seconds=30)
+        return call
+
+    def result(self, call: Deferred[Any]) -> Any:
+        return self.successResultOf(self.settled(call))
+
+    def use(self, client: KVClient, seconds: int = 4) -> None:
+        for _ in range(seconds):
+            self.result(client.set("k", "v"))
+            self.clock.advance(1)
+
+    def known(self, client: KVClient) -> set[str]:
+        return {url.removeprefix("http://") for url in client._runner.core.route.addresses}
+
+
+@marks.long
+class LearningTests(SimulatedTestCase):
+    """A cluster whose nodes move."""
+
+    def setUp(self) -> None:
+        self.start()
+
+    def test_all_move(self) -> None:
+        """A client survives the loss of its only address, and forgets the learned ones that have left."""
+        client = self.make(ADDRESSES["n1"])
+        for name in 2 * self.cluster.names:
+            self.use(client)
+            self.cluster.move(name)
+        self.use(client)
+        self.assertEqual(self.known(client), {ADDRESSES["n1"], *self.cluster.addresses.values()})
+
+    def test_only_a_watch(self) -> None:
+        """A client without calls learns from its stream, also if that is never idle."""
+        client, writer = self.make(ADDRESSES["n3"]), self.make(*ADDRESSES.values())
+        cache = self.result(client.cache("").start())
+        for name in self.cluster.names:
+            self.use(writer, 6)
+            self.cluster.move(name)
+        self.result(writer.set("k", "last"))
+        self.clock.advance(5)
+        self.assertEqual(cache["k"], "last")
+
+    def test_member_returns(self) -> None:
+        """A member that was down at the first check is used after a later one."""
+        self.cluster.fail("n2", "unplugged")
+        client = self.make(ADDRESSES["n1"])
+        self.use(client)
+        self.assertNotIn(ADDRESSES["n2"], self.known(client))
+        self.cluster.recover("n2")
+        self.use(client, 10)
+        self.assertIn(ADDRESSES["n2"], self.known(client))
+
+    def test_switched_off(self) -> None:
+        """Without ``follow_leader``, the client opens no further connection."""
+        self.use(self.make(ADDRESSES["n1"], follow_leader=False))
+        self.assertEqual(self.dialed, [ADDRESSES["n1"]])
+
+    def test_short_client(self) -> None:
+        """A client that is closed after its call asks for no members."""
+        client = self.make(leader := ADDRESSES[self.cluster.leader()])
+        self.result(client.set("k", "v"))
+        self.result(client.close())
+        self.clock.advance(2)
+        self.assertEqual(self.dialed, [leader])
+
+    def test_all_given(self) -> None:
+        """A client that was given the advertised addresses only compares them."""
+        self.use(self.make(*sorted(ADDRESSES.values(), key=ADDRESSES[self.cluster.leader()].__ne__)))
+        self.assertCountEqual(self.dialed, ADDRESSES.values())
+
+    def test_behind_a_proxy(self) -> None:
+        """Unreachable members stay unused, and are checked less and less often."""
+        listening = self.cluster.streams.listening
+        listening[PROXY] = listening[ADDRESSES[self.cluster.leader()]]
+        for address in ADDRESSES.values():
+            del listening[address]
+        client = self.make(PROXY)
+        self.use(client, 60)
+        self.assertEqual(self.known(client), {PROXY})
+        self.assertEqual(self.dialed.count(PROXY), 2)  # one for the calls, and one for the list
+        self.assertLess(max(map(self.dialed.count, ADDRESSES.values())), 10)
+
+    def test_other_cluster(self) -> None:
+        """An advertised address that leads to another cluster stays unused."""
+        follower = next(name for name in self.cluster.names if name != self.cluster.leader())
+        replica = self.cluster.nodes[follower].life.replica
+        self.patch(replica, "leadership", lambda own=replica.leadership: replace(own(), history_id="theirs"))
+        client = self.make(ADDRESSES[self.cluster.leader()])
+        self.use(client)
+        self.assertEqual(self.known(client), {*ADDRESSES.values()} - {ADDRESSES[follower]})
+
+
+@marks.long
+class AnonymousTests(SimulatedTestCase):
+    """An open cluster in which some nodes lack ``auth.anonymous``."""
+
+    def test_one_node(self) -> None:
+        """The other nodes serve the client, whichever node leads."""
+        self.start(without_waiver=("n1",))
+        for leader in ("n2", "n1"):
+            self.cluster.transfer_leadership(leader)
+            self.clock.advance(2)
+            self.assertEqual(self.cluster.leader(), leader)
+            client = self.make(*ADDRESSES.values())
+            self.result(client.watch("k").ready())
+            self.use(self.make(*ADDRESSES.values()), 8)
+
+    def test_no_other(self) -> None:
+        """The call ends with the refusal when each other node has refused it too, or is down."""
+        self.start(without_waiver=("n1", "n2"))
+        self.cluster.fail("n3", "killed")
+        error = self.failureResultOf(self.settled(self.make(*ADDRESSES.values()).set("k", "v")), AnonymousRefused).value
+        self.assertEqual(error.outcome, "not_applied")
+        self.assertEqual(self.dialed, [*ADDRESSES.values()])
+
+
+class NativeTests(native_cases.NativeTestCase):
+    """The node at the first address lists three more."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.node.history, self.node.rpc_addrs = "ours", (A, B, C, D)
+        self.network.nodes[C] = OneNode()
+        self.network.nodes[C].history = "theirs"
+        self.client = self.make(A, namespace="default")
+        self.run_call(self.client.set("k", "v"))
+        self.clock.advance(1)
+        self.turns()
+
+    def test_learned(self) -> None:
+        """The client continues at a member, and skips the unreachable address and that of another cluster."""
+        self.assertEqual(self.client._dispatcher.pipeline.connector._route.addresses, (A, B))
+        self.network.kill(A)
+        self.turns()
+        self.run_call(self.client.set("k", "v"))
+
+    def test_no_login(self) -> None:
+        """The check sends only a hello, and closes its connection."""
+        checks = [wire for wire in self.network.wires if wire.address != A]
+        self.assertCountEqual([wire.address for wire in checks], [B, C])
+        self.assertNotIn(b"login", b"".join(data for wire in checks for data in wire.client.written))
+        self.assertFalse(any(wire.is_open for wire in checks))
+
+
+class RouteTests(SynchronousTestCase):
+    """A route that was given one member, and has reached the two others."""
+
+    def setUp(self) -> None:
+        self.route = route = Route([A])
+        route.heard(A, leader=A, term=1, history="ours", members_id="1")
+        self.list(A, B, C)
+
+    def list(self, *addresses: str) -> None:
+        self.route.list_members(addresses, Random(1))
+        for address in self.route.unreached:
+            self.route.reached(address, "ours")
+
+    def test_unchecked(self) -> None:
+        """A listed address is used only after it has shown the history."""
+        self.route.list_members([A, B, C, D], Random(1))
+        self.route.reached(D, "theirs")
+        self.assertNotIn(D, self.route.addresses)
+        self.route.reached(D, "ours")
+        self.assertIn(D, self.route.addresses)
+
+    def test_former(self) -> None:
+        """A given address that has left the list stays, but is tried last."""
+        self.list(B, C)
+        for now in (0, 10, 20):
+            self.assertEqual(self.route.candidates(now, prefer_leader=False)[-1], A)
+            self.route.failed(self.route.choose(now, prefer_leader=False), now)
+
+    def test_second_name(self) -> None:
+        """After a failure, another address of the same node is not the next one."""
+        alias, other = self.route.addresses[1:]
+        self.route.node_ids.update({A: "n1", alias: "n1", other: "n2"})
+        self.route.failed(A, 0)
+        self.assertEqual(self.route.choose(0, prefer_leader=True), other)
+
+    def test_restored(self) -> None:
+        """A learned address cannot introduce another history. A given one can, and the learned ones are forgotten."""
+        self.route.heard(B, leader=B, term=1, history="new")
+        self.assertEqual(self.route.history_to_verify(B), "ours")
+        self.route.heard(A, leader=A, term=1, history="new")
+        self.assertEqual(self.route.addresses, (A,))
+
+    def test_refused_certificate(self) -> None:
+        """A refusal at the given address is final once the learned ones have failed in any way."""
+        refusals = Refusals(self.route)
+        self.route.failed(B, 0)
+        self.assertFalse(refusals.is_final(A, 0))
+        self.route.failed(C, 0)
+        self.assertTrue(refusals.is_final(A, 0))
