@@ -32,7 +32,7 @@ class ReplacementTests(MembershipTestCase, ClosedNodeTestCase):
             await sleep(0.2)
         else:
             self.fail(f"{name} is missing in {[route.addresses for route in routes]}")
-        self.assertEqual(old.control("DELETE", f"/v1/cluster/members/{old.name}").status, 200)
+        old.control("DELETE", f"/v1/cluster/members/{old.name}")  # a leader may not learn the outcome of its removal
         await deferToThread(self.wait_voters, new, name)
         old.kill()
         return new

@@ -132,9 +132,12 @@ class ConfigCommandTests(SynchronousTestCase):
         self.assertIn("expected host:port", first["message"])
 
     def test_no_errors(self) -> None:
-        """A file without errors has exit status 0."""
+        """A file without errors has exit status 0. A note names the waiver that an open cluster would need."""
         result = self.call("check", self.with_tls(CLUSTER))
-        self.assertEqual((result.exit_code, result.output), (0, "no errors, no warnings\n"))
+        note, total = result.output.splitlines()
+        self.assertEqual((result.exit_code, total), (0, "no errors, no warnings"))
+        self.assertRegex(note, ": note: while the cluster is open, .* auth.anonymous: true")
+        self.assertNotIn("note:", self.call("check", self.with_tls(f"{CLUSTER}auth.anonymous: true\n")).output)
 
     def test_alone(self) -> None:
         """A file without other nodes gets a note, which is no warning, with a line that can be added as it is."""
@@ -164,7 +167,7 @@ class ConfigCommandTests(SynchronousTestCase):
             ("limits.", "httpAdvertisedAddr: 'localhost:1'\nlimits.", 13, "other machines cannot reach localhost:1"),
         ):
             result = self.call("check", self.with_tls(CLUSTER.replace(old, new)))
-            warning, total = result.output.splitlines()
+            warning, total = (each for each in result.output.splitlines() if ": note: " not in each)
             self.assertIn(expected, warning)
             place = f"{self.path}, line {line}" if line else str(self.path)
             self.assertTrue(warning.startswith(f"{place}: warning: "), warning)
