@@ -23,7 +23,7 @@ from twisted.internet.task import deferLater
 
 from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
 from raftkv.membership.discovery_services import QUERY_SECONDS, NodeFinder, NodeSurvey
-from raftkv.membership.founding import ClusterSearch, Found, Rejoin, Wait, by_history, join_one
+from raftkv.membership.founding import ClusterSearch, Found, Rejoin, Wait, by_history, join_one, wait_for_key
 from raftkv.raft.configuration import Configuration, Member
 
 _ROUND_SECONDS: Final = 0.1  # after the report of this node has changed, since those of the others are about to
@@ -49,6 +49,7 @@ class FoundingAgreement:
     """The decisions of one node, without timers or connections.
 
     :param expect: the number of founders; 0 if the node only joins.
+    :param encrypts: whether the node has a key for its files.
     :param stored: the last argument of ``store``, if there was one.
     :param store: writes a JSON object to disk, durably.
     :ivar report: the response to the probes of other nodes.
@@ -56,12 +57,18 @@ class FoundingAgreement:
     """
 
     def __init__(
-        self, own: Identity, *, expect: int, stored: Mapping[str, Any] | None, store: Callable[[dict[str, Any]], None]
+        self,
+        own: Identity,
+        *,
+        expect: int,
+        encrypts: bool,
+        stored: Mapping[str, Any] | None,
+        store: Callable[[dict[str, Any]], None],
     ) -> None:
         self.own = own
-        self.report = (
-            FoundingReport(attempt=stored["attempt"], promised=stored["promised"]) if stored else FoundingReport()
-        )
+        self.report = FoundingReport(encrypts=encrypts)
+        if stored:
+            self.report = replace(self.report, attempt=stored["attempt"], promised=stored["promised"])
         self.founders = tuple(Founder(**each) for each in stored["founders"]) if stored else ()
         self._expect = expect
         self._store = store
@@ -99,6 +106,9 @@ class FoundingAgreement:
 
     def _choose_set(self, survey: NodeSurvey) -> Wait:
         answers = {address: survey.answers[address] for address in survey.listed if address in survey.answers}
+        encrypting = {answer.identity.node_id for answer in answers.values() if answer.founding.encrypts}
+        if encrypting and not self.report.encrypts:
+            return wait_for_key(self.own, encrypting)  # the others wait until this node reports their set
         if obstacle := survey.problem or self._obstacle(survey, answers):
             return Wait(reason=obstacle)
         nodes = {answer.identity.node_id: answer for answer in answers.values()}
@@ -159,7 +169,7 @@ class FoundingAgreement:
 
     def _change(self, report: FoundingReport, founders: tuple[Founder, ...]) -> None:
         self._store({"attempt": report.attempt, "promised": report.promised, "founders": [*map(asdict, founders)]})
-        self.report, self.founders = report, founders
+        self.report, self.founders = replace(report, encrypts=self.report.encrypts), founders
 
     def _found(self) -> Found:
         members = {

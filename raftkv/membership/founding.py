@@ -4,12 +4,12 @@ An empty data directory does not prove that a node is new: it may have voted and
 (B24). So the node asks the others in ``raft.peers``. If any of them has data (a term, a vote or a log), the cluster
 exists, and this node joins it as a learner. Otherwise it founds the cluster together with all of them, or with a
 majority if that is allowed, and records the incarnations of all that it has met. A node that refuses to answer may have
-data, so it prevents the founding.
+data, so it prevents the founding. Nodes with and without a key for their files found no cluster together.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
@@ -29,6 +29,7 @@ from raftkv.raft.configuration import Configuration, Member
 
 _UNSURE = "it is founding the cluster without this node, or waits for a node with data; its log says which"
 _STRANGER = "it has data, and does not know this node at this address"
+_WITHOUT_KEY = "it has no active key in encryption.keyFile, but this node has one"
 _ROUND_SECONDS = 0.2  #: first interval between two rounds of requests
 _LONGEST_ROUND_SECONDS = 2.0
 _NORMAL_WAIT_SECONDS = 60.0  # for the other nodes of a new cluster; a longer wait gets a warning
@@ -85,6 +86,14 @@ def join_one(clusters: list[list[Identity]], setting: str) -> Rejoin | Wait:
     return Rejoin(peers=tuple(addresses), addresses=tuple(filter(None, addresses.values())))
 
 
+def wait_for_key(own: Identity, encrypting: Iterable[str]) -> Wait:
+    """Return the decision of a node without a key for its files, whose peers have one."""
+    return Wait(
+        reason=f"{own.node_id} would store the data unencrypted, unlike {', '.join(sorted(encrypting))}",
+        advice=f"set encryption.keyFile of {own.node_id} to a copy of that key file, and restart {own.node_id}",
+    )
+
+
 def decide(
     own: Identity,
     peers: Mapping[str, str],
@@ -93,6 +102,8 @@ def decide(
     silent: Mapping[str, str],
     patient: bool,
     needs_all: bool,
+    encrypts: bool,
+    encrypting: Collection[str] = (),
     obstacles: Mapping[str, str] = MappingProxyType({}),
 ) -> Found | Rejoin | Wait:
     """Decide how a node without data starts.
@@ -102,6 +113,8 @@ def decide(
     :param silent: why the other nodes have not responded.
     :param patient: whether to wait for the other nodes even if a majority has no data.
     :param needs_all: whether a majority is never enough.
+    :param encrypts: whether this node has a key for its files.
+    :param encrypting: the nodes whose latest response without data, in any round, has reported such a key.
     :param obstacles: the nodes whose latest response, in any round, was a refusal or reported data; with its text.
     """
     clusters = by_history(standing.identity for _, standing in sorted(answers.items()) if standing.holds)
@@ -112,6 +125,8 @@ def decide(
         return join_one(inviting, "raft.peers")
     if obstacles := {**obstacles, **{node.node_id: _STRANGER for nodes in clusters for node in nodes}}:
         return _wait_for_operator(own, peers, obstacles)
+    if encrypting and not encrypts:
+        return wait_for_key(own, encrypting)
     # A node that is founding the cluster itself, and has not met this one, counts neither for founding nor for joining:
     # alone, it may never get a leader.
     unsure = {
@@ -119,6 +134,8 @@ def decide(
         for name, standing in answers.items()
         if standing.holds is None or standing.identity.cluster_id != own.cluster_id
     }
+    if encrypts:
+        unsure |= {name: _WITHOUT_KEY for name, standing in answers.items() if standing.founding.encrypts is False}
     answers = {name: standing for name, standing in answers.items() if name not in unsure}
     silent = {**silent, **unsure}
     missing = sorted(peers.keys() - answers.keys() - {own.node_id})
@@ -300,6 +317,7 @@ class Founding(ClusterSearch):
     :param ask: asks one peer, given its name and address.
     :param patience_seconds: how long to wait for all peers, although a majority would do.
     :param needs_all: whether to wait for them without a limit.
+    :param encrypts: whether this node has a key for its files.
     """
 
     def __init__(
@@ -311,6 +329,7 @@ class Founding(ClusterSearch):
         clock: IReactorTime,
         patience_seconds: float,
         needs_all: bool,
+        encrypts: bool,
         founded: Callable[[Joined], None],
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],
@@ -320,12 +339,14 @@ class Founding(ClusterSearch):
         self._ask = ask
         self._patience_seconds = patience_seconds
         self._needs_all = needs_all
+        self._encrypts = encrypts
         # These outlast a silence, since the operator restarts such a node to change its settings.
         self._obstacles: dict[str, str] = {}
+        self._encrypting: set[str] = set()
 
     def report(self) -> FoundingReport:
         """Return the response to the probes of other nodes."""
-        return FoundingReport(abstains=bool(self._obstacles or self.addresses))
+        return FoundingReport(abstains=bool(self._obstacles or self.addresses), encrypts=self._encrypts)
 
     def _probe(self, name: str) -> Deferred[Standing]:
         def note(outcome: Standing | Failure) -> Standing | Failure:
@@ -336,6 +357,10 @@ class Founding(ClusterSearch):
                 self._obstacles[name] = "it has data, but has stopped answering"
             else:
                 self._obstacles.pop(name, None)
+                if outcome.founding.encrypts:
+                    self._encrypting.add(name)
+                elif outcome.founding.encrypts is False:  # a node that has begun does not say it
+                    self._encrypting.discard(name)
             return outcome
 
         asked = self._ask(name, self._peers[name])
@@ -361,6 +386,8 @@ class Founding(ClusterSearch):
                 silent=silent,
                 patient=patient,
                 needs_all=self._needs_all,
+                encrypts=self._encrypts,
+                encrypting=self._encrypting,
                 obstacles=self._obstacles,
             )
             empty = (name for name, standing in answers.items() if not standing.holds)

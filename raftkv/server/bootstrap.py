@@ -179,10 +179,8 @@ class Bootstrap:
 
         def joining(addresses: Callable[[], Sequence[str]]) -> Services:
             client = environment.make_client()
-            request = join_request(config, identity.incarnation, encrypts=environment.encrypts())
             self._joining = Joining(
-                # A leader of 0.10.0 checks the level.
-                request={**request, "feature_level": identity.feature_level},
+                request=join_request(config, identity.incarnation, encrypts=environment.encrypts()),
                 addresses=addresses,
                 forwarder=client,
                 clock=clock,
@@ -208,7 +206,7 @@ class Bootstrap:
             return
         search: ClusterSearch
         if config.discovers_cluster and environment.make_finder is not None:
-            agreement = founding_agreement(config, identity, environment.disk)
+            agreement = founding_agreement(config, identity, environment.disk, encrypts=environment.encrypts())
             raft_port = environment.raft_port(lambda: agreement.report)
             search = DiscoveredFounding(
                 agreement=agreement,
@@ -226,6 +224,7 @@ class Bootstrap:
                 clock=clock,
                 patience_seconds=3 * config.election_timeout_seconds,
                 needs_all=config.founding_needs_all_peers,
+                encrypts=environment.encrypts(),
                 founded=found,
                 rejoin=rejoin,
                 failed=self._fatal,

@@ -57,12 +57,13 @@ def identity_of_new_node(config: NodeConfig, disk: IDisk, *, make_id: Callable[[
     return identity_of(config, cluster_id, joined.incarnation)
 
 
-def founding_agreement(config: NodeConfig, identity: Identity, disk: IDisk) -> FoundingAgreement:
+def founding_agreement(config: NodeConfig, identity: Identity, disk: IDisk, *, encrypts: bool) -> FoundingAgreement:
     """Return the state of a new node that uses discovery. It is stored beside the incarnation."""
     note = read_note(disk, JOINED_FILE) or {}
     return FoundingAgreement(
         identity,
         expect=config.discovery_expect,
+        encrypts=encrypts,
         stored=note.get("agreement"),
         store=lambda agreement: write_note(disk, JOINED_FILE, {**note, "agreement": agreement}),
     )

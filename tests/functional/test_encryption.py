@@ -8,7 +8,7 @@ from pathlib import Path
 from tests import marks
 from tests.functional.load_test_case import LoadTestCase, check_transcript
 from tests.functional.manual_commands import commands_of
-from tests.functional.processes import ROOT, STEADY, Node
+from tests.functional.processes import ROOT, STEADY, Node, free_port
 from tests.functional.sealed_test_case import SMALL, SealedTestCase, texts_in
 
 CANARIES = {f"canary/{random.Random(n).randbytes(8).hex()}": random.Random(-n).randbytes(16).hex() for n in (1, 2, 3)}
@@ -116,6 +116,25 @@ class EncryptionTests(LoadTestCase):
         self.assertIn("the cluster encrypts its files, but n2 would not; set encryption.keyFile", second.log())
         second.configure(encryption={"keyFile": str(self.keys)})
         self.assert_starts_with_canaries(second)
+
+    def test_founder_without_key(self) -> None:
+        """A founding member without the key file waits and says why. With the file, it gets the encrypted values."""
+        self.call(f"keys create {self.keys}")
+        peers, encryption = {f"n{n}": f"127.0.0.1:{free_port()}" for n in (1, 2, 3)}, {"keyFile": str(self.keys)}
+        first, second = (self.make_node(name, peers=peers, encryption=encryption) for name in ("n1", "n2"))
+        third = self.make_node("n3", peers=peers)
+        for node in (first, third):
+            node.start()
+        self.wait_logged(third, "n3 would store the data unencrypted, unlike n1")
+        self.wait_logged(first, "it has no active key in encryption.keyFile")
+        self.assertEqual(third.stop(), 0)
+        third.configure(encryption=encryption)
+        for node in (second, third):
+            node.start()
+        self.wait_ready(first, second, third)
+        for key, value in CANARIES.items():
+            self.assertEqual(third.set(key, value).status, 200)
+        self.assertEqual(readable_kinds(self.data), set())
 
     async def test_b99_rotation_under_load(self) -> None:
         """A rotation loses no write, no file has a canary, and a repair and the offline commands work with the keys."""

@@ -26,7 +26,8 @@ from raftkv.protocols.connecting import ListeningPort, ProtocolFactory, Unreacha
 from raftkv.protocols.framing import FrameLimits, MessageLineReceiver
 from raftkv.protocols.handshake import NOT_STARTED, HandshakeProtocol, Hello, Purpose, Refused
 
-STANDING: Final = 0  # (STANDING, holds[, attempt, seen, promised]), or (STANDING, holds, knows_address) of a member
+#: (STANDING, holds[, attempt, seen, promised[, encrypts]]), or (STANDING, holds, knows_address) of a member
+STANDING: Final = 0
 ANSWER_SECONDS: Final = 2.0  #: for which a silent node delays a round of probes
 _MAX_CONNECTIONS: Final = 256
 
@@ -99,7 +100,8 @@ class StateProbe(HandshakeProtocol):
             raise ProtocolViolation("malformed response to a state probe")
         founding = FoundingReport()
         if types[2:5] == (int, str, str):
-            founding = FoundingReport(attempt=message[2], seen=message[3], promised=message[4])
+            encrypts = message[5] if types[5:6] == (bool,) else None
+            founding = FoundingReport(attempt=message[2], seen=message[3], promised=message[4], encrypts=encrypts)
         identity, knows_address = self.peer_hello.identity, types[2:3] != (bool,) or message[2]
         self._end(Standing(identity=identity, holds=message[1], founding=founding, knows_address=knows_address))
         self.close()
@@ -176,7 +178,8 @@ class EmptyNodeProtocol(HandshakeProtocol):
     def handshake_done(self, hello: Hello) -> None:
         """Respond."""
         report = self.founding or FoundingReport()
-        send_state(self, None if report.abstains else False, report.attempt, report.seen, report.promised)
+        holds = None if report.abstains else False
+        send_state(self, holds, report.attempt, report.seen, report.promised, report.encrypts)
 
     def handle_message(self, message: Any) -> None:
         """Refuse any further message."""

@@ -29,6 +29,13 @@ MUTANTS = (
         hints=("tests.unit.membership.test_cluster",),
     ),
     Mutant(
+        name="founder-without-key",
+        rule="A node without a key founds no cluster with one that has a key.",
+        reference="our design",
+        edits=(Edit("raftkv/membership/founding.py", "if encrypting and not encrypts:", "if False:"),),
+        hints=("tests.unit.membership.test_founding",),
+    ),
+    Mutant(
         name="plain-files-wait-for-a-request",
         rule="A node replaces files with another key by itself.",
         reference="our design",

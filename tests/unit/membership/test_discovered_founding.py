@@ -66,11 +66,11 @@ class AgreementTests(SynchronousTestCase):
         for name in self.disks:
             self.start(name)
 
-    def start(self, name: str, *, expect: int = 3, incarnation: str = "") -> None:
+    def start(self, name: str, *, expect: int = 3, incarnation: str = "", encrypts: bool = False) -> None:
         """Start a node from its disk."""
         config = NodeConfig(node_id=name, data_dir=name, discovery_source="dns:kv", discovery_expect=expect)
         identity = identity_of_new_node(config, self.disks[name], make_id=lambda: incarnation or name)
-        self.nodes[name] = founding_agreement(config, identity, self.disks[name])
+        self.nodes[name] = founding_agreement(config, identity, self.disks[name], encrypts=encrypts)
 
     def rounds(self, names: str, listed: Any, **others: Standing) -> Any:
         """Let nodes decide in turn; return the last decision."""
@@ -80,6 +80,15 @@ class AgreementTests(SynchronousTestCase):
             survey = NodeSurvey(listed=(*listed, *others), answers=answers | others, silent={"x": "no answer"})
             decision = self.nodes[name].decide(survey)
         return decision
+
+    def test_without_key(self) -> None:
+        """No set is promised while one of its nodes lacks the key that another has, and that node says why."""
+        for name in "ab":
+            self.start(name, encrypts=True)
+        self.assertIn("set encryption.keyFile of c", self.rounds("abcabcabc", "abc").advice)
+        self.assertEqual({node.report.promised for node in self.nodes.values()}, {""})
+        self.start("c", encrypts=True)
+        self.assertIsInstance(self.rounds("abcabcabc", "abc"), Found)
 
     def test_reasons(self) -> None:
         """B95: a node says why it waits."""

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import NoLeader
-from raftkv.interfaces import Identity, Joined, Standing
+from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
 from raftkv.membership.founding import Found, Founding, Rejoin, Wait, decide
 from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS
 
@@ -28,9 +28,9 @@ def identity(name: str, incarnation: str = "") -> Identity:
     )
 
 
-def standing(name: str, *, holds: bool = False) -> Standing:
+def standing(name: str, *, holds: bool = False, encrypts: bool | None = None) -> Standing:
     """Return what a node says."""
-    return Standing(identity=identity(name), holds=holds)
+    return Standing(identity=identity(name), holds=holds, founding=FoundingReport(encrypts=encrypts))
 
 
 class DecideTests(SynchronousTestCase):
@@ -39,7 +39,15 @@ class DecideTests(SynchronousTestCase):
     def decide(self, *answers: Standing, patient: bool = False) -> Found | Rejoin | Wait:
         """Decide for node a of three."""
         given = {answer.identity.node_id: answer for answer in answers}
-        return decide(identity("a"), PEERS, given, silent={}, patient=patient, needs_all=False)
+        return decide(identity("a"), PEERS, given, silent={}, patient=patient, needs_all=False, encrypts=False)
+
+    def test_peer_without_key(self) -> None:
+        """A node with a key does not count a founder without one, but counts one that says nothing about it."""
+        answers = {"b": standing("b"), "c": standing("c", encrypts=False)}
+        waiting = decide(identity("a"), PEERS, answers, silent={}, patient=True, needs_all=False, encrypts=True)
+        self.assertIn("answer of c at c:1 (it has no active key in encryption.keyFile", waiting.reason)
+        found = decide(identity("a"), PEERS, answers, silent={}, patient=False, needs_all=False, encrypts=True)
+        self.assertEqual([member.incarnation for member in found.configuration.members.values()], ["A", "B", ""])
 
     def test_all_empty(self) -> None:
         """Nodes that all hold nothing found a cluster that knows the incarnation of each."""
@@ -115,6 +123,7 @@ class FoundingTests(SynchronousTestCase):
             clock=self.clock,
             patience_seconds=3.0,
             needs_all=False,
+            encrypts=False,
             founded=self.founded.append,
             rejoin=lambda: self.rejoined.append(self.service.addresses),
             failed=self.failed.append,
@@ -135,6 +144,19 @@ class FoundingTests(SynchronousTestCase):
     def run_for(self, seconds: float) -> None:
         """Let time go by."""
         self.clock.pump([0.1] * round(seconds * 10))
+
+    def test_without_key(self) -> None:
+        """A node without a key waits for a peer that has one, also while that is silent, until they agree."""
+        self.answers = {"b": standing("b", encrypts=True), "c": standing("c", encrypts=False)}
+        self.service.startService()
+        self.run_for(10)
+        self.answers["b"] = None
+        self.run_for(10)
+        self.assertEqual(self.founded, [])
+        self.assertIn("set encryption.keyFile of a", self.service.reason)
+        self.answers["b"] = standing("b", encrypts=False)
+        self.run_for(10)
+        self.assertEqual(len(self.founded), 1)
 
     def test_founds(self) -> None:
         """With everybody there it founds at once, as the first of all configurations."""
