@@ -79,6 +79,11 @@ class AccountManagement:
                 documents.append(self._document(kind, name))
         return {f"{kind}s": documents}
 
+    def password_fingerprints(self, access: Access) -> Document:
+        """Return a fingerprint of the hash of each user that has a password."""
+        hashes = {user.name: user.password_hash for user in self.accounts_for(access).users() if user.password_hash}
+        return {"fingerprints": {name: account_documents.password_fingerprint(hashes[name]) for name in sorted(hashes)}}
+
     def shown(self, access: Access, kind: AccountKind, name: str) -> Document:
         """Return one of them."""
         access.require(ADMIN)
@@ -101,22 +106,17 @@ class AccountManagement:
             await self._check_closing(access, plaintext=False)
         elif name == OPEN_ANONYMOUS.name and "roles" in fields and not lacks_all:
             self._check_opening()
-        conditional = command
         if "replaces" in document:
             replaced = await self._replaced(access, kind, name, document["replaces"])
-            conditional = account_commands.if_unchanged(command, replaced)
+            command = account_commands.if_unchanged(command, replaced)
         if kind == "user" and "disabled" in fields and not fields["disabled"]:
             await self._end_etcd_logins(access, name)
         try:
-            await self.change(access, conditional, f"set the {kind} {name}")
+            await self.change(access, command, f"set the {kind} {name}")
         except Conflict as conflict:
             if str(conflict) == CHANGED_MEANWHILE and (kind == "namespace" or document["replaces"] is None):
                 raise _exists(kind, name) if document["replaces"] is None else _missing(kind, name) from None
             raise
-        except BadRequest:
-            if kind != "namespace" or conditional is command:
-                raise
-            await self.change(access, command, f"set the {kind} {name}")  # a leader of 0.10.0 refuses the condition
         if (error := await self._confirmed()) is not None:
             raise OutcomeUnknown(f"the {kind} was set, but cannot be read back: {error}")
         return self._document(kind, name)

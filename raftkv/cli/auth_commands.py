@@ -17,7 +17,7 @@ from raftkv.cli.connection_settings import TOKEN_VARIABLE, store_token, stored_t
 from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.printing import cell_text, print_table, progress_bar
-from raftkv.cli.user_commands import account_path, rights_rows
+from raftkv.cli.user_commands import PATHS, account_path, rights_rows
 from raftkv.errors import RaftKVError, Unauthenticated
 
 _PAGE_SIZE = 1000
@@ -134,25 +134,37 @@ def callers(calls: ClusterCalls, user: str | None) -> None:
 
 @auth.command()
 @click.argument("file", type=InputFile(dir_okay=False))
+@click.option("--dry-run", is_flag=True, help="Only print the changes. The cluster may still refuse one.")
 @cluster_command
-def apply(calls: ClusterCalls, file: str) -> None:
-    """Create or update the namespaces, roles and users in FILE. It has the format of auth.initial.
+def apply(calls: ClusterCalls, file: str, dry_run: bool) -> None:
+    """Create or update the namespaces, roles and users in FILE, and print what differs.
 
-    Other accounts are kept. The file is checked first, and then its accounts are changed one by one.
+    FILE has the format of auth.initial. It is checked first, and then its accounts are changed one by one. Accounts
+    that it lacks are listed, and kept.
     """
+    from raftkv.offline.account_differences import absent_accounts, differences
     from raftkv.offline.accounts_file import read_accounts_file
 
-    sections = read_accounts_file(file, lambda warning: calls.note(f"Warning: {warning}"))
+    wanted = read_accounts_file(file, lambda warning: calls.note(f"Warning: {warning}"))
     with calls.client() as client:
-        for section, documents in sections.items():
-            kind = section.removesuffix("s")
-            for name, document in documents.items():
+        present = {
+            section: {each["name"]: each for each in client.request("GET", PATHS[section[:-1]])[section]}
+            for section in wanted
+        }
+        has_passwords = any("password_hash" in user for user in wanted["users"].values())
+        fingerprints = client.request("GET", "/v1/auth/passwords")["fingerprints"] if has_passwords else {}
+        changes = differences(wanted, present, fingerprints)
+        for change in changes:
+            if not dry_run:
                 try:
-                    client.request("PUT", account_path(kind, name), document)
+                    client.request("PUT", account_path(change.kind, change.name), change.document)
                 except RaftKVError as error:
-                    message = f"{kind} {name}: {failure_of(error).message}"
+                    message = f"{change.kind} {change.name}: {failure_of(error).message}"
                     raise Failure(message, error.code, outcome=error.outcome) from None
-                calls.show({kind: name}, f"{kind} {name} applied")
+            calls.show({**change.facts(), "dry_run": dry_run}, change.text(dry_run=dry_run))
+    if absent := absent_accounts(wanted, present):
+        lines = (f"{section} that the file lacks: {', '.join(names)}" for section, names in absent.items())
+        calls.show({"not_in_file": absent}, "\n".join(lines))
 
 
 @click.command()

@@ -20,7 +20,7 @@ from raftkv.errors import Conflict, NotFound
 
 Document = dict[str, Any]
 
-_PATHS = {"user": "/v1/auth/users", "role": "/v1/auth/roles", "token": "/v1/auth/tokens", "namespace": "/v1/namespaces"}
+PATHS = {"user": "/v1/auth/users", "role": "/v1/auth/roles", "token": "/v1/auth/tokens", "namespace": "/v1/namespaces"}
 _COLUMNS = {
     "user": ("name", "roles", "has_password", "certificates", "requests_per_second", "disabled"),
     "token": ("id", "user", "roles", "expires", "note"),
@@ -47,7 +47,7 @@ def account_path(kind: str, name: str) -> str:
     """Return the path of a user, role, token or namespace."""
     if not name:
         raise click.UsageError(f"The name of the {kind} is empty.")
-    return f"{_PATHS[kind]}/{quote(name, safe='')}"
+    return f"{PATHS[kind]}/{quote(name, safe='')}"
 
 
 def rights_rows(holder: Mapping[str, Any]) -> list[tuple[object, ...]]:
@@ -143,7 +143,7 @@ def _group(kind: str, summary: str, *, has_remove: bool = True) -> click.Group:
     @group.command("list", help=f"List all {kind}s.")
     @cluster_command
     def list_(calls: ClusterCalls) -> None:
-        _show(calls, kind, calls.request("GET", _PATHS[kind])[f"{kind}s"])
+        _show(calls, kind, calls.request("GET", PATHS[kind])[f"{kind}s"])
 
     @group.command(help=f"Show a {kind}.")
     @_name
@@ -338,7 +338,7 @@ def add_token(calls: ClusterCalls, /, **fields: Any) -> None:
     """Create a token for USER, or for yourself, and print it."""
     if fields["user"] == "":  # an unset variable in a script must not create a token of the administrator
         raise click.UsageError("USER is empty.")
-    created = calls.request("POST", _PATHS["token"], _given(fields))
+    created = calls.request("POST", PATHS["token"], _given(fields))
     calls.show(created, created["token"])
     calls.note(f"The token is shown only once. Its id is {created['id']}.")
 
@@ -348,7 +348,7 @@ def add_token(calls: ClusterCalls, /, **fields: Any) -> None:
 @cluster_command
 def list_tokens(calls: ClusterCalls, user: str | None) -> None:
     """List the tokens of USER, or all that you may see."""
-    _show(calls, "token", calls.request("GET", _PATHS["token"], user=user)["tokens"])
+    _show(calls, "token", calls.request("GET", PATHS["token"], user=user)["tokens"])
 
 
 @token.command("show")
@@ -357,7 +357,7 @@ def list_tokens(calls: ClusterCalls, user: str | None) -> None:
 def show_token(calls: ClusterCalls, token_id: str) -> None:
     """Show a token, without its secret."""
     _check_id(token_id)
-    found = [each for each in calls.request("GET", _PATHS["token"])["tokens"] if each["id"] == token_id]
+    found = [each for each in calls.request("GET", PATHS["token"])["tokens"] if each["id"] == token_id]
     if not found:
         raise Failure(f"there is no token with the id {token_id!r}", "not_found")
     _show(calls, "token", found)

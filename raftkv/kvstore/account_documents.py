@@ -6,6 +6,7 @@ functions that return a command raise :exc:`~raftkv.errors.BadRequest` with the 
 
 from __future__ import annotations
 
+import hashlib
 from base64 import b64decode
 from collections.abc import Collection, Mapping
 from typing import Any
@@ -45,6 +46,11 @@ def user_document(user: User, etcd_namespace: str = DEFAULT_NAMESPACE) -> dict[s
         ETCD_NAMESPACE: None if etcd_namespace == DEFAULT_NAMESPACE else etcd_namespace,
         "has_password": bool(user.password_hash),
     }
+
+
+def password_fingerprint(password_hash: str) -> str | None:
+    """Return a text by which the owner of a hash recognizes it. Without the salt, no password can be tried on it."""
+    return hashlib.sha256(password_hash.encode()).hexdigest()[:32] if password_hash else None
 
 
 def namespace_document(store: Store, namespace: Namespace, watches: int) -> dict[str, Any]:

@@ -20,7 +20,8 @@ from raftkv.kvstore.commands import OK, Command, pack_batch, set_feature_level
 from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.kvstore.namespaces import ETCD_NAMESPACE
 
-_SECTIONS: Final = {"namespaces": namespace_command, "roles": role_command, "users": user_command}
+#: With the function that returns the command for a name and a document.
+SECTIONS: Final = {"namespaces": namespace_command, "roles": role_command, "users": user_command}
 _LARGEST: Final = 2**63 - 1
 _KINDS: Final[dict[str, Kind]] = {  # all other scalars are texts, also 2024 and no
     **{field: (Size if "bytes" in field else Integer)(0, _LARGEST) for field in NAMESPACE_FIELDS},
@@ -40,7 +41,7 @@ def read_accounts_file(
     :param warn: called for each value that is valid, but probably not what was meant.
     :raises ConfigurationError: the file cannot be read or has a mistake; the message names its line.
     """
-    found: dict[str, dict[str, dict[str, Any]]] = {section: {} for section in _SECTIONS}
+    found: dict[str, dict[str, dict[str, Any]]] = {section: {} for section in SECTIONS}
     line, where = 0, ""
 
     def warn_at(node: yaml.Node, message: str) -> None:
@@ -50,8 +51,8 @@ def read_accounts_file(
     try:
         for section, line, objects in _entries(compose_yaml(text, str(path))):  # the message uses the last line
             where = f"{section!r:.80}: "
-            if section not in _SECTIONS:
-                raise BadRequest(f"unknown section; expected any of {', '.join(_SECTIONS)}")
+            if section not in SECTIONS:
+                raise BadRequest(f"unknown section; expected any of {', '.join(SECTIONS)}")
             where = f"{section}: "
             for name, line, node in _entries(objects):  # noqa: B007  # likewise
                 where = f"{section}.{name:.80}: " if name.isprintable() else f"{section}: "
@@ -60,11 +61,11 @@ def read_accounts_file(
                     raise BadRequest("password: expected password_hash, as 'raftkv user hash' prints it")
                 if any("$" in field for field in document):  # the message for an unknown field would show the hash
                     raise BadRequest("password_hash: expected it in quotes, since it has commas")
-                _SECTIONS[section](name, document)
+                SECTIONS[section](name, document)
                 found[section][name] = document
     except (BadRequest, ConfigurationError) as mistake:
         if not may_quote(text, "accounts"):
-            expected = f"a file of accounts with any of {', '.join(_SECTIONS)}"
+            expected = f"a file of accounts with any of {', '.join(SECTIONS)}"
             raise ConfigurationError(f"{path}: found no known section, expected {expected}") from None
         if isinstance(mistake, ConfigurationError):
             raise
@@ -80,7 +81,7 @@ def initial_commands(path: str | Path, warn: Callable[[str], object] = lambda _:
     sections = read_accounts_file(path, warn)
     tenants = {name: each for name, user in sections["users"].items() if (each := user.pop(ETCD_NAMESPACE, None))}
     named = [
-        (f"{section}.{name}", _SECTIONS[section](name, document))
+        (f"{section}.{name}", SECTIONS[section](name, document))
         for section, documents in sections.items()
         for name, document in documents.items()
     ]

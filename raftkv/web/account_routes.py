@@ -140,6 +140,11 @@ class AccountRoutes:
     async def remove_user(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
         return await self._management.remove(exchange.access, "user", _name_of(exchange), force=False)
 
+    @app.route("/v1/auth/passwords", methods=["GET"])
+    @_operation("List fingerprints of the password hashes", right="admin", response="Fingerprints")
+    async def password_fingerprints(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:
+        return self._management.password_fingerprints(exchange.access)
+
     @app.route("/v1/auth/roles", methods=["GET"])
     @_operation("List the roles", right="admin", response="Roles")
     async def roles(self, exchange: Exchange, parameters: Parameters, body: Document) -> Document:

@@ -379,6 +379,7 @@ def _account_responses() -> dict[str, Schema]:
         **{name: _response(each) for name, each in fields.items()},
         **{f"{name}s": _response({f"{name.lower()}s": _list(reference(name))}) for name in fields},
         "Empty": {"type": "object"},
+        "Fingerprints": _response({"fingerprints": {"type": "object", "additionalProperties": _TEXT}}),
         "NewToken": _response({"token": _TEXT, "id": _TEXT, "expires": time}, {"user": _TEXT}),
         "Tokens": _response({"tokens": _list(_response({**token, "note": _TEXT, "login": _FLAG}))}),
         "OwnRights": _response({"user": _TEXT, **rights, "how": _TEXT, "expires": time, "open": _FLAG}),

@@ -130,7 +130,7 @@ class ClosedClusterTests(CommandTestCase):
 
         bob = {"roles": ["admin"], "password_hash": self.call("user hash", data=PASSWORD).strip()}
         (self.folder / "accounts").write_text(json.dumps({"users": {"bob": bob}}))
-        self.assertEqual(self.call(f"auth apply {self.folder}/accounts"), "user bob applied\n")
+        self.assertIn("user bob created\n", self.call(f"auth apply {self.folder}/accounts"))
         self.assertEqual(self.call("logout"), "logged out\n")
         self.assertEqual(self.error("ls"), "unauthenticated")
         self.call("login bob", data=PASSWORD)
