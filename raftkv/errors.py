@@ -155,25 +155,6 @@ class Conflict(RaftKVError):
     code = "conflict"
 
 
-class LevelNotSupported(Conflict):
-    """A leader of 0.10.0 does not know that all members support a request. Only during an upgrade.
-
-    :ivar level: the feature level.
-    :ivar members: their ids.
-    """
-
-    kind = "feature_level"
-    fields = (("level", int), ("members", tuple))
-
-    def __init__(self, level: int, members: tuple[str, ...]) -> None:
-        super().__init__(level, members)
-        self.level = level
-        self.members = members
-
-    def __str__(self) -> str:
-        return f"feature level {self.level} is not supported by {', '.join(self.members)}"
-
-
 class OutcomeUnknown(RaftKVError):
     """The write may have taken effect, or still may, for instance because the connection or the leader was lost."""
 
@@ -381,7 +362,7 @@ class LockHeld(RaftKVError):
     def json_values(self) -> dict[str, int]:
         """Return the holder's token as ``holder``. A script that ignores the status would write with ``token``.
 
-        So that is -1, which no request accepts. Clients of 0.10.0 need the field, and take 0 for a free lock.
+        So that is -1, which no request accepts. It is 0 for a free lock.
         """
         return {"token": -1 if self.token else 0, "holder": self.token}
 
@@ -571,7 +552,7 @@ def may_concern_one(error: RaftKVError) -> bool:
     """
     if error.outcome != "not_applied":
         return False
-    return isinstance(error, (BadRequest, TooLarge, LevelNotSupported, LimitReached, DiskFull))
+    return isinstance(error, (BadRequest, TooLarge, LimitReached, DiskFull))
 
 
 class ConfigurationError(Exception):

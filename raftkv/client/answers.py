@@ -138,7 +138,7 @@ def error_of(answer: Answer, *, is_write: bool, key: bytes = b"", lock: bytes = 
             made: RaftKVError | None = MissingRight(message, dict(body.object("needs").raw))
         elif code == AnonymousRefused.code and body.raw.get("setting") == "auth.anonymous":
             made = AnonymousRefused(message)
-        elif cls is LockHeld and body.has("holder"):  # a node of 0.10.0 has it in "token"
+        elif cls is LockHeld:
             made = LockHeld(lock, body.integer("holder"))
         elif cls is None or not cls.fields:
             made = cls(message) if cls is not None else None

@@ -18,7 +18,7 @@ class Remedy(Enum):
     """What ends an error."""
 
     TIME = auto()  #: an outage, or a lost history: a later attempt can succeed
-    OPERATOR = auto()  #: a refusal that lasts until an operator frees space, raises a limit or upgrades a node
+    OPERATOR = auto()  #: a refusal that lasts until an operator frees space or raises a limit
     ACCESS = auto()  #: likewise, but at the start it probably shows wrong credentials or a wrong address
     PROGRAM = auto()  #: only another request, or the program's own handling
 
@@ -51,7 +51,6 @@ _SORTED: Final[Mapping[Remedy, tuple[type[errors.RaftKVError], ...]]] = {
     ),
     Remedy.OPERATOR: (
         errors.DiskFull,
-        errors.LevelNotSupported,
         errors.QuotaExceeded,
         errors.ShareExceeded,
         errors.SnapshotFailed,

@@ -47,7 +47,6 @@ _TRANSLATIONS: Final[tuple[tuple[type[errors.RaftKVError], int, str], ...]] = (
     (errors.OutcomeUnknown, UNAVAILABLE, "request timed out"),
     (errors.RequestTimeout, UNAVAILABLE, "request timed out"),
     (errors.NoLeader, UNAVAILABLE, "no leader"),
-    (errors.LevelNotSupported, UNAVAILABLE, ""),
     (errors.Overflow, UNAVAILABLE, ""),
     (LoginRequired, UNAUTHENTICATED, ""),
     (errors.Unauthenticated, UNAUTHENTICATED, "invalid auth token"),

@@ -1,4 +1,4 @@
-"""Clusters of the last release are upgraded node by node while clients write, and older nodes are refused."""
+"""Clusters of the last release are upgraded node by node while clients write, and older nodes do no harm."""
 
 from __future__ import annotations
 
@@ -20,14 +20,13 @@ class UpgradeTests(LoadTestCase, MixedClusterTestCase):
         return {node.status()["feature_level"] for node in self.nodes}
 
     async def test_open_cluster(self) -> None:
-        """B101: a cluster at feature level 0, with all engines, loses no write. The release starts on its data."""
+        """B101: a cluster with all engines loses no write. The release starts on its data."""
         peers = {f"n{number}": f"127.0.0.1:{free_port()}" for number in (1, 2, 3)}
         for name, engine in zip(peers, ("memory", "rocksdb", "lmdb"), strict=True):
             self.make_node(name, peers=peers, engine=engine, **STEADY).start(first_path=released_program())
         self.wait_ready(*self.nodes, limit_seconds=90)
         await self.switch_load()
         await self.loads[0].wait_for_writes(20)
-        self.assertEqual(self.levels(), {0})
         await self.replace_programs(None)
         self.assertEqual(self.levels(), {7})
         await self.replace_programs(self.release)
@@ -48,6 +47,25 @@ class UpgradeTests(LoadTestCase, MixedClusterTestCase):
         for node in self.nodes:
             node.headers = {}
             self.assertEqual(node.set("k", "v").status, 401)
+
+    def test_skipped_release(self) -> None:
+        """Beside nodes of 0.10.0, a request fails or has its right effect, whichever release leads."""
+        self.release = "0.10.0"
+        old, _, new = nodes = self.make_mixed_cluster(released=2, **STEADY)
+        for leader in (old, new):
+            self.make_leader(leader)
+            for node in (old, new):
+                name = f"{leader.name}-{node.name}"
+                held = node.request("POST", f"/v1/locks/{name}", {"ttl": 600}, headers={"X-Label": "web:1;default"})
+                self.assertEqual(held.status, 200, held.body)
+                self.assertEqual([each.request("POST", f"/v1/locks/{name}", {}).status for each in nodes], [409] * 3)
+                self.assertEqual(node.request("PUT", f"/v1/kv/%FE{name}", b"value").status, 200)
+                self.assertEqual({each.request("GET", f"/v1/kv/%FE{name}").json["value"] for each in nodes}, {"value"})
+            path = f"/v1/namespaces/{leader.name}"
+            created = new.control("PUT", path, {"max_keys": 5, "replaces": None})
+            self.assertEqual(created.status, 400 if leader is old else 200)
+            self.assertEqual(old.control("GET", path).status, 404 if leader is old else 200)
+        self.assert_same_state(nodes)
 
     def test_older_release(self) -> None:
         """Beside nodes of 0.7.2, an upgraded node names the cause. After a stop of all nodes, it has all keys."""

@@ -20,7 +20,7 @@ from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.http_case import ClientTestCase
 from tests.unit.client.interrupting import Interrupt, at_moment, interrupt
 
-HELD = {"error": {"code": "lock_held", "message": "", "outcome": "not_applied"}, "token": 3}
+HELD = {"error": {"code": "lock_held", "message": "", "outcome": "not_applied"}, "holder": 3}
 
 
 class CancelledTests(ClientTestCase):

@@ -47,7 +47,6 @@ TABLE: Final[tuple[tuple[tuple[str, ...], type[Exception], str, type[Exception] 
     (("lost", "conflict"), errors.OutcomeUnknown, "unknown", errors.Conflict),
     (("silent", "conflict"), errors.OutcomeUnknown, "unknown", errors.Conflict),
 )
-NATIVE_TABLE: Final = (*TABLE, (("lost", "feature level"), errors.OutcomeUnknown, "unknown", errors.LevelNotSupported))
 HTTP_TABLE: Final = (
     *TABLE,
     (("lost", "no such key"), errors.OutcomeUnknown, "unknown", errors.KeyNotFound),
@@ -186,7 +185,6 @@ class TroubledNode(OneNode):
             "too large": (0.0, errors.TooLarge("so large")),
             "condition": (0.0, errors.PreconditionFailed(2)),
             "conflict": (0.0, errors.Conflict("not now")),
-            "feature level": (0.0, errors.LevelNotSupported(1, ("node4",))),
         }
         if what in answers:
             seconds, error = answers[what]
@@ -204,7 +202,7 @@ class NativeOutcomeTests(SynchronousTestCase):
 
     def test_writes(self) -> None:
         """The table holds for the native client."""
-        for attempts, kind, outcome, cause in NATIVE_TABLE:
+        for attempts, kind, outcome, cause in TABLE:
             if "unconnected" in attempts:
                 continue  # its connection is made apart from the attempts
             error = self.call(attempts)

@@ -199,7 +199,7 @@ class WaitingTests(ClientTestCase):
         self.clock.advance(0.2)
         first, second = self.treq.sent
         self.assertEqual(first.sequence, second.sequence)
-        held = {"error": {"code": "lock_held", "message": "", "outcome": "not_applied"}, "token": 3}
+        held = {"error": {"code": "lock_held", "message": "", "outcome": "not_applied"}, "holder": 3}
         second.answer(409, held)
         error = self.error_of(acquiring, errors.LockHeld)
         self.assertEqual((error.name, error.token), (b"l", 3))
@@ -208,7 +208,7 @@ class WaitingTests(ClientTestCase):
         """If the request is removed from the queue early, it is sent again with the remaining time."""
         acquiring = self.client.lock("l", wait=30, ttl=9).acquire()
         self.clock.advance(10)
-        held = {"error": {"code": "lock_held", "message": "", "outcome": "not_applied"}, "token": 3}
+        held = {"error": {"code": "lock_held", "message": "", "outcome": "not_applied"}, "holder": 3}
         self.treq.last.answer(409, held)
         self.clock.advance(0.05)
         first, second = self.treq.sent

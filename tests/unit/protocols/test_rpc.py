@@ -916,7 +916,6 @@ class ErrorTests(SynchronousTestCase):
             errors.NotFound("no"),
             errors.MethodNotAllowed("PUT", ("GET",)),
             errors.Conflict("no"),
-            errors.LevelNotSupported(1, ("n2", "n3")),
             errors.SequenceTooOld(),
             errors.NodeAlone(),
             errors.SequenceReused(),
