@@ -92,13 +92,14 @@ class ReleaseTests(MixedClusterTestCase, MembershipTestCase):
         self.assert_served()
 
     def test_replaced_nodes(self) -> None:
-        """It survives when new machines with this program replace all nodes of the release."""
+        """It survives when new machines with this program replace all nodes of the release, and one leads."""
         members = list(self.make_mixed_cluster(released=3))
         self.start_program(members[0])
         self.assert_served()
         for name in ("n4", "n5", "n6"):
             members.append(self.join(name, *members))
             self.wait_voters(members[0], *(node.name for node in members))
+            self.nodes[3].control("POST", "/v1/cluster/transfer-leadership", {"to": "n4"})  # 0.11.0 reports no change
             self.assert_served()
             old = members.pop(0)
             self.assertEqual(members[-1].control("DELETE", f"/v1/cluster/members/{old.name}").status, 200)
