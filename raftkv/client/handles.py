@@ -54,9 +54,6 @@ Closable = TypeVar("Closable", WatchProgram, ObserveProgram)
 
 #: Of each ``lead`` and ``run``: its election, and its caller's thread; ``None`` for an import. The fixtures read it.
 CAMPAIGNS: Final[WeakKeyDictionary[object, tuple[bytes, int | None]]] = WeakKeyDictionary()
-#: Of the clients that ``from_env()`` has made. The fixture ``raftkv_env`` does not run a test beside an older one.
-#: The value is whether the addresses are those of the variables.
-RUNNERS_FROM_ENV: Final[WeakKeyDictionary[CallRunner, bool]] = WeakKeyDictionary()
 #: For the fixtures: called for each new HTTP client.
 RUNNER_OBSERVERS: Final[list[Callable[[CallRunner], None]]] = []
 
@@ -407,9 +404,7 @@ class CallsHandle(Handle[Calls]):
 
         :param keywords: of the constructor. They have priority over the variables.
         """
-        client = cls(**client_keywords(os.environ, keywords))
-        RUNNERS_FROM_ENV[client._runner] = keywords.keys().isdisjoint(("addresses", "discover"))
-        return client
+        return cls(**client_keywords(os.environ, keywords))
 
     @property
     def counters(self) -> ClientCounters:

@@ -13,12 +13,13 @@ from collections.abc import Iterable, Mapping, Sequence
 #: The default address of a node, and those of the other two nodes in ``conf/``.
 DEFAULT_ADDRESSES: Sequence[str] = ("http://127.0.0.1:8080", "http://127.0.0.1:8180", "http://127.0.0.1:8280")
 DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
-#: Set by the plugin for pytest: the addresses of each cluster or mock of the tests, with spaces between clusters.
+#: Set by the plugin for pytest: the addresses of each cluster of the tests, with spaces between clusters.
 #: The first is the current one. Unlike ``RAFTKV_ADDRESSES``, no ``.env`` file overwrites this variable.
 TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
 #: Set during its fixtures: the ID of pytest's process, and each :func:`endpoint` that other processes must not use.
 REAL_CLUSTER = "PYTEST_RAFTKV_REFUSED"
 COMPARISON_SECONDS = 0.5  #: how long a comparison of histories waits for a silent address
+_PROBE_SECONDS = 1.0
 
 
 def members_id(http_addrs: Iterable[str]) -> str:
@@ -76,16 +77,58 @@ def endpoint(url: str) -> str:
 
 
 def variables_for_tests(variables: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the environment; with the tests' nodes and without credentials if it would lead tests elsewhere."""
+    """Return the environment; with the tests' nodes and without credentials if it would lead tests elsewhere.
+
+    During a test, the addresses may also be those of a mock or an outage.
+    """
     clusters = variables.get(TEST_CLUSTERS, "").split()
     pytest_pid, *real = variables.get(REAL_CLUSTER, "").split() or [""]
-    is_command = real and not clusters and pytest_pid != str(os.getpid())  # pytest's own process checks each request
-    if is_command and not {*real}.isdisjoint(map(endpoint, nodes_in(variables) or DEFAULT_ADDRESSES)):
-        clusters = ["http://a-test-needs-raftkv_env-for-this:0"]  # invalid, so that it fails at once, and shows it
-    if not clusters or {*",".join(clusters).split(",")} >= (nodes_in(variables) or {*DEFAULT_ADDRESSES}):
+    is_command = pytest_pid != str(os.getpid())  # pytest's own process checks each request
+    if not clusters and not (real and is_command):
         return variables
+    others = (nodes_in(variables) or {*DEFAULT_ADDRESSES}).difference(",".join(clusters).split(","))
+    is_real = not {*real}.isdisjoint(map(endpoint, others))
+    if not others or not (clusters or is_real):
+        return variables
+    addresses = variables.get("RAFTKV_ADDRESSES", "").replace(",", " ").split()
+    may_be_mock = addresses and not is_real and "PYTEST_CURRENT_TEST" in variables and all(map(_is_spare_port, others))
+    if may_be_mock and not any(is_node(url, if_silent=is_command) for url in others):
+        # With the scheme that was probed, since a node with TLS does not respond to plain HTTP.
+        return {**variables, "RAFTKV_ADDRESSES": ",".join(map(node_url, addresses))}
     kept = {name: text for name, text in variables.items() if name == "RAFTKV_LOCK" or not name.startswith("RAFTKV_")}
-    return kept | {"RAFTKV_ADDRESSES": clusters[0]}
+    invalid = "http://a-test-needs-raftkv_env-for-this:0"  # so that it fails at once, and shows it
+    return kept | {"RAFTKV_ADDRESSES": clusters[0] if clusters else invalid}
+
+
+def _is_spare_port(url: str) -> bool:
+    """Return whether an address is a loopback port other than the default ones."""
+    found = re.fullmatch(r"(?a)(?:127(?:\.\d+){3}|\[::1\]):(\d+)", endpoint(url))
+    return found is not None and f"http://127.0.0.1:{found[1]}" not in DEFAULT_ADDRESSES
+
+
+def is_node(url: str, *, if_silent: bool) -> bool:
+    """Return whether a node listens at an address, and not nothing or a mock. Only a plain HTTP server can be asked.
+
+    :param if_silent: the result without a response in time. A mock may be waiting for the caller's event loop.
+    """
+    import socket
+    from urllib.parse import urlsplit
+
+    if url.startswith("unix:"):
+        return os.path.exists(url.removeprefix("unix:"))
+    try:
+        parts = urlsplit(url)
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+        with socket.create_connection((parts.hostname, port), _PROBE_SECONDS) as probe:
+            if parts.scheme != "http":
+                return True
+            request = f"GET {parts.path.partition('/ns/')[0]}/health/live HTTP/1.1\r\nHost: {parts.netloc}\r\n"
+            probe.sendall(f"{request}Connection: close\r\n\r\n".encode())
+            return b"\r\nx-raft-" in probe.recv(65536).lower()
+    except TimeoutError:
+        return if_silent
+    except (OSError, ValueError):  # a request will fail as well
+        return False
 
 
 def nodes_in(variables: Mapping[str, str]) -> set[str]:

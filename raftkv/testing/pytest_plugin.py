@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
@@ -43,14 +44,16 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Run ``raftkv_env`` before a test's other fixtures, and note what the imports have created."""
+    """Run ``raftkv_env`` before a test's other fixtures, and register the hooks that the tests need."""
     users = [names for item in session.items if "raftkv_env" in (names := getattr(item, "fixturenames", []))]
     for names in users:
         names.sort(key=lambda name: name != "raftkv_env")  # another one may start the application
     if users:
-        _redirection(session.config).note_imports()
-    if any(map(_has_nodes, session.items)) and find_spec("msgpack"):
-        import_module("msgpack")  # under freezegun, its import warns of the replaced class datetime
+        _redirection(session.config)  # now, to see the wider fixtures of earlier tests
+    if any(map(_has_nodes, session.items)):
+        _guard(session.config)  # likewise for their clients
+        if find_spec("msgpack"):
+            import_module("msgpack")  # under freezegun, its import warns of the replaced class datetime
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -65,7 +68,12 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 @pytest.fixture(autouse=True)
 def _raftkv_guard(request: pytest.FixtureRequest) -> Iterator[None]:
     """Protect the real cluster also from a test's fixtures that precede ours, such as one that deletes all keys."""
-    with _guard(request.config).refusing(any_cluster=False) if _has_nodes(request.node) else ExitStack():
+    with ExitStack() as resources:
+        if _has_nodes(request.node):
+            resources.enter_context(_guard(request.config).refusing(any_cluster=False))
+        if request.config.getini(_SESSION_OPTION):  # an outage that a test simulates ends with it
+            patch = resources.enter_context(pytest.MonkeyPatch.context())
+            patch.setenv("RAFTKV_ADDRESSES", os.environ.get("RAFTKV_ADDRESSES", ""))
         yield
 
 
@@ -76,8 +84,9 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     It is that of ``raftkv_cluster``, or with the option ``raftkv_session`` that of the whole run. With an indirect
     parameter, it is a new one with so many nodes.
 
-    A request to any other running cluster fails the test, and is not sent. Before the first one to an unknown address,
-    the fixture gets ``/health/live`` there, to distinguish a node from a mock. A server with TLS counts as a node.
+    A request to any other running cluster is not sent. It fails the test even if the error is caught, unless an earlier
+    test has created the client. To distinguish a node from a mock, the fixture gets ``/health/live`` at such an
+    address. A server with TLS counts as a node.
 
     All fixtures import Twisted's default reactor, so install any other one first.
 
@@ -86,9 +95,8 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
 
     With ``raftkv_session``:
 
-    - To simulate an outage, point ``RAFTKV_ADDRESSES`` at a closed loopback port other than the default ones.
-    - To point ``from_env()`` at a mock server, set its address with ``monkeypatch.setenv``.
-    - If you replace ``os.environ`` with another object, the addresses in that object are ignored.
+    - For an outage or a mock, a test can point ``RAFTKV_ADDRESSES`` at a loopback port without a node. Other addresses
+      are ignored, and so are the default ones and those that the variable had before the first test.
     - If your code loads the address of a stopped local cluster, do not start that cluster during the tests.
     - If a wider-scoped fixture acquires locks in the background or in another process, its setup must wait until they
       are held. Otherwise this fixture releases them.
@@ -147,7 +155,7 @@ def _guard(config: pytest.Config) -> RequestGuard:
     from raftkv.testing.pytest_requests import RequestGuard
 
     if _GUARD not in config.stash:
-        config.stash[_GUARD] = guard = RequestGuard()
+        config.stash[_GUARD] = guard = RequestGuard(config)
         config.pluginmanager.register(guard)
     return config.stash[_GUARD]
 
@@ -156,7 +164,7 @@ def _redirection(config: pytest.Config) -> RunRedirection | SingleRedirection:
     from raftkv.testing.pytest_redirection import SingleRedirection
 
     if _REDIRECTION not in config.stash:
-        config.stash[_REDIRECTION] = redirection = SingleRedirection(config, lambda: _make_cluster(1))
+        config.stash[_REDIRECTION] = redirection = SingleRedirection(config, lambda: _make_cluster(1), _guard(config))
         config.pluginmanager.register(redirection)
     return config.stash[_REDIRECTION]
 

@@ -6,37 +6,31 @@
 from __future__ import annotations
 
 import atexit
-import gc
 import os
-import sys
 import threading
 import warnings
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from traceback import walk_stack
 from types import NoneType
 from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
 import pytest
 
-from raftkv.client.handles import CAMPAIGNS, RUNNER_OBSERVERS, RUNNERS_FROM_ENV, CallsHandle
+from raftkv.client.handles import CAMPAIGNS, RUNNER_OBSERVERS
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.programs.call_runner import CallRunner
-from raftkv.common.node_urls import TEST_CLUSTERS, endpoint, nodes_in
+from raftkv.common.node_urls import TEST_CLUSTERS, nodes_in
 from raftkv.errors import LockNotHeld
 from raftkv.testing.pytest_requests import RequestGuard
-from raftkv.testing.pytest_variables import AddressChanges
-from raftkv.testing.temporary_cluster import TEST_ADDRESSES, TemporaryCluster, own_variables
+from raftkv.testing.temporary_cluster import TemporaryCluster, is_test_node, own_variables
 
 _Cluster: TypeAlias = TemporaryCluster[Any]
 _Fixture: TypeAlias = "pytest.FixtureDef[Any]"
 _Locks: TypeAlias = set[tuple[str, object]]  # names, each with its token or with a key of CAMPAIGNS
 
-_USE_OPTION: Final = "set 'raftkv_session = true' in pytest's configuration"
-_USE_FROM_ENV: Final = "create it with from_env(), without addresses"
 _NO_NODE: Final = "http://pytest-has-stopped-its-nodes:0"  # invalid, so clients and commands fail at once, and show it
 _WITHOUT_CLEANUP: Final = (
     "raftkv_env",
@@ -51,28 +45,20 @@ _WITHOUT_CLEANUP: Final = (
 class Redirection:
     """What runs with and without ``raftkv_session`` share."""
 
-    def __init__(self, config: pytest.Config) -> None:
+    def __init__(self, config: pytest.Config, guard: RequestGuard) -> None:
+        self._guard = guard
         self._resources = ExitStack()
         config.add_cleanup(self._resources.close)
-        RUNNER_OBSERVERS.append(self._note_client)
-        self._resources.callback(RUNNER_OBSERVERS.remove, self._note_client)
-        self._is_redirected = True
-        self._changes = AddressChanges(lambda: self._is_redirected)
-        config.pluginmanager.register(self._changes)
         # Registered last, so that it runs before the application's exit handlers.
         stopped = dict.fromkeys(("RAFTKV_ADDRESSES", TEST_CLUSTERS), _NO_NODE)
         self._resources.callback(atexit.register, os.environ.update, stopped)
-
-    def _note_client(self, runner: CallRunner) -> None:
-        """Called for each new HTTP client."""
-        raise NotImplementedError
 
 
 class RunRedirection(Redirection):
     """With ``raftkv_session``: starts one cluster for the whole run."""
 
     def __init__(self, config: pytest.Config, cluster: _Cluster, guard: RequestGuard) -> None:
-        super().__init__(config)
+        super().__init__(config, guard)
         self._cluster = self._resources.enter_context(cluster)
         self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
         self._resources.enter_context(guard.refusing(any_cluster=True))
@@ -80,8 +66,11 @@ class RunRedirection(Redirection):
         self._lasting_locks: dict[_Fixture | None, _Locks] = {}  # by their fixture; None for the imports
         self._lasting_threads: dict[_Fixture | None, set[threading.Thread]] = {}  # likewise
 
-    def note_imports(self) -> None:
-        """Note the state after the collection, if a test uses ``raftkv_env``."""
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        """Note what the imports have done."""
+        self._guard.note_variables()
+        if not any("raftkv_env" in getattr(item, "fixturenames", ()) for item in session.items):
+            return
         self._lasting_locks[None] = self._locks()
         self._lasting_threads[None] = set(threading.enumerate()) - {threading.current_thread()}
 
@@ -122,12 +111,6 @@ class RunRedirection(Redirection):
         with self._cluster.client() as client:
             return {*((lock.name, lock.token) for lock in client.locks()), *_campaigns()}
 
-    def _note_client(self, runner: CallRunner) -> None:
-        if self._changes.foreign & _addresses(runner) - TEST_ADDRESSES:
-            pytest.fail(
-                f"RAFTKV_ADDRESSES was overwritten, so a client would use {_targets([runner])}; {_USE_FROM_ENV}"
-            )
-
 
 @dataclass
 class _Cleanup:
@@ -140,43 +123,32 @@ class _Cleanup:
     has_begun: bool = False
 
     def check_client(self, runner: CallRunner) -> None:
-        """Refuse a new client with the real addresses of the variables, and warn if real keys may remain."""
-        fixture = f"the fixture {self.request.fixturename} has served a test with raftkv_env"
-        if {*map(endpoint, _addresses(runner))} & {*map(endpoint, nodes_in(os.environ) - TEST_ADDRESSES)}:
-            pytest.fail(f"{fixture}, so its cleanup must not use {_targets([runner])}; {_USE_FROM_ENV}")
+        """Warn if real keys may remain."""
         if self.has_real_client and _is_for_tests(runner):
-            _warn(f"{fixture}, so it is cleaned up on a test node; use a separate fixture for the real cluster")
+            message = (
+                f"the fixture {self.request.fixturename} has served a test with raftkv_env, so it is cleaned up on a "
+                "test node; use a separate fixture for the real cluster"
+            )
+            warnings.warn(message, pytest.PytestWarning, stacklevel=1)
 
 
 class SingleRedirection(Redirection):
     """Without ``raftkv_session``: only the tests with ``raftkv_env`` are redirected, each to its own cluster."""
 
-    def __init__(self, config: pytest.Config, make_cluster: Callable[[], _Cluster]) -> None:
-        super().__init__(config)
+    def __init__(self, config: pytest.Config, make_cluster: Callable[[], _Cluster], guard: RequestGuard) -> None:
+        super().__init__(config, guard)
+        RUNNER_OBSERVERS.append(self._note_client)
+        self._resources.callback(RUNNER_OBSERVERS.remove, self._note_client)
         self._make_cluster = make_cluster
         self._is_redirected = False
         self._real_clients = 0  # created without redirection
-        self._imported: list[CallRunner] = []
         self._of_this_test: WeakSet[CallRunner] = WeakSet()
         self._of_earlier_tests: WeakSet[CallRunner] = WeakSet()
         self._cleanups: dict[_Fixture, _Cleanup] = {}
 
-    def note_imports(self) -> None:
-        """Note the clients that the imports have created, whatever the source of their addresses."""
-        # Not isinstance(), which would evaluate lazy objects such as Django's settings.
-        clients = [each for each in gc.get_objects() if CallsHandle in type(each).__mro__]
-        self._imported = [each._runner for each in clients if hasattr(each, "_runner")]  # unless its creation failed
-
     @contextmanager
     def during_test(self, request: pytest.FixtureRequest) -> Iterator[None]:
-        """Surround a test with ``raftkv_env``; fail it if an older client could reach the real cluster."""
-        if older := self._imported or _open(RUNNERS_FROM_ENV):
-            fixed = [runner for runner in older if not RUNNERS_FROM_ENV.get(runner)]
-            pytest.fail(
-                f"a raftkv client for {_targets(fixed or older)} was created at import or before this test, so it "
-                f"would not use the nodes of raftkv_env; {_USE_FROM_ENV if fixed else _USE_OPTION}",
-                pytrace=False,
-            )
+        """Surround a test with ``raftkv_env``."""
         self._is_redirected = True
         try:
             yield
@@ -184,7 +156,6 @@ class SingleRedirection(Redirection):
             self._is_redirected = False
             self._of_earlier_tests.update(runner for runner in self._of_this_test if not runner.closing.is_set)
             self._of_this_test.clear()
-            RUNNERS_FROM_ENV.clear()  # leaving a client open does not fail the next test
             for fixture, cleanup in self._cleanups.items():
                 if fixture.argname in request.fixturenames:  # also an older one: it may be a factory of keys
                     cleanup.request.addfinalizer(partial(self._begin_cleanup, cleanup))
@@ -213,10 +184,10 @@ class SingleRedirection(Redirection):
             return
         text = call.excinfo.exconly()  # a cleanup that has failed may have closed its client
         named = [runner for runner in self._of_earlier_tests if any(each in text for each in _addresses(runner))]
-        if shared := named or _open(self._of_earlier_tests):
+        if shared := named or [runner for runner in self._of_earlier_tests if not runner.closing.is_set]:
             call.excinfo.value.add_note(
-                f"A raftkv client has outlived its test's node at {_targets(shared[:1])}. "
-                f"If tests or fixtures share it, {_USE_OPTION}."
+                f"A raftkv client has outlived its test's node at {', '.join(sorted(_addresses(shared[0])))}. "
+                "If tests or fixtures share it, set 'raftkv_session = true' in pytest's configuration."
             )
 
     @cached_property
@@ -227,29 +198,22 @@ class SingleRedirection(Redirection):
         if cleanup.has_begun:
             return
         cleanup.has_begun = True
+        cleanup.environment.enter_context(self._guard.refusing(any_cluster=True))  # it may use an older client
         patch = cleanup.environment.enter_context(pytest.MonkeyPatch.context())
         patch.setenv(TEST_CLUSTERS, _NO_NODE)  # pytest runs the other finalizers even if the node does not start
         RUNNER_OBSERVERS.append(cleanup.check_client)
         cleanup.environment.callback(RUNNER_OBSERVERS.remove, cleanup.check_client)
         spare = self._spare_cluster
-        patch.setenv(TEST_CLUSTERS, " ".join([*spare.addresses, *nodes_in(os.environ) & TEST_ADDRESSES]))
+        patch.setenv(TEST_CLUSTERS, " ".join([*spare.addresses, *filter(is_test_node, nodes_in(os.environ))]))
         if not cleanup.has_variables:
             cleanup.environment.enter_context(spare.environment())
-        cleanup.environment.callback(_forget_clients_of, spare)
 
     def _note_client(self, runner: CallRunner) -> None:
         if not self._is_redirected:
             self._real_clients += not _is_for_tests(runner)
             return
-        if _addresses(runner) & nodes_in(os.environ) & TEST_ADDRESSES:
+        if any(map(is_test_node, _addresses(runner) & nodes_in(os.environ))):
             self._of_this_test.add(runner)
-
-
-def _warn(message: str) -> None:
-    """Warn at the line that has called raftkv."""
-    modules = [frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe())]
-    level = next((place for place, name in enumerate(modules, 1) if not name.startswith("raftkv.")), 1)
-    warnings.warn(message, pytest.PytestWarning, stacklevel=level)
 
 
 def _campaigns() -> dict[tuple[str, object], int | None]:
@@ -263,20 +227,4 @@ def _addresses(runner: CallRunner) -> set[str]:
 
 
 def _is_for_tests(runner: CallRunner) -> bool:
-    return (_addresses(runner) or {os.environ.get("RAFTKV_DISCOVER", "")}) <= TEST_ADDRESSES
-
-
-def _targets(runners: Iterable[CallRunner]) -> str:
-    return ", ".join(sorted({each for runner in runners for each in _addresses(runner) or ["discovered nodes"]}))
-
-
-def _forget_clients_of(cluster: _Cluster) -> None:
-    for runner in [each for each in RUNNERS_FROM_ENV if _addresses(each) == set(cluster.addresses)]:
-        del RUNNERS_FROM_ENV[runner]
-
-
-def _open(runners: Iterable[CallRunner]) -> list[CallRunner]:
-    """Return the runners of a weak collection that are neither closed nor garbage."""
-    if any(not runner.closing.is_set for runner in runners):
-        gc.collect()
-    return [runner for runner in runners if not runner.closing.is_set]
+    return all(map(is_test_node, _addresses(runner) or {os.environ.get("RAFTKV_DISCOVER", "")}))

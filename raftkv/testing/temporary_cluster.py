@@ -16,15 +16,14 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar
 from raftkv.client import sync
 from raftkv.client.runtime import monotonic_clock
 from raftkv.common.free_ports import reserve_port
-from raftkv.common.node_urls import TEST_CLUSTERS
+from raftkv.common.node_urls import TEST_CLUSTERS, endpoint
 
 T = TypeVar("T")
 Node = TypeVar("Node", bound="ClusterNode")
 
 PATIENCE_SECONDS: Final = 30.0
 MEMORY_ADDRESS: Final = "http://localhost:1"  #: of the clients of a ``MemoryStore``, which connect to nothing
-TEST_ADDRESSES: Final = {MEMORY_ADDRESS}  #: of the nodes and mocks of this process's tests
-TEST_NODES: Final = {MEMORY_ADDRESS}  #: likewise, without the addresses that tests have only named
+_TEST_ENDPOINTS: Final = {endpoint(MEMORY_ADDRESS)}
 _POLL_SECONDS: Final = 0.005
 _SETTINGS: Final = {  # quick elections and small files
     "raft.heartbeatInterval": "50ms",
@@ -77,13 +76,12 @@ class TemporaryCluster(ABC, Generic[Node]):
             peers = {name: free_address() for name in self._names}
             for name, address in peers.items():
                 raft = {"nodeID": name, "dataDir": f"{folder}/{name}", "bindAddr": address, "peers": peers}
-                TEST_NODES.add(rpc_address := free_address())
+                _TEST_ENDPOINTS.add(rpc_address := free_address())
                 own = {"httpAddr": free_address(), "rpcAddr": rpc_address, "raft": raft}
                 self.nodes.append(self._make_node({**self._settings, **own}))
             self._start_nodes()
             wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
-            TEST_ADDRESSES.update(self.addresses)
-            TEST_NODES.update(self.addresses)
+            _TEST_ENDPOINTS.update(map(endpoint, self.addresses))
             resources.enter_context(self._listed(is_current=False))
             self._resources = resources.pop_all()
         return self
@@ -158,6 +156,11 @@ class TemporaryCluster(ABC, Generic[Node]):
     @abstractmethod
     def _make_node(self, settings: dict[str, Any]) -> Node:
         """Return a node that is not started, from the content of its configuration file."""
+
+
+def is_test_node(address: str) -> bool:
+    """Return whether this process has started a node for tests at an address."""
+    return endpoint(address) in _TEST_ENDPOINTS
 
 
 def own_variables() -> dict[str, str]:

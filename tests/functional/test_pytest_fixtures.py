@@ -150,8 +150,8 @@ def test_later(raftkv_env):
     assert raftkv_env.client().get("order") == "2"
 
 def test_own_settings(raftkv_env):
-    with pytest.raises(pytest.fail.Exception, match=f"overwritten.*{setting}"):
-        KVClient(setting)
+    with KVClient(setting) as own:
+        own.set("order", "1")
 
 def test_other_test_nodes(raftkv_cluster, raftkv_store, monkeypatch):
     monkeypatch.setenv("RAFTKV_ADDRESSES", raftkv_cluster.addresses[0])
@@ -159,7 +159,7 @@ def test_other_test_nodes(raftkv_cluster, raftkv_store, monkeypatch):
     assert (raftkv_cluster.client().get("other"), raftkv_store.client().get("other")) == ("1", None)
 """
 _CHOSEN = """
-import os, subprocess, sys
+import http.server, os, subprocess, sys, threading
 from unittest import mock
 import pytest
 import loader
@@ -189,14 +189,13 @@ def test_command(raftkv_env, dead):
     done = subprocess.run(command, env={**os.environ, "RAFTKV_ADDRESSES": dead}, capture_output=True, text=True)
     assert dead in done.stderr
 
-@pytest.mark.parametrize("is_plugin", [False, True])
-def test_not_chosen(raftkv_env, monkeypatch, is_plugin):
-    monkeypatch.setattr(loader, "__file__", "site-packages/loader.py" if is_plugin else "loader.py")
-    loader.load(loader.listening_address(), monkeypatch.setenv if is_plugin else os.environ.__setitem__)
-    with mock.patch.dict(os.environ):  # its end sets each variable again
-        pass
-    with KVClient.from_env() as client:
-        client.set("order", "1")
+def test_mock(raftkv_env):
+    with http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        loader.load(f"127.0.0.1:{server.server_port}")
+        with KVClient.from_env() as client, pytest.raises(RaftKVError, match="501"):
+            client.get("order", timeout=1)
+        server.shutdown()
 """
 _LOADER = """
 import atexit, contextlib, os, socket, subprocess
@@ -211,8 +210,8 @@ def dead_address():
 def listening_address():
     return "127.0.0.1:%d" % ports.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
 
-def load(address, setenv=os.environ.__setitem__):
-    setenv("RAFTKV_ADDRESSES", address)
+def load(address):
+    os.environ["RAFTKV_ADDRESSES"] = address
 
 def discover(source):
     os.environ["RAFTKV_DISCOVER"] = source
@@ -291,28 +290,40 @@ def test_command_of_asyncio(raftkv_env):
 
     assert (dead := loader.dead_address()) in asyncio.run(output({**os.environ, "RAFTKV_ADDRESSES": dead}))
 
-def test_import_in_a_test(raftkv_env):
-    import settings
+def test_leaves_an_outage():
+    loader.load(loader.dead_address())
+    assert_outage()
+
+def test_after_that_outage():
     assert_node()
 
-def test_installed_package(raftkv_env, monkeypatch):
-    monkeypatch.setattr(loader, "__file__", "site-packages/loader.py")
-    loader.load(loader.dead_address())
-    with mock.patch.dict(os.environ):
-        pass
+@pytest.fixture(scope="class")
+def long_outage():
+    with loader.pointing_at(loader.dead_address()):
+        yield
+
+@pytest.mark.parametrize("turn", [1, 2])
+class TestLongOutage:
+    def test_outage(self, long_outage, turn):
+        assert_outage()
+
+def test_unknown_cluster(raftkv_env):
+    assert raftkv_env.addresses[0] in loader.output_of(COMMAND, RAFTKV_ADDRESSES=os.environ["OTHER"])
+    loader.load(os.environ["OTHER"])
     assert_node()
+
+def test_silent_server_of_a_command(raftkv_env):
+    assert raftkv_env.addresses[0] in loader.output_of(COMMAND, RAFTKV_ADDRESSES=loader.listening_address())
+
+def test_only_the_probed_scheme(raftkv_env):
+    loader.load(dead := loader.dead_address())
+    assert variables_for_tests(os.environ)["RAFTKV_ADDRESSES"] == f"http://{dead}"
 
 def test_source_of_addresses(raftkv_env):
     with mock.patch.dict(os.environ):
         loader.discover(os.environ["REAL"])
         del os.environ["RAFTKV_ADDRESSES"]
         assert variables_for_tests(os.environ).get("RAFTKV_ADDRESSES") == raftkv_env.addresses[0]
-
-def test_blocked_sockets(raftkv_env):
-    dead = loader.dead_address()
-    with mock.patch("socket.socket", side_effect=RuntimeError):
-        loader.load(dead)
-    assert_outage()
 
 def test_beside_the_real_cluster(raftkv_env):
     loader.load(f"{loader.dead_address()},{os.environ['REAL']}")
@@ -322,27 +333,78 @@ def test_beside_the_real_cluster(raftkv_env):
     "address", ["127.0.0.1", "localhost:8180", "192.0.2.1:9", "0.0.0.0:9", "kv.invalid:9", "localhost:x", "unix:kv"]
 )
 def test_not_probed(raftkv_env, address):
-    with mock.patch("raftkv.testing.pytest_variables.socket", create=True) as socket:
-        loader.load(address)
-    assert not socket.mock_calls
-    assert variables_for_tests(os.environ)["RAFTKV_ADDRESSES"] == raftkv_env.addresses[0]
+    with mock.patch("socket.create_connection") as connect:
+        variables = variables_for_tests({**os.environ, "RAFTKV_ADDRESSES": address})
+    assert not connect.mock_calls
+    assert variables["RAFTKV_ADDRESSES"] == raftkv_env.addresses[0]
 
 def test_address_of_an_import(raftkv_env, monkeypatch):
     monkeypatch.setenv("RAFTKV_ADDRESSES", OF_IMPORT)
-    assert_outage()
+    assert_node()
 """
-_IGNORED = """
-import os
-import loader
+_OLDER_CLIENTS = """
+import pytest
+from raftkv.client.sync import KVClient
 
-def test_ignored(raftkv_env):
-    with loader.pointing_at(os.environ["REAL"]):
-        pass
-    assert False
+kept = []
 
-def test_other_failure(raftkv_env):
-    with loader.pointing_at(loader.dead_address()):
-        assert False
+def test_without_fixture():
+    kept.append(KVClient.from_env())
+
+def test_bad_client(raftkv_store):
+    KVClient.from_env().get("order")
+
+@pytest.mark.parametrize("fixture", ["raftkv_env", "raftkv_store"])
+def test_innocent(request, fixture):
+    request.getfixturevalue(fixture).client().set("order", "1")
+    with pytest.raises(Exception, match="nothing was sent"):
+        kept[0].set("order", "1")  # as its background work would
+
+def test_unaffected(raftkv_env):
+    pass
+"""
+_RETRYING_CACHE = """
+import threading
+from raftkv.client.sync import KVClient
+from raftkv.testing.pytest_requests import RequestGuard
+
+flags = KVClient.from_env(timeout=0.2).cache("flags/", start_within=0.1, fallback={"dark": "off"}).start()
+
+def test_innocent(raftkv_store, monkeypatch):
+    refused, refusal = threading.Event(), RequestGuard._refusal
+    monkeypatch.setattr(RequestGuard, "_refusal", lambda *a, **k: (refusal(*a, **k), refused.set())[0])
+    assert refused.wait(60)
+    assert flags["dark"] == "off"
+"""
+_OLD_CLEANUP = """
+import pytest
+from shop import client
+
+@pytest.fixture(scope="module")
+def keys():
+    yield []
+    client.set("order", "")
+
+def test_nothing(raftkv_env, keys):
+    pass
+"""
+_COST = """
+import sys
+from raftkv.testing import LocalCluster, pytest_plugin
+
+def calls_of_guard(request, client):
+    guard, route, calls = pytest_plugin._guard(request.config), client._runner.core.route, []
+    guard._is_real(route.addresses[0], route)
+    sys.setprofile(lambda *event: calls.append(event[1]))
+    guard._is_real(route.addresses[0], route)
+    sys.setprofile(None)
+    return len(calls)
+
+def test_cost(raftkv_env, request):
+    first = calls_of_guard(request, raftkv_env.client())
+    for _ in range(5):
+        with LocalCluster() as cluster:
+            assert calls_of_guard(request, cluster.client()) == first
 """
 _MIXED_FIXTURES = """
 import os
@@ -628,16 +690,35 @@ class FixtureTests(FunctionalTestCase):
         self.assertRegex(output, r"real cluster at http://127.0.0.1:\d+, so nothing was sent; use the fixture's")
 
     def test_client_at_import(self) -> None:
-        """A test does not run if its client was created before the fixture. The error names the option."""
+        """A test fails if it uses a client that was created before the fixture. The error names the option."""
         output = self.pytest(shop=_SHOP, test_it=_AT_IMPORT)
         self.assertIn("set 'raftkv_session = true'", output)
-        self.assertIn(" 2 errors in", output)
+        self.assertIn(" 2 failed in", output)
 
     def test_client_of_an_earlier_test(self) -> None:
-        """Nor does it run beside an open client of the real cluster, as from views that Django has imported late."""
+        """So does one that uses a client of an earlier test, as from views that Django has imported late."""
         output = self.pytest(shop=_SHOP, test_it=_LATE)
-        self.assertIn("ERROR test_it.py::test_order", output)
-        self.assertIn(" 4 passed, 1 error in", output)
+        self.assertIn("FAILED test_it.py::test_order", output)
+        self.assertIn(" 1 failed, 4 passed in", output)
+
+    def test_innocent_tests(self) -> None:
+        """No test fails because another one's client exists, or is refused meanwhile."""
+        output = self.pytest(test_it=_OLDER_CLIENTS)
+        self.assertIn("FAILED test_it.py::test_bad_client", output)
+        self.assertIn(" 1 failed, 4 passed in", output)
+
+    def test_retries_without_a_node(self) -> None:
+        """No test fails because a cache retries at an address where nothing listens."""
+        setup = "import loader; loader.load(loader.dead_address())"
+        self.assertIn("= 1 passed in", self.pytest(loader=_LOADER, conftest=setup, test_it=_RETRYING_CACHE))
+
+    def test_cleanup_with_an_older_client(self) -> None:
+        """A fixture that outlives its test does not reach the real cluster with a client of an import."""
+        self.assertRegex(self.pytest(shop=_SHOP, test_it=_OLD_CLEANUP), "(?s)nothing was sent.* 1 passed, 1 error in")
+
+    def test_cost(self) -> None:
+        """The check of a request does not grow with the nodes of earlier tests."""
+        self.assertIn("= 1 passed in", self.pytest(test_it=_COST))
 
     def test_session(self) -> None:
         """With the option, even a client of conftest.py uses the node, which runs without keys for each test."""
@@ -652,27 +733,22 @@ class FixtureTests(FunctionalTestCase):
 
     def test_overwritten_variables(self) -> None:
         """With the option, the variables lead only to the tests' nodes."""
-        self.assertIn(" 4 passed in", self.pytest("-o", "raftkv_session=true", test_it=_DOTENV))
+        output = self.pytest("-o", "raftkv_session=true", test_it=_DOTENV)
+        self.assertRegex(output, "(?s)nothing was sent.*FAILED test_it.py::test_own_settings.* 1 failed, 3 passed in")
 
     def test_chosen_addresses(self) -> None:
-        """A test may point the variables at a dead port or a mock, without a warning. Other code may not."""
+        """A test may point the variables at a dead port or a mock, without a warning."""
         options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
-        self.assertIn("= 7 passed", self.pytest(*options, loader=_LOADER, test_it=_CHOSEN + _NATIVE))
+        self.assertIn("= 6 passed", self.pytest(*options, loader=_LOADER, test_it=_CHOSEN + _NATIVE))
 
     def test_outages(self) -> None:
-        """Any file of the project may choose a closed loopback port in a test. Imports and packages may not."""
+        """A test may choose a loopback port without a node, except that of an import. Its choice ends with it."""
         options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
-        settings = "import loader; loader.load(loader.dead_address())"
-        output = self.pytest(*options, loader=_LOADER, conftest=_OUTAGE_FIXTURE, settings=settings, test_it=_OUTAGES)
-        self.assertIn("= 21 passed in", output)
-
-    def test_ignored_address(self) -> None:
-        """The report of a failure names an ignored address and the remedy, but no address that was used."""
-        output = self.pytest("-oraftkv_session=true", loader=_LOADER, test_it=_IGNORED)
-        ignored, _, other = output.partition("_ test_other_failure _")
-        self.assertRegex(ignored, r"raftkv_session ignored http://127.0.0.1:\d+\. .*monkeypatch.setenv")
-        self.assertNotIn("raftkv_session", other)
-        self.assertIn(" 2 failed in", other)
+        with LocalCluster() as other:
+            setup = f"{_OUTAGE_FIXTURE}\nos.environ['OTHER'] = {other.addresses[0]!r}"
+            output = self.pytest(*options, loader=_LOADER, conftest=setup, test_it=_OUTAGES)
+            self.assertEqual(other.client().page().revision, 0, output)
+        self.assertIn("= 25 passed in", output)
 
     def test_mixed_fixtures(self) -> None:
         """A fixture that has served both clusters is cleaned up on a test node; one with a real client warns."""
@@ -680,14 +756,11 @@ class FixtureTests(FunctionalTestCase):
         self.assertRegex(output, "(?s)the fixture with_client .* 2 passed, 1 warning in")
 
     def test_address_in_the_code(self) -> None:
-        """Such a client is reported with its address. The option would not help, so it is not advised."""
+        """Even with the option, the request of such a client is refused."""
         shop = "import os" + _SHOP.replace(".from_env()", '(os.environ["REAL"])')
-        refused = self.pytest(conftest=shop, test_it="def test_nothing(raftkv_env): pass")
-        self.assertRegex(refused, r"(?s)client for http://127.0.0.1:\d+ .* 1 error in")
         using = "from conftest import client\ndef test_write(): client.set('order', '1')"
-        failed = self.pytest("-o", "raftkv_session=true", test_it=using)
+        failed = self.pytest("-o", "raftkv_session=true", conftest=shop, test_it=using)
         self.assertRegex(failed, r"(?s)real cluster at http://127.0.0.1:\d+.* 1 failed in")
-        self.assertNotIn("raftkv_session", refused + failed)
 
     def test_shared_client(self) -> None:
         """The failure of a shared client names the option; another failure does not."""

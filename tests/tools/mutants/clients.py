@@ -358,10 +358,16 @@ MUTANTS = (
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
-        name="fixture-ignores-earlier-client",
-        rule="A test with raftkv_env does not run beside a client that from_env() has made for the real cluster.",
+        name="fixture-cleans-up-with-older-client",
+        rule="The cleanup of a fixture that outlives a test with raftkv_env sends nothing to the real cluster.",
         reference="our design",
-        edits=(Edit("raftkv/testing/pytest_redirection.py", " or _open(RUNNERS_FROM_ENV)", ""),),
+        edits=(
+            Edit(
+                "raftkv/testing/pytest_redirection.py",
+                "cleanup.environment.enter_context(self._guard.",
+                "(self._guard.",
+            ),
+        ),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
@@ -378,10 +384,10 @@ MUTANTS = (
         hints=("tests.unit.access.test_logins",),
     ),
     Mutant(
-        name="fixture-ignores-imported-client",
-        rule="A test with raftkv_env does not run beside a client that was created at import.",
+        name="fixture-takes-node-for-mock",
+        rule="A test's variables do not lead to a loopback port with another node.",
         reference="our design",
-        edits=(Edit("raftkv/testing/pytest_redirection.py", "self._imported or ", ""),),
+        edits=(Edit("raftkv/common/node_urls.py", "if may_be_mock and not any(", "if may_be_mock or not any("),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
