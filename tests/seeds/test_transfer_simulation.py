@@ -24,12 +24,23 @@ class SeedTests(SynchronousTestCase):
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
         self.assertLessEqual({"transfers", "writes_locked", "writes_led", "writes_refused"}, set(+counts))
         self.assertIn("accounts_deleted", +counts)
+        self.assertLessEqual({"leftovers_written", "leftovers_refused"}, set(+counts))
         self.assertGreater(counts["transfer_attempts"], counts["transfers"] + counts["transfers_unknown"])
 
     def test_no_fence(self) -> None:
         """A client whose blocks and jobs fence nothing is caught."""
         self.patch(Scope, "is_fencing", False)
-        assert_caught(self, run_transfer_seed, "^Violation: unfenced write:")
+        assert_caught(self, run_transfer_seed, "^Violation: unfenced (write|leftover):")
+
+    def test_fence_ends_after_a_loss(self) -> None:
+        """A client whose job loses its fence with a refused release is caught."""
+        released = Scope.released
+        self.patch(
+            Scope,
+            "released",
+            lambda scope, was_held: scope.end() if scope._is_job else released(scope, was_held=was_held),
+        )
+        assert_caught(self, run_transfer_seed, "^Violation: unfenced leftover:")
 
     def test_no_comparison(self) -> None:
         """An update that does not compare its keys is caught."""

@@ -3,12 +3,14 @@
 - Some move amounts between accounts with ``update_many``, and delete empty ones. Each read must see the same sum.
 - Others add to a count by a get and a set, in a lock's block or a leader's job, and stall or are cut off in between.
   Without a fence, the write of a former holder would lower the count, or set the same one twice.
+- A task that a job leaves behind may write only if that job's term has ended well.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context, copy_context
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -131,9 +133,22 @@ class TransferSimulation(ClientScenario):
             await self._count(machine, rng, _LOCKED, _LOCKED)
 
     async def _count_in_job(self, machine: ClientMachine, rng: Random) -> None:
-        await machine.client.election(_LED).lead(
-            lambda _: self._count(machine, rng, _LED, f"elections/{_LED}"), "c", ttl=_TTL_SECONDS
-        )
+        left: list[Context] = []  # of each term
+
+        async def job(_: object) -> None:
+            left.append(copy_context())
+            await self._count(machine, rng, _LED, f"elections/{_LED}")
+
+        await machine.client.election(_LED).lead(job, "c", ttl=_TTL_SECONDS)
+        for context in left:
+            try:
+                await context.run(machine.client.set, "left", "")
+            except LockNotHeld:
+                self.counts["leftovers_refused"] += 1
+            else:
+                if context is not left[-1]:
+                    raise Violation("unfenced leftover", "a task of a lost term has written")
+                self.counts["leftovers_written"] += 1
 
     async def _count(self, machine: ClientMachine, rng: Random, key: str, lock: str) -> None:
         client, clock = machine.client, self.cluster.clock
