@@ -40,6 +40,8 @@ _LIFE: Final = timedelta(days=365)
 _CLOCK_SKEW: Final = timedelta(hours=1)  # a new certificate is also valid on a machine whose clock is behind
 _USERS: Final = "users"
 _ISSUED_FILE: Final = "issued.pem"  # all certificates, so that a revocation includes those before a renewal
+_NEXT_FILE: Final = "next-ca.crt"  # between the first two stages of replacing the CA
+_OLD_FILE: Final = "old-ca.crt"  # after the second one
 _USER_NAME: Final = re.compile(r"(?!\.+$)[A-Za-z0-9._:@+=-]{1,128}")  # those that suit a file and a URI
 _HOST_NAME: Final = re.compile(r"(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")  # for commands and health checks on the node's machine
@@ -55,6 +57,7 @@ class CertificateFolder:
         self.path = path
         self.authority_path = path / AUTHORITY_FILE
         self.revocation_path = path / REVOCATION_FILE
+        self.next_authority_path = path / _NEXT_FILE
         self.now = now
 
     def node_path(self, node_id: str) -> Path:
@@ -85,13 +88,49 @@ class CertificateFolder:
         """Create the CA unless it exists; return whether it is new."""
         if self.authority_path.exists():
             return False
-        key = _create_key(self.authority_path)
-        # Revocation lists name their issuer, so each CA needs its own name.
-        identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()[:8]
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftkv CA {identifier}")])
-        certificate = self._builder(name, key.public_key(), is_authority=True).issuer_name(name).sign(key, SHA256())
-        _write(self.authority_path, certificate.public_bytes(Encoding.PEM))
+        self._write_authority(self.authority_path)
         return True
+
+    def trust_next_authority(self) -> None:
+        """Create a further CA, and add it to ``ca.crt``. This stage of replacing the CA does not need the old key."""
+        trusted = read_certificates(self.authority_path)
+        if (self.path / _OLD_FILE).exists() and read_certificates(self.path / _OLD_FILE)[0] in trusted:
+            raise ConfigurationError("the last replacement of the CA is not complete; expected the stage finish")
+        if not (path := self.next_authority_path).exists():
+            path.with_suffix(".key").unlink(missing_ok=True)  # of an interrupted run
+            self._write_authority(path)
+        self._distribute(AUTHORITY_FILE, dict.fromkeys([*trusted, *read_certificates(path)]))
+
+    def switch_authority(self) -> list[Path]:
+        """Give all nodes and users new keys and certificates of the next CA, and return them. It can be repeated."""
+        if not (next_path := self.next_authority_path).exists():
+            raise ConfigurationError(f"{next_path} does not exist; expected the stage trust before this one")
+        new, trusted = read_certificates(next_path)[0], read_certificates(self.authority_path)
+        paths = []
+        if trusted[0] != new:
+            for path in self.certificate_paths():
+                old = read_certificates(path)[0]
+                if old.issuer == trusted[0].subject and not self.is_revoked(old):
+                    path.with_suffix(".key").unlink(missing_ok=True)
+                    self._issue(path, old.subject, _create_key(path).public_key(), names_of(old), next_path)
+                    paths.append(path)
+            _write(self.path / _OLD_FILE, trusted[0].public_bytes(Encoding.PEM))
+            if (key := self.authority_path.with_suffix(".key")).exists():
+                key.replace((self.path / _OLD_FILE).with_suffix(".key"))
+        self._distribute(AUTHORITY_FILE, dict.fromkeys([new, *trusted]))
+        if (next_key := next_path.with_suffix(".key")).exists():
+            next_key.replace(self.authority_path.with_suffix(".key"))
+        next_path.unlink()
+        return paths
+
+    def drop_old_authority(self) -> None:
+        """Remove the replaced CA from ``ca.crt``, and its list from ``crl.pem``."""
+        if self.next_authority_path.exists() or not (self.path / _OLD_FILE).exists():
+            raise ConfigurationError("the CA has not been switched; expected the stages trust and switch first")
+        old = read_certificates(self.path / _OLD_FILE)[0]
+        lists = read_revocation_lists(self.revocation_path)
+        self._distribute(REVOCATION_FILE, [each for each in lists if each.issuer != old.subject])
+        self._distribute(AUTHORITY_FILE, [each for each in read_certificates(self.authority_path) if each != old])
 
     def add_node(self, node_id: str, hosts: Iterable[str], *, node_name: str = DEFAULT_NODE_NAME) -> bool:
         """Create the folder of a node unless it has a certificate; return whether it is new.
@@ -160,19 +199,36 @@ class CertificateFolder:
             entry = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(date).build()
             builder = builder.add_revoked_certificate(entry)
         lists = [builder.sign(key, SHA256()), *(each for each in lists if each.issuer != authority.subject)]
-        for beside in (self.authority_path, *self.path.glob(f"*/{AUTHORITY_FILE}")):
-            _write(beside.with_name(REVOCATION_FILE), b"".join(each.public_bytes(Encoding.PEM) for each in lists))
+        self._distribute(REVOCATION_FILE, lists)
         return found
 
-    def _authority(self) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
-        if not self.authority_path.exists():
-            raise ConfigurationError(
-                f"{self.authority_path} does not exist; give its folder with --dir, or run: raftkv certs create"
-            )
-        key = read_key(self.authority_path)
+    def _distribute(self, name: str, items: Iterable[x509.Certificate | x509.CertificateRevocationList]) -> None:
+        """Write a file in this folder and in those of the nodes; remove it if it would be empty."""
+        data = b"".join(each.public_bytes(Encoding.PEM) for each in items)
+        for beside in (self.authority_path, *self.path.glob(f"*/{AUTHORITY_FILE}")):
+            if data:
+                _write(beside.with_name(name), data)
+            else:
+                beside.with_name(name).unlink(missing_ok=True)
+
+    def _write_authority(self, path: Path) -> None:
+        key = _create_key(path)
+        # Revocation lists name their issuer, so each CA needs its own name.
+        identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()[:8]
+        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftkv CA {identifier}")])
+        certificate = self._builder(name, key.public_key(), is_authority=True).issuer_name(name).sign(key, SHA256())
+        _write(path, certificate.public_bytes(Encoding.PEM))
+
+    def _authority(
+        self, path: Path | None = None
+    ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
+        path = path or self.authority_path
+        if not path.exists():
+            raise ConfigurationError(f"{path} does not exist; give its folder with --dir, or run: raftkv certs create")
+        key = read_key(path)
         if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-            raise ConfigurationError(f"{self.authority_path}: expected a CA with an EC or RSA key")
-        return read_certificates(self.authority_path)[0], key
+            raise ConfigurationError(f"{path}: expected a CA with an EC or RSA key")
+        return read_certificates(path)[0], key
 
     def _add(self, path: Path, subject: x509.Name, names: Sequence[str]) -> bool:
         if path.exists():
@@ -181,8 +237,15 @@ class CertificateFolder:
         self._issue(path, subject, _create_key(path).public_key(), names)
         return True
 
-    def _issue(self, path: Path, subject: x509.Name, public: CertificatePublicKeyTypes, names: Sequence[str]) -> None:
-        authority, key = self._authority()
+    def _issue(
+        self,
+        path: Path,
+        subject: x509.Name,
+        public: CertificatePublicKeyTypes,
+        names: Sequence[str],
+        authority_path: Path | None = None,
+    ) -> None:
+        authority, key = self._authority(authority_path)
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if path.parent.name != _USERS:
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
