@@ -93,6 +93,8 @@ components: ## Install programs that some tests need (as root)
 	@command -v consul >/dev/null || test -x .components/consul/bin/consul || \
 		micromamba create -qy -p "$(CURDIR)/.components/consul" --override-channels -c conda-forge consul
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
+	@test -d .components/debian-12-machines || \
+		tests/bootstrap_debian.sh .components/debian-12-machines systemd-sysv,dbus,sudo,curl,iproute2,openssh-server
 	@test -x .components/kubernetes/bin/kube-apiserver || micromamba create -qy -p "$(CURDIR)/.components/kubernetes" \
 		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34
 
@@ -101,7 +103,7 @@ components: ## Install programs that some tests need (as root)
 
 # One process more than cores, since most modules wait for much of their time.
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites that are due: upgrades, other programs, browsers (FLAGS="test_way_back", FLAGS=--all)
-	@$(APT_INSTALL) debootstrap e2fsprogs gcc iproute2 libc6-dev nftables postgresql python3-dev qemu-system-common uwsgi-plugin-python3 wine wine64 xfsprogs >/dev/null
+	@$(APT_INSTALL) e2fsprogs gcc libc6-dev postgresql python3-dev qemu-system-common uwsgi-plugin-python3 wine wine64 xfsprogs >/dev/null
 	@test -d .components/debian-12 || tests/bootstrap_debian.sh .components/debian-12
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
 		--platform win-64 --override-channels -c conda-forge python=3.11
@@ -126,7 +128,7 @@ systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated mach
 	@install="$(APT_INSTALL) debootstrap e2fsprogs qemu-system-x86"; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
 	@test -d .components/debian-12-systemd || \
-		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl,iproute2,openssh-server,pipx,prometheus,python3-pip,systemd-container
+		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl,pipx,python3-pip
 	@$(BIN)/python tests/run.py -j 2 --verbose tests.tools.systemd.scenarios
 
 conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")

@@ -14,6 +14,7 @@ from cryptography import x509
 
 from raftkv.cli.argument_parsing import GivenPath, input_path
 from raftkv.cli.client_calls import json_option
+from raftkv.cli.deploy.folder_record import INIT_FOLDER, RECORD_FILE, read_record
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import counted, json_line, print_table
 from raftkv.common.dialing.host_names import Dialing
@@ -27,10 +28,8 @@ from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFold
 from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
 
 _FOLDER: Final = Path("certs")
-INIT_FOLDER: Final = Path("raftkv-cluster")  #: of "raftkv init"
 _LOCAL_FOLDER: Final = Path("raftkv-data/certs")  # of "raftkv cluster --tls"
 _CONNECT_SECONDS: Final = 10.0
-_COPY: Final = "nodes load changed files within 10 seconds"
 
 
 @dataclass(frozen=True)
@@ -158,7 +157,7 @@ def renew(folder: CertificateFolder, days: int) -> _Report:
             "and all its certificates with it; see 'Replace the CA' in the manual"
         )
     nothing = f"No {'other ' if warning else ''}certificate expires within {counted(days, 'day')}."
-    return _Report(found, f"Copy them to their nodes and users; {_COPY}." if found else nothing, warning)
+    return _Report(found, f"Give the users their files. {_for_nodes(folder)}" if found else nothing, warning)
 
 
 @certs.command()
@@ -167,7 +166,45 @@ def renew(folder: CertificateFolder, days: int) -> _Report:
 def revoke(folder: CertificateFolder, name: str) -> _Report:
     """Revoke all certificates of a node or user."""
     found = [_describe(each, name, folder.now, "revoked") for each in folder.revoke(name)]
-    return _Report(found, f"Copy {folder.revocation_path} to the tls.dir of every node; {_COPY}.")
+    return _Report(found, f"Every node needs {folder.revocation_path}. {_for_nodes(folder)}")
+
+
+@certs.command("replace-ca", short_help="Replace the CA, in three stages.")
+@click.argument("stage", type=click.Choice(("trust", "switch", "finish")))
+@_folder_command
+def replace_ca(folder: CertificateFolder, stage: str) -> _Report:
+    """Replace the CA while the cluster serves. All nodes and clients need the files of a stage before the next one.
+
+    \b
+      trust   Create a new CA, and add it to ca.crt. The old ca.key is not needed.
+      switch  Give all nodes and users new keys and certificates of that CA.
+      finish  Remove the old CA from ca.crt.
+    """
+    record = read_record(folder.path) if (folder.path / RECORD_FILE).exists() else None
+    if stage != "trust" and record and record.authorities:
+        if stage == "switch" and folder.next_authority_path.exists():
+            needed, installed = folder.next_authority_path, record.authorities
+        else:
+            needed, installed = folder.authority_path, record.authorities[:1]
+        if read_certificates(needed)[0].subject.rfc4514_string() not in installed:
+            raise ConfigurationError("some machines lack the files of the last stage; first run: raftkv deploy")
+    if stage == "switch":
+        found = [_describe_file(folder, path, "created") for path in folder.switch_authority()]
+        return _Report(found, f"Give the users their new certificates and keys. {_for_nodes(folder)}")
+    if stage == "trust":
+        folder.trust_next_authority()
+    else:
+        folder.drop_old_authority()
+    path = folder.authority_path
+    found = [_describe(each, str(path), folder.now, "trusted") for each in read_certificates(path)]
+    return _Report(found, f"Give every client {path}. {_for_nodes(folder)}")
+
+
+def _for_nodes(folder: CertificateFolder) -> str:
+    """Return how the nodes get changed files."""
+    if (folder.path / RECORD_FILE).exists():
+        return "For the nodes, run: raftkv deploy"
+    return "Make each node's tls.dir equal to its folder; nodes load changed files within 10 seconds."
 
 
 @certs.command()

@@ -182,11 +182,7 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
 
     The exit status is 0 if it is valid, and 1 if it is damaged, not a backup, or its key is missing.
     """
-    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, progress_stages(in_bytes=False) as progress:
-        if is_from_etcd(place):
-            facts = etcd_facts(place, progress)
-        else:
-            facts = backup_facts(without_padding(place, progress), progress)
+    facts = verified_facts(file, keys_path)
     if as_json:
         _print_json(facts)
         return
@@ -194,6 +190,14 @@ def status(file: str, keys_path: str | None, as_json: bool) -> None:
         shown = ", ".join(value) if isinstance(value, list) else cell_text(value)
         click.echo(f"{name.replace('_', ' '):<17}{shown}")
     click.echo("the backup is valid")
+
+
+def verified_facts(file: str, keys_path: str | None) -> dict[str, Any]:
+    """Read a whole backup, and return its description."""
+    with _plain_errors(), _input(file, keyring_of(keys_path)) as place, progress_stages(in_bytes=False) as progress:
+        if is_from_etcd(place):
+            return etcd_facts(place, progress)
+        return backup_facts(without_padding(place, progress), progress)
 
 
 @snapshot.command("restore", short_help="Create the data directory of one node of a NEW cluster.")

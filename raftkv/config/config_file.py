@@ -99,6 +99,11 @@ def _check_text(text: str, name: str) -> CheckedFile:
         document = YamlDocument.compose(text, name)
     except ConfigurationError as mistake:
         return CheckedFile(config=None, mistakes=(mistake,))
+    return check_document(document)
+
+
+def check_document(document: YamlDocument) -> CheckedFile:
+    """Return the content of a parsed file with all its mistakes."""
     values = document.values(paths=PATH_KEYS, created=_CREATED_KEYS)
     warnings = []
     for key in PATH_KEYS:

@@ -113,6 +113,10 @@ class YamlDocument:
                 self.refuse(setting.key, setting.kind.expected)
         return found
 
+    def nodes(self) -> dict[str, yaml.Node]:
+        """Return the settings by key as they are written, in place of :meth:`values`. Unknown keys are mistakes."""
+        return dict(self._walk(self._root, ""))
+
     def has(self, key: str) -> bool:
         """Return whether the file contains a key."""
         return key in self._nodes

@@ -27,8 +27,7 @@ from tests.functional.processes import ROOT, STEADY, Node, environment, free_por
 
 #: A folder stands for each machine.
 MACHINES = """
-scp() { local to=${*: -1}; to=${to#root@}; cp "${@:1:$#-1}" "${to/.example:/}"; }
-ssh() { local host=${1#root@}; shift; "${@/#\\/etc/${host%.example}/etc}"; }
+distribute() { for n in node?; do rm -f $n/etc/raftkv/tls/crl.pem; cp certs/$n/* $n/etc/raftkv/tls/; done; }
 """
 #: Counts the errors of a lock, a watch, a cache and new connections, until its input ends.
 PROGRAM = """
@@ -78,7 +77,7 @@ class GuideTestCase(LoadTestCase):
     def type(self, *commands: str, status: int = 0) -> str:
         """Run commands in one shell, and return their output."""
         done = subprocess.run(
-            ["bash", "-c", PRELUDE + MACHINES + "\n".join(commands)],
+            ["bash", "-c", PRELUDE + MACHINES + "\n".join(commands).replace("raftkv deploy", "distribute")],
             cwd=self.folder,
             env=environment({**self.variables, "PYTHON": sys.executable}),
             stdin=subprocess.DEVNULL,
@@ -264,7 +263,7 @@ class CertificateTests(GuideTestCase):
         self.start_closed(3)
         self.type("raftkv user add app --role app --no-password", "raftkv certs user app", "raftkv certs user bob")
         self.change_files("raftkv certs revoke bob", "for n in node?; do cp certs/crl.pem $n/etc/raftkv/tls/; done")
-        self.type("mkdir app", "cp certs/ca.crt certs/users/app.* app/")
+        self.type("mkdir app", "cp certs/ca.crt certs/users/app.* app/", "cp -r certs old-certs")
         self.variables = {**self.variables, "RAFTKV_CA": "app/ca.crt"}
         files = self.folder / "app"
         program = self.spawn("-c", PROGRAM, *self.urls, command=[sys.executable], stdin=subprocess.PIPE)
@@ -272,8 +271,8 @@ class CertificateTests(GuideTestCase):
         await self.switch_load(ca=files / "ca.crt", cert=files / "app.crt", key=files / "app.key")
 
         for commands, for_clients in (
-            (trust_both, "cp both.crt app/new && mv app/new app/ca.crt"),
-            (replace, "cp -r app next && cp new-certs/users/app.* next/ && mv next/app.* app/"),
+            (trust_both, "cp certs/ca.crt app/new && mv app/new app/ca.crt"),
+            (replace, "cp -r app next && cp certs/users/app.* next/ && mv next/app.* app/"),
             (remove_old, "cp certs/ca.crt app/new && mv app/new app/ca.crt"),
         ):
             await self.step(self.change_files, *commands)

@@ -8,9 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.acceptance import full_node_cases as cases
 from tests.functional.benchmark_runs import LONG_RUNS, SHORT_RUNS
-from tests.functional.operator_shell import release_table, section
 from tests.functional.processes import ROOT
 from tests.support.released.catalogue import COMMITS
+from tests.support.released.releases_page import release_table, section
 
 
 class CaseTests(SynchronousTestCase):

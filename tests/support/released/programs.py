@@ -19,9 +19,12 @@ from tests.support.released.catalogue import COMMITS, NEWEST_RELEASE
 
 
 @cache
-def released_program(revision: str = NEWEST_RELEASE) -> str:
-    """Return a folder with the source of a version or a commit; skip the test if git's history lacks it."""
-    command = ["git", "archive", COMMITS.get(revision, revision), "raftkv", "twisted"]
+def released_program(revision: str = NEWEST_RELEASE, paths: tuple[str, ...] = ("raftkv", "twisted")) -> str:
+    """Return a folder with the source of a version or a commit; skip the test if git's history lacks it.
+
+    :param paths: the parts of the source; empty for all.
+    """
+    command = ["git", "archive", COMMITS.get(revision, revision), *paths]
     archive = shutil.which("git") and subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if not archive or archive.returncode:
         raise SkipTest(f"release {revision} is not installed: it needs a full clone, or 'git fetch --unshallow'")

@@ -10,10 +10,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest import SkipTest
 
-from tests.functional.operator_shell import release_table
 from tests.functional.processes import ROOT
 from tests.support.released.catalogue import COMMITS, RELEASED
 from tests.support.released.programs import released_program
+from tests.support.released.releases_page import release_table
 from tests.tools.released.recorder import Recorder
 
 

@@ -1,4 +1,4 @@
-"""An operator follows ``docs/deployment.md``. Time limits are on the guest's clock."""
+"""The units at a boot and under faults. Time limits are on the guest's clock."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ def commands(page: str, heading: str) -> list[list[str]]:
 
 
 #: The first block runs on the host with chroot, since the guest cannot download packages.
-PREPARATION, (INSTALL_ALL,), (SOURCE, ADD_TOKEN, PROMETHEUS) = commands("deployment.md", "Installation")
-FIRST_USE, (ALIAS, STATUS) = commands("deployment.md", "Use the cluster")
+PREPARATION = commands("deployment.md", "Installation")[0][:-1]
+_, (ALIAS, STATUS) = commands("deployment.md", "Use the cluster")
 PRELUDE = "cd /root; export HOME=/root PATH=$PATH:/root/.local/bin"
 
 
 @cache
 def image() -> Path:
-    """Return the image of a machine with the cluster's files. It has raftkv's dependencies, to save emulated time."""
+    """Return the image of a machine with the cluster's files. It has the program in store, to save emulated time."""
     folder = Path(tempfile.mkdtemp(prefix="raftkv-guest-"))
     atexit.register(shutil.rmtree, folder)
     make_root(root := folder / "root")
@@ -51,12 +51,8 @@ def image() -> Path:
         "python3 -m compileall -q /usr/lib/python3.11",
         *PREPARATION,
         f"{PREPARATION[-1]} --dir foreign-cluster",
-        "python3 -m pip wheel --quiet --wheel-dir /opt/wheels wheel/*.whl && rm /opt/wheels/raftkv-*",
-        r"printf '[global]\nno-index = true\nfind-links = /opt/wheels\n' > /etc/pip.conf",
-        "unset PIP_INDEX_URL",
-        "python3 -m venv /opt/raftkv",
-        "/opt/raftkv/bin/pip install --quiet wheel/*.whl && /opt/raftkv/bin/pip uninstall --yes raftkv",
-        "systemctl disable prometheus",
+        "program=/opt/raftkv-programs/$(sha256sum wheel/*.whl | cut -c-16)",
+        "python3 -m venv $program && $program/bin/pip install --quiet wheel/*.whl",
         "echo 127.0.0.1 localhost node1.example node2.example node3.example > /etc/hosts",
         ": > /etc/resolv.conf",
     ]
@@ -113,109 +109,6 @@ class MachineTestCase(SynchronousTestCase):
         self.shell(f"timeout 40 systemctl {verb} raftkv", status=124)
         self.assertEqual((self.unit("ActiveState"), self.unit("NRestarts")), ("activating", "0"))
         self.assertIn("not ready", self.unit("StatusText"))
-
-
-class SetupTests(MachineTestCase):
-    """The page's commands as printed. Each of the three machines is a container with its own systemd and network."""
-
-    prelude = PRELUDE
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.shell(
-            "useradd --create-home --shell /bin/bash ops; echo 'ops ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/ops",
-            "mkdir -p .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519",
-            "install -D -m 644 .ssh/id_ed25519.pub /home/ops/.ssh/authorized_keys",
-            r"printf 'User ops\nStrictHostKeyChecking accept-new\nLogLevel error\n' > .ssh/config",
-            "echo 127.0.0.1 localhost > /etc/hosts",
-            "for n in 1 2 3 4; do echo 10.0.0.$n node$n.example; done >> /etc/hosts",
-            "ip link add lan up type bridge; ip address add 10.0.0.254/24 dev lan",
-            "mkdir /machines; mount -t tmpfs -o size=4G none /machines",
-        )
-        for n in "123":
-            self.boot(n)
-
-    def boot(self, n: str) -> None:
-        self.shell(
-            f"ip netns add node{n}; ip link add node{n} up master lan type veth peer name eth netns node{n}",
-            f"ip -n node{n} address add 10.0.0.{n}/24 dev eth; ip -n node{n} link set eth up",
-            f"mkdir -p /machines/{n}/{{upper,work,root}}; cd /machines/{n}",
-            "mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work none root",
-            "rm -r root/etc/systemd/system/multi-user.target.wants/agent.service root/root/*-cluster",
-            "rm -r root/opt/raftkv" if n == "3" else "",  # so that one machine also installs the dependencies
-            f"systemd-run --same-dir -p Type=notify -p Delegate=yes systemd-nspawn --boot --directory root "
-            f"--machine node{n} --network-namespace-path /run/netns/node{n} --notify-ready yes --keep-unit "
-            "--register no --link-journal no",
-        )
-
-    def query(self, expression: str) -> str:
-        """Return a command that succeeds if a query to Prometheus has a result."""
-        return f"curl -sS localhost:9091/api/v1/query --data-urlencode 'query={expression}' | grep value"
-
-    def on_all(self, command: str) -> str:
-        return self.shell(f"for n in 1 2 3; do ssh node$n.example sudo {command}; done")
-
-    def test_setup(self) -> None:
-        """The steps share the machines, since an installation is slow."""
-        self.check_installation()
-        self.check_renewal()
-        self.check_wrong_folders()
-        self.check_growth()
-
-    def check_installation(self) -> None:
-        """The cluster is closed, saves a backup, and is scraped."""
-        self.assertIn("the cluster serves", self.shell(INSTALL_ALL))
-        self.shell(SOURCE, ADD_TOKEN, f"systemd-run --same-dir --unit scraper {PROMETHEUS}")
-        self.wait_for(self.query("count(raftkv_ready == 1) == 3 and max(raftkv_last_backup_timestamp_seconds) > 0"))
-        self.assertIn("RaftkvNoLeader", self.shell("curl -sS localhost:9091/api/v1/rules"))
-        self.assertRegex(self.shell(*FIRST_USE), "revision 1$")
-        for n in "123":
-            anonymous = f"curl -sS --cacert raftkv-cluster/ca.crt https://node{n}.example:8080/v1/kv/greeting"
-            self.assertIn("unauthenticated", self.shell(anonymous))
-        self.assertEqual(self.on_all("systemctl is-enabled raftkv raftkv-backup.timer").split(), ["enabled"] * 6)
-        self.assertEqual(self.on_all("systemctl is-active raftkv raftkv-backup.timer").split(), ["active"] * 6)
-        self.assertEqual(self.on_all("find /etc /home /opt/raftkv -name ca.key"), "")
-
-    def check_renewal(self) -> None:
-        """The nodes get new certificates without a restart."""
-        self.shell(f"cp -r {FOLDER} old")
-        processes = self.on_all("systemctl show -p MainPID raftkv")
-        renewal = commands("deployment.md", "Renew the certificates")[0]
-        self.assertEqual(self.shell(*renewal).count("installed /etc/raftkv/tls/tls.crt"), 3)
-        renewed = self.shell(f"raftkv certs show --dir {FOLDER} --json")
-        expiry = json.loads(renewed)["certificates"][-1]["expires"]
-        self.wait_for(f"raftkv certs show node1.example:8080 --json | grep {expiry}")
-        self.assertEqual(self.on_all("systemctl show -p MainPID raftkv"), processes)
-        self.assertEqual(self.shell(SOURCE, "raftkv get greeting"), "hello")
-
-    def install_folder(self, folder: str, status: int = 0) -> str:
-        """Run the script of a folder on the first machine, and return its output."""
-        self.shell("ssh node1.example rm -rf given", f"scp -r {folder} node1.example:given")
-        return self.shell("ssh node1.example sudo sh given/install.sh", status=status)
-
-    def check_wrong_folders(self) -> None:
-        """An old folder undoes no renewal, revocation or setting. Those of other nodes and clusters are refused."""
-        self.shell("ssh node1.example 'echo \"# mine\" | sudo tee -a /etc/raftkv/node.yaml'")
-        for user in ("bob", "eve"):
-            self.shell(f"cp {FOLDER}/crl.pem old/ || true", f"raftkv certs user {user}", f"raftkv certs revoke {user}")
-            self.assertIn("installed /etc/raftkv/tls/crl.pem", self.install_folder(FOLDER))
-        checksums = "ssh node1.example sudo find /etc/raftkv -type f -exec sha256sum {} + | sort"
-        before = self.shell(checksums)
-        self.assertIn("kept /etc/raftkv/tls/tls.crt", self.install_folder("old"))
-        self.assertIn("another node", self.install_folder("raftkv-cluster/node2.example", status=1))
-        self.assertIn("another cluster", self.install_folder("foreign-cluster/node1.example", status=1))
-        self.assertEqual(self.shell(checksums), before)
-        self.assertIn("# mine", self.shell(f"ssh node1.example cat {CONFIG}"))
-
-    def check_growth(self) -> None:
-        """A further machine joins and is scraped, but not while it has the file of another installation."""
-        self.boot("4")
-        *copy, install = commands("deployment.md", "Add or replace a machine")[0]
-        self.shell(*copy, f"ssh node4.example sudo install -D /dev/null {CONFIG}")
-        self.assertIn("another installation", self.shell(install, status=1))
-        self.shell(f"ssh node4.example sudo rm {CONFIG}", install, "systemctl kill -s HUP scraper")
-        self.wait_for(self.query("count(raftkv_ready == 1) == 4"))
-        self.assertEqual(self.shell(SOURCE, "raftkv get greeting -a node4.example"), "hello")
 
 
 class ClusterTests(MachineTestCase):
@@ -311,7 +204,7 @@ class SingleNodeTests(MachineTestCase):
         self.shell("systemctl disable --now raftkv raftkv-backup.timer", "userdel raftkv")
         self.shell("rm -r /var/lib/raftkv* /var/log/raftkv /run/raftkv /etc/raftkv")
         self.install(SINGLE)
-        self.shell(*commands("deployment.md", "Restore")[0])
+        self.shell(f"raftkv snapshot restore - --config {CONFIG} < backup.snapshot", ENABLE)
         self.wait_ready()
         self.assertEqual(self.shell("raftkv get k"), "v")
 

@@ -1,12 +1,14 @@
-"""``raftkv init``. ``make systemd`` installs its folders."""
+"""``raftkv init``, and what ``raftkv deploy`` refuses before it contacts a machine."""
 
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
 from contextlib import chdir
+from datetime import UTC, datetime
 from pathlib import Path
 
 import yaml
@@ -16,8 +18,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli import main
 from raftkv.config import NodeConfig, load_config
 from raftkv.offline.accounts_file import initial_commands
+from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.certificate_files import names_of, read_certificates, read_key
 from tests import marks
+from tests.functional.manual_commands import blocks
+from tests.functional.processes import RAFTKV
+from tests.support.released.programs import released_program
 
 ROOT = Path(__file__).resolve().parents[3]
 HOSTS = ("a.example", "b.example", "c.example")
@@ -34,7 +40,7 @@ class InitTestCase(SynchronousTestCase):
 
     def raftkv(self, *arguments: str, status: int = 0) -> Result:
         with chdir(self.home):
-            done = CliRunner().invoke(main, arguments, catch_exceptions=False)
+            done = CliRunner(env={"PATH": ""}).invoke(main, arguments, catch_exceptions=False)  # without ssh
         self.assertEqual(done.exit_code, status, done.output)
         return done
 
@@ -54,10 +60,13 @@ class InitTestCase(SynchronousTestCase):
         script = f". ./admin.env; printenv RAFTKV_{name}"
         return subprocess.check_output(["sh", "-c", script], cwd=self.folder, text=True).strip()
 
-    def assert_refused(self, message: str, *arguments: str) -> None:
+    def set_settings(self, text: str) -> None:
+        (self.folder / "settings.yaml").write_text(text)
+
+    def assert_refused(self, message: str, *arguments: str, command: str = "init") -> None:
         """Check that a run fails with a message, and changes nothing."""
         before = (self.files(), self.folder.exists())
-        self.assertIn(message, self.raftkv("init", *arguments, status=1).stderr)
+        self.assertIn(message, self.raftkv(command, *arguments, status=1).stderr)
         self.assertEqual((self.files(), self.folder.exists()), before)
 
 
@@ -87,8 +96,8 @@ class FirstRunTests(InitTestCase):
             self.assertEqual(files[f"node1.example/{unit.name}"], unit.read_bytes())
         self.assertEqual(files["alerts.yml"], (ROOT / "deploy/prometheus/alerts.yml").read_bytes())
         initial_commands(self.folder / "node1.example/accounts.yaml", self.fail)
-        settings = files["node1.example/node.yaml"].decode().partition("\n")[2]
-        self.assertIn(settings, (ROOT / "docs/deployment.md").read_text())
+        (shown,) = blocks("deployment.md", "The file of a node", "yaml")
+        self.assertEqual(yaml.safe_load(files["node1.example/node.yaml"]), yaml.safe_load(shown))
 
     def test_files_in_the_image(self) -> None:
         """The image's build gets the targets of the package's links, since pip silently omits a link without one."""
@@ -130,6 +139,11 @@ class FirstRunTests(InitTestCase):
         self.raftkv("certs", "create", "n1=a.example", "--dir", "raftkv-cluster")
         self.assert_refused("give another --dir", *HOSTS)
 
+    def test_no_folder(self) -> None:
+        """Without hosts, no folder is created."""
+        for command in ("init", "deploy"):
+            self.assert_refused("raftkv init HOST", command=command)
+
 
 @marks.long
 class LaterRunTests(InitTestCase):
@@ -141,50 +155,47 @@ class LaterRunTests(InitTestCase):
 
     def test_same_hosts(self) -> None:
         """Another order, another spelling or fewer hosts change nothing, and the user's changes stay."""
-        for name in ("a.example/node.yaml", "a.example/raftkv.service", "alerts.yml", "prometheus.yml"):
+        for name in ("settings.yaml", "alerts.yml", "prometheus.yml"):
             with (self.folder / name).open("a") as file:
                 file.write("# mine\n")
         before = self.files()
-        for hosts in (HOSTS[::-1], ["B.example"]):
+        for hosts in (HOSTS[::-1], ["B.example"], []):
             done = json.loads(self.raftkv("init", *hosts, "--json").stdout)
             self.assertEqual([(row["host"], row["state"]) for row in done["nodes"]], [(each, "kept") for each in HOSTS])
             self.assertEqual(done["warnings"], [])
             self.assertEqual(self.files(), before)
 
     def test_further_host(self) -> None:
-        """A further host joins, gets the proxy's name, and is listed. No other file changes."""
+        """A further host gets the proxy's name, and is a peer in every file. No key changes."""
         before = self.files()
-        self.assertIn("d.example can only join", self.raftkv("init", "d.example").stderr)
-        self.assertEqual({name for name, data in before.items() if self.files()[name] != data}, LISTS)
-        self.assertEqual(dict(self.config("d.example").peers), {})
-        self.assertEqual(list(self.config("d.example").join), [f"{host}:8081" for host in HOSTS])
+        self.raftkv("init", "d.example")
+        changed = {Path(name).name for name, data in before.items() if self.files()[name] != data}
+        self.assertEqual(changed, {*LISTS, "node.yaml", "install.json"})
+        for host in (*HOSTS, "d.example"):
+            self.assertEqual(list(self.config(host).peers), [*HOSTS, "d.example"])
         self.assertIn("dns:kv.example", names_of(read_certificates(self.folder / "d.example/tls.crt")[0]))
         self.assertEqual(self.targets(), [f"{host}:8080" for host in (*HOSTS, "d.example")])
         self.assertIn(",https://d.example:8080", self.variable("ADDRESSES"))
 
-    def test_moved_folders(self) -> None:
-        """A further host starts no second cluster if the others' folders are gone."""
-        for host in HOSTS:
-            shutil.rmtree(self.folder / host)
-        self.raftkv("init", "d.example")
-        self.assertEqual(len(self.config("d.example").join), 3)
-        self.assertEqual(len(self.targets()), 4)
-
     def test_missing_files(self) -> None:
-        """Missing files return as they were, also after the cluster has grown. A missing folder gets a new key."""
-        self.raftkv("init", "d.example")
+        """Missing and edited files return as they were. A missing folder gets a new key."""
         before = self.files()
-        for name in ("a.example/node.yaml", "a.example/ca.crt", "d.example/install.sh", "admin.env", "prometheus.yml"):
+        for name in ("a.example/node.yaml", "a.example/ca.crt", "c.example/install.sh", "admin.env", "prometheus.yml"):
             (self.folder / name).unlink()
+        (self.folder / "c.example/node.yaml").write_text("edited")
         shutil.rmtree(self.folder / "b.example")
-        self.raftkv("init", "d.example", *HOSTS)
+        self.assert_refused("run: raftkv init", command="deploy")
+        self.raftkv("init")
         changed = {name for name, data in before.items() if self.files()[name] != data}
-        self.assertEqual(changed, {"b.example/tls.crt", "b.example/tls.key", "issued.pem"})
+        records = {"issued.pem", "cluster.json", *(f"{host}/install.json" for host in HOSTS)}
+        self.assertEqual(changed - records, {"b.example/tls.crt", "b.example/tls.key"})
 
     def test_missing_keys(self) -> None:
         """No new CA replaces a lost one, and a certificate without its key is reported."""
         (self.folder / "a.example/tls.key").unlink()
         self.assert_refused("a.example/tls.key", *HOSTS)
+        shutil.rmtree(self.folder / "a.example")
+        self.raftkv("init")
         (self.folder / "ca.key").unlink()
         self.raftkv("init", "b.example")
         self.assert_refused("ca.key", "d.example")
@@ -210,20 +221,43 @@ class LaterRunTests(InitTestCase):
         self.assertIn('"d.example:8080"]', self.raftkv("init", "d.example").stderr)
         self.assertEqual(self.files()["prometheus.yml"], b"mine")
 
-    def test_revoked_host(self) -> None:
-        """A revoked host leaves the lists, and later nodes get the revocation."""
+    def test_retired_host(self) -> None:
+        """A retired or revoked host leaves all files, and the others get the revocation. Its name can return."""
+        old = read_certificates(self.folder / "b.example/tls.crt")[0]
         self.raftkv("certs", "revoke", "c.example")
-        self.assert_refused("is revoked", *HOSTS)
-        self.raftkv("init", "d.example")
-        self.assertEqual(self.targets(), ["a.example:8080", "b.example:8080", "d.example:8080"])
-        self.assertEqual(list(self.config("d.example").join), ["a.example:8081", "b.example:8081"])
+        self.raftkv("init", "d.example", "--retire", "B.example")
+        self.assertEqual(self.targets(), ["a.example:8080", "d.example:8080"])
+        self.assertEqual(list(self.config("a.example").peers), ["a.example", "d.example"])
         self.assertEqual(self.files()["d.example/crl.pem"], self.files()["crl.pem"])
+        self.assertFalse((self.folder / "b.example").exists())
+        self.raftkv("init", "b.example", "--retire", "c.example")
+        certificates = CertificateFolder(self.folder, now=datetime.now(UTC))
+        self.assertTrue(certificates.is_revoked(old))
+        self.assertFalse(certificates.is_revoked(read_certificates(self.folder / "b.example/tls.crt")[0]))
 
-    def test_nothing_to_join(self) -> None:
-        """A further host does not become a store of its own if all others are revoked."""
-        for host in HOSTS:
-            self.raftkv("certs", "revoke", host)
-        self.assert_refused("no other node", "d.example")
+    def test_bad_retirement(self) -> None:
+        """An unknown host, and the last one, cannot be retired."""
+        self.assert_refused("x.example cannot be retired", "--retire", "x.example")
+        self.assert_refused("given twice", "a.example", "--retire", "a.example")
+        self.assert_refused("no host would be left", *(f"--retire={host}" for host in HOSTS))
+
+    def test_stages_of_the_ca(self) -> None:
+        """The stages go in order, and a revoked user gets no new certificate. The old key is kept."""
+        self.raftkv("certs", "user", "bob")
+        self.raftkv("certs", "revoke", "bob")
+        before = self.files()
+        for stage, refused, count in (("trust", "finish", 2), ("switch", "trust", 2), ("finish", "switch", 1)):
+            self.raftkv("certs", "replace-ca", stage)
+            self.raftkv("certs", "replace-ca", refused, status=1)
+            self.assertEqual(len(read_certificates(self.folder / "a.example/ca.crt")), count)
+        (authority,) = read_certificates(self.folder / "ca.crt")
+        for name in ("a.example/tls", "users/admin"):
+            read_certificates(self.folder / f"{name}.crt")[0].verify_directly_issued_by(authority)
+            self.assertNotEqual(self.files()[f"{name}.key"], before[f"{name}.key"])
+        self.assertEqual(self.files()["users/bob.crt"], before["users/bob.crt"])
+        self.assertEqual(self.files()["old-ca.key"], before["ca.key"])
+        self.assertNotIn("a.example/crl.pem", self.files())
+        self.raftkv("init", "d.example")
 
     def test_renewal(self) -> None:
         """``certs renew`` finds the folder, also beside that of a trial, and renews all certificates but no key."""
@@ -234,3 +268,110 @@ class LaterRunTests(InitTestCase):
         self.assertEqual(renewed, {*self.folder.glob("*/tls.crt"), *self.folder.glob("users/*.crt")})
         for path in renewed:
             read_key(path)
+
+
+@marks.long
+class SettingsTests(InitTestCase):
+    """``settings.yaml``."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.raftkv("init", *HOSTS)
+
+    def test_all_hosts_and_one(self) -> None:
+        """A host's own value wins, in either spelling of the key. The members and the lists follow the ports."""
+        self.set_settings(
+            "httpAddr: ':9080'\nraft: {leaderPriority: 60, bindAddr: ':9082'}\nhttpHosts: [x, y]\n"
+            "hosts:\n  a.example:\n  B.Example:\n    raft.leaderPriority: 10\n    raft:\n      bindAddr: ':7082'\n"
+        )
+        self.raftkv("init", "d.example")
+        self.assertEqual([self.config(host).leader_priority for host in (*HOSTS, "d.example")], [60, 10, 60, 60])
+        self.assertEqual(list(self.config("d.example").http_hosts), ["x", "y"])
+        self.assertEqual(self.config("c.example").peers["a.example"], "a.example:9082")
+        self.assertEqual(self.config("c.example").peers["b.example"], "b.example:7082")
+        self.assertEqual(self.config("b.example").raft_advertised_addr, "b.example:7082")
+        self.assertEqual(self.targets()[0], "a.example:9080")
+        self.raftkv("init", "--retire", "b.example")
+        self.raftkv("init")
+
+    def test_fixed_settings(self) -> None:
+        """No setting can start a node without its data, or in another cluster."""
+        keys = (
+            "raft.dataDir",
+            "raft.nodeID",
+            "raft.peers",
+            "raft.join",
+            "discovery.source",
+            "tls.dir",
+            "controlSocket",
+        )
+        for key in keys:
+            for text, line in ((f"{key}: x", 1), (f"hosts:\n  c.example:\n    {key}: x", 3)):
+                self.set_settings(text)
+                self.assert_refused(f"settings.yaml, line {line}: {key}: found a value, expected none")
+
+    def test_mistakes(self) -> None:
+        """Both commands name the line of a mistake, and write nothing."""
+        for text, message in {
+            "\naudit.levl: all": "line 2: audit.levl: found an unknown key",
+            "hosts:\n  c.example:\n    raft.leaderPriority: high": "line 3: raft.leaderPriority",
+            "hosts:\n  x.example: {}": "line 2: hosts: found text 'x.example'",
+            "hosts: [a.example]": "line 1: found a list, expected a mapping",
+            "raft.electionTimeout: 0.2": "at least 5 times",
+            "raft.archiveDir: archive": "an absolute path",
+            "raft.advertisedAddr: a.example:8082": "several hosts have one raft.advertisedAddr",
+            "audit.level: all\naudit: {level: all}": "already in line 1",
+            "a: b: c": "a colon inside a value",
+        }.items():
+            self.set_settings(text)
+            self.assert_refused(message, "d.example")
+            self.assert_refused(message, command="deploy")
+
+    def test_files_of_settings(self) -> None:
+        """The key file is copied only while it is used, and the unit may write where the settings say."""
+        self.raftkv("keys", "create", "raftkv-cluster/raftkv.keys")
+        self.set_settings(
+            "encryption.keyFile: /etc/raftkv/k\nraft.archiveDir: /mnt/50% full\naudit.file: /var/log/raftkv/a"
+        )
+        self.raftkv("init")
+        self.assertEqual((self.folder / "a.example/raftkv.keys").stat().st_mode & 0o777, 0o600)
+        self.assertIn(b'\nReadWritePaths="-/mnt/50%% full"\n', self.files()["a.example/writable-paths.conf"])
+        self.set_settings("")
+        self.raftkv("init")
+        self.assertEqual({"a.example/raftkv.keys", "a.example/writable-paths.conf"} & self.files().keys(), set())
+        self.assertIn("raftkv.keys", self.files())
+
+
+@marks.long
+class ReleasedFolderTests(InitTestCase):
+    """A folder that 0.11.0 has written, and grown from one host."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        for hosts in (HOSTS[:1], HOSTS[1:]):
+            variables = {**os.environ, "PYTHONPATH": released_program("0.11.0", paths=())}
+            subprocess.run([*RAFTKV, "init", *hosts], cwd=self.home, env=variables, capture_output=True, check=True)
+
+    def edit(self, host: str, old: str, new: str) -> None:
+        path = self.folder / host / "node.yaml"
+        path.write_text(path.read_text().replace(old, new))
+
+    def test_edits(self) -> None:
+        """Edits become settings of all hosts or of one, all keys stay, and all files have the same peers."""
+        for host in HOSTS:
+            self.edit(host, '":8080"', '":9080"')
+        self.edit("b.example", "raft:\n", "raft:\n  leaderPriority: 10\n")
+        before = self.files()
+        self.raftkv("init")
+        settings = {"httpAddr": ":9080", "hosts": {"b.example": {"raft": {"leaderPriority": 10}}}}
+        self.assertEqual(yaml.safe_load(self.files()["settings.yaml"]), settings)
+        for name in (name for name in before if name.endswith((".key", ".crt"))):
+            self.assertEqual(self.files()[name], before[name])
+        for host in HOSTS:
+            self.assertEqual(tuple(self.config(host).peers), HOSTS)
+            self.assertEqual(self.files()[f"{host}/0.11.0/node.yaml"], before[f"{host}/node.yaml"])
+
+    def test_other_data_directory(self) -> None:
+        """A node is not pointed away from its data."""
+        self.edit("b.example", "/var/lib/raftkv", "/data")
+        self.assert_refused("b.example/node.yaml, line 12: raft.dataDir")

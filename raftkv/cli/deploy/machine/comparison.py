@@ -1,0 +1,91 @@
+"""Compares the folder of a host with its machine, where that needs raftkv's parsers. It changes nothing.
+
+The installer runs this file with the Python of an installed release, so it uses only names that the previous release
+has too. It reads a request in JSON, and prints its findings in JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+from raftkv.config.config_file import PATH_KEYS, check_file
+from raftkv.config.settings_table import SETTINGS
+from raftkv.config.value_text import value_text
+from raftkv.config.yaml_document import YamlDocument
+from raftkv.errors import ConfigurationError
+from raftkv.persistence.key_file import load_keys
+from raftkv.transport.certificate_files import read_certificates, read_revocation_lists, revoked_serials
+
+_SETTINGS: Final = {each.key: each for each in SETTINGS}
+
+
+def _values(text: str, name: str) -> dict[str, str]:
+    """Return the settings of a file in one spelling, without the members."""
+    document = YamlDocument.compose(text, name)
+    found = document.values(paths=PATH_KEYS, created=PATH_KEYS)
+    values = {key: value_text(_SETTINGS[key], value) for key, value in found.items()}
+    values |= {each.key: f"({each.found})" for each in document.mistakes}
+    return {key: value for key, value in values.items() if key not in ("raft.peers", "raft.join")}
+
+
+def _certificate_problems(given: Path, installed: Path, *, is_known: bool) -> Iterator[str]:
+    """Yield the reasons not to install the certificates of a folder.
+
+    :param is_known: whether this folder has installed the machine. It may have replaced the CA since.
+    """
+    authorities = read_certificates(given / "ca.crt")
+    if not is_known and (installed / "ca.crt").exists():
+        lacking = [each for each in read_certificates(installed / "ca.crt") if each not in authorities]
+        if lacking:
+            yield (
+                f"the folder's ca.crt lacks {lacking[0].subject.rfc4514_string()} of {installed}/ca.crt; "
+                "does this machine belong to another cluster?"
+            )
+    if (installed / "tls.crt").exists():
+        new, old = (read_certificates(each / "tls.crt")[0] for each in (given, installed))
+        if new.subject != old.subject:
+            yield f"this is the machine of another node: {installed}/tls.crt is for {old.subject.rfc4514_string()}"
+        elif new.not_valid_before_utc < old.not_valid_before_utc:
+            yield f"{installed}/tls.crt is newer than the folder's; use the newest folder, or renew its certificates"
+    new_serials, old_serials = (revoked_serials(read_revocation_lists(each / "crl.pem")) for each in (given, installed))
+    if any(issuer == each.subject for issuer, _ in old_serials - new_serials for each in authorities):
+        yield f"{installed}/crl.pem revokes more than the folder's; use the newest folder, or copy that file into it"
+
+
+def _compare(request: dict[str, Any]) -> dict[str, Any]:
+    given, etc = Path(request["folder"]), Path(request["etc"])
+    problems = list(_certificate_problems(given, etc / "tls", is_known=request["is_known"]))
+    present = wanted = _values((given / "node.yaml").read_text(), "node.yaml")
+    if (path := etc / "node.yaml").exists():
+        present = _values(path.read_text(errors="replace"), str(path))
+    changed = sorted(key for key in present.keys() | wanted.keys() if present.get(key) != wanted.get(key))
+    earlier = [_values(text, "node.yaml") for text in request["installed_texts"]]
+    if edits := [key for key in changed if all(present.get(key) != each.get(key) for each in earlier)]:
+        lines = "".join(
+            f"\n  {key}: {present.get(key, '(not set)')}   # the folder has {wanted.get(key, 'none')}" for key in edits
+        )
+        problems.append(f"{path} was edited on the machine. Put these values into settings.yaml, or undo that:{lines}")
+    only_here = []
+    if request["key_file"] and Path(request["key_file"]).exists() and (given / "raftkv.keys").exists():
+        new_keys, old_keys = (load_keys(str(each)).by_id for each in (given / "raftkv.keys", request["key_file"]))
+        only_here = [name for name, key in old_keys.items() if new_keys.get(name) != key]
+    issuers = {each.subject for each in read_certificates(given / "ca.crt")}
+    return {
+        "problems": problems,
+        "mistakes": [str(each) for each in check_file(str(given / "node.yaml")).mistakes],
+        "settings": changed,
+        "needs_restart": not all(key in _SETTINGS and _SETTINGS[key].is_reloadable for key in changed),
+        "keys_only_here": only_here,
+        "has_list_of_old_ca": any(each.issuer not in issuers for each in read_revocation_lists(etc / "tls/crl.pem")),
+    }
+
+
+if __name__ == "__main__":
+    try:
+        print(json.dumps(_compare(json.load(sys.stdin))))
+    except ConfigurationError as error:
+        print(json.dumps({"problems": [str(error)]}))

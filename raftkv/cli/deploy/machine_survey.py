@@ -1,0 +1,130 @@
+"""What the machines of a folder have, and whether ``raftkv deploy`` may change them. It contacts no machine."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from raftkv.cli.deploy.folder_record import Record, node_id_of
+from raftkv.cli.deploy.machine.installer import Difference
+from raftkv.cli.deploy.machine.node_service import StoredCluster
+from raftkv.cli.failures import Failure
+
+#: A running node takes these without any other change; so does it with the peers in ``node.yaml``.
+MEMBER_FILES: Final = ("ca.crt", "tls.crt", "tls.key", "crl.pem")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Machine:
+    """The result of the installer's ``survey``.
+
+    :ivar edition: of the folder that has installed it; empty for 0.11.0 and for a new machine.
+    :ivar is_foreign: whether it has the certificate of another node or cluster.
+    :ivar status: ``/v1/status`` of its node, or an error; likewise ``cluster``.
+    :ivar config: the text of its ``node.yaml``.
+    :ivar keys: its key file in Latin-1, if the folder needs one and has none.
+    :ivar key_copies: copies of ``tls.key`` in the homes of logins.
+    """
+
+    difference: Difference
+    edition: str
+    is_foreign: bool
+    wheel_id: str | None
+    stored: StoredCluster | None
+    is_removed: bool
+    is_running: bool
+    is_enabled: bool
+    status: Mapping[str, Any]
+    cluster: Mapping[str, Any]
+    config: str
+    keys: str
+    key_copies: list[str]
+
+    @property
+    def members(self) -> dict[str, Mapping[str, Any]]:
+        """The members that its node knows, by id."""
+        return {each["id"]: each for each in self.cluster.get("members", ())}
+
+    @property
+    def is_equal(self) -> bool:
+        """Whether the node runs with the folder's files and wheel."""
+        found = self.difference
+        is_up = self.is_running and self.is_enabled and "error" not in self.status
+        return is_up and not (found.files or found.is_other_program or found.is_pending)
+
+    @property
+    def needs_restart(self) -> bool:
+        """Whether a reload is not enough for the changes."""
+        return self.difference.needs_restart or self.difference.is_other_program or "error" in self.status
+
+    @property
+    def changes(self) -> list[str]:
+        """What differs from the folder, except the certificates and the members."""
+        found = self.difference
+        return [
+            *(["the program"] if found.is_other_program else []),
+            *found.settings,
+            *(name for name in found.files if name not in (*MEMBER_FILES, "node.yaml")),
+            *(["a change that is not complete"] if found.is_pending else []),
+            *([] if self.is_enabled else ["the start at a boot"]),
+            *(["the node does not answer"] if self.is_running and "error" in self.status else []),
+        ]
+
+
+def is_same_cluster(one: StoredCluster, other: StoredCluster) -> bool:
+    """Return whether two data directories belong together. A restored one has no history id before its start."""
+    histories = {one["history_id"], other["history_id"]} - {""}
+    return one["cluster_id"] == other["cluster_id"] and len(histories) < 2
+
+
+def existing_cluster(record: Record, holders: Mapping[str, StoredCluster], *, adopts: bool) -> StoredCluster:
+    """Return the one cluster that some present hosts have, if it is the folder's, or was recovered from that.
+
+    :param adopts: whether to accept any cluster.
+    """
+    known = StoredCluster(cluster_id=record.cluster_id, history_id=record.history_id, former_cluster_id="")
+    groups: list[list[str]] = []
+    for host in sorted(holders, key=lambda host: not holders[host]["history_id"]):
+        group = next((each for each in groups if is_same_cluster(holders[each[0]], holders[host])), None)
+        if group is None:
+            groups.append(group := [])
+        group.append(host)
+
+    def origin(hosts: list[str]) -> str:
+        if is_same_cluster(holders[hosts[0]], known):
+            return "the folder's last cluster"
+        is_derived = any(holders[host]["former_cluster_id"] == record.cluster_id != "" for host in hosts)
+        return "recovered or restored from it" if is_derived else ""
+
+    if len(groups) > 1:
+        sides = "; ".join(f"{', '.join(each)} ({origin(each) or 'unknown to the folder'})" for each in groups)
+        raise Failure(
+            f"the machines have different clusters: {sides}",
+            "failed",
+            advice="give --empty HOST for each machine that is to lose its data; see 'Two histories' in the manual",
+        )
+    if record.cluster_id and not origin(groups[0]) and not adopts:
+        raise Failure(
+            f"{', '.join(groups[0])} did not get their data from this folder's cluster; were all disks replaced?",
+            "failed",
+            advice="restore a backup with --restore FILE, or keep the present data with --adopt",
+        )
+    return holders[groups[0][0]]
+
+
+def refuse_lost_majority(members: Mapping[str, Mapping[str, Any]], empty: Iterable[str]) -> None:
+    """Fail if half of the voters have no data, since no leader can be elected then."""
+    voters = [name for name, each in members.items() if each["role"] == "voter"]
+    lost = [host for host in empty if node_id_of(host) in voters]
+    if lost and 2 * len(lost) >= len(voters):
+        message = f"the majority is lost: {len(lost)} of {len(voters)} voters have no data ({', '.join(lost)})"
+        raise Failure(message, "no_leader", advice="see 'Lost majority' in the manual")
+
+
+def refuse_unknown_voters(members: Mapping[str, Mapping[str, Any]], hosts: Collection[str]) -> None:
+    """Fail if the files that the folder would write omit a voter. Learners may have files of their own."""
+    known = set(map(node_id_of, hosts))
+    if unknown := [name for name, each in members.items() if each["role"] == "voter" and name not in known]:
+        message = f"the cluster has voters that the folder lacks: {', '.join(unknown)}"
+        raise Failure(message, "failed", advice="add their hosts with 'raftkv init', or run 'raftkv member remove'")

@@ -1,0 +1,194 @@
+"""``raftkv deploy``: its options, and what it shows. ``deploy/deployment.py`` has the steps."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import sys
+import tempfile
+import zipfile
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from raftkv.cli.argument_parsing import Duration, GivenPath
+from raftkv.cli.client_calls import json_option
+from raftkv.cli.deploy.cluster_folder import ClusterFolder
+from raftkv.cli.deploy.deployment import Deployment, NewCluster, Step
+from raftkv.cli.deploy.folder_record import checked_host
+from raftkv.cli.deploy.ssh_machines import SshMachines
+from raftkv.cli.failures import Failure
+from raftkv.cli.init_command import folder_option
+from raftkv.cli.precautions import AFTER_START
+from raftkv.cli.printing import json_line, one_line, print_table
+from raftkv.cli.snapshot_command import verified_facts
+from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS
+
+_FILE: Final = GivenPath(exists=True, dir_okay=False, path_type=Path)
+_QUESTION: Final = (
+    "This stops the cluster, and sets its data aside. An old node that does not answer must never start again.\n"
+    f"If clients use locks with a time to live above {DEFAULT_LOCK_TTL_MS // 1000} s, give the longest one as --wait.\n"
+    "Continue?"
+)
+
+
+@click.command()
+@click.argument("wheel", type=_FILE, required=False)
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@click.option("--empty", "emptied", multiple=True, metavar="HOST", help="Set its data aside, and let it join again.")
+@click.option("--restore", "backup", type=_FILE, help="Replace the cluster by one with the data of this backup.")
+@click.option("--restore-option", "options", multiple=True, metavar="TEXT", help="For 'raftkv snapshot restore'.")
+@click.option("--new-cluster", "is_new", is_flag=True, help="Replace the cluster by an empty one.")
+@click.option(
+    "--wait", type=Duration(0, 86_400), default=0.0, metavar="TIME", help="Pause before a new cluster starts."
+)
+@click.option("--yes", is_flag=True, help="Do not ask before the cluster is replaced.")
+@click.option("--adopt", is_flag=True, help="Accept machines that a lost copy of the folder has deployed.")
+@folder_option
+@json_option
+def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bool, **choices: Any) -> None:
+    """Make the machines equal to the folder of "raftkv init", through ssh and sudo.
+
+    WHEEL is the release to install, to upgrade to, or to go back to. The folder keeps it for later runs.
+
+    Nodes restart only if they must, one at a time. A failed change is undone, and stops the run. The command can be
+    repeated at any point. Its exit status is 1 unless all machines are equal to the folder.
+    """
+    with ExitStack() as cleanups:
+        if path.is_dir():
+            cleanups.callback(os.close, descriptor := os.open(path, os.O_RDONLY))
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise Failure(f"another raftkv deploy is using {path}", "conflict") from None
+        folder = ClusterFolder(path)
+        if wheel:
+            folder.wheel = _checked_wheel(wheel)
+        sockets = Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-")))
+        ssh = cleanups.enter_context(closing(SshMachines(sockets, _ask_password, _report)))
+        deployment = Deployment(folder, ssh)
+        try:
+            steps = _plan(folder, deployment, **choices)
+        finally:
+            _warn([*deployment.skipped.values(), *deployment.warnings])
+        plan = [{"hosts": list(step.hosts), "action": step.text} for step in steps if step.text]
+        if not as_json and plan:
+            print_table(("host", "action"), [list(row.values()) for row in plan])
+        result: dict[str, Any] = {"plan": plan}
+        try:
+            if not dry_run:
+                if (choices["backup"] or choices["is_new"]) and not yes:
+                    click.confirm(_QUESTION, abort=True, err=True)
+                _run(folder, deployment, steps, result)
+        finally:
+            if as_json:
+                click.echo(json_line({**result, "skipped": deployment.skipped}), nl=False)
+            elif rows := result.get("machines"):
+                print_table(list(rows[0]), [list(row.values()) for row in rows])
+    if not as_json and not plan and not deployment.skipped:
+        click.echo("No machine needs a change.")
+    if choices["backup"] and not dry_run:
+        click.echo(AFTER_START, err=True)
+    unequal = [row["host"] for row in result.get("machines", ()) if row["state"] != "equal"]
+    if hosts := ", ".join(dict.fromkeys([*deployment.skipped, *unequal])):
+        raise Failure(f"not equal to the folder: {hosts}", "failed", outcome="not_applied" if dry_run else "unknown")
+
+
+def _plan(
+    folder: ClusterFolder,
+    deployment: Deployment,
+    *,
+    emptied: Sequence[str],
+    backup: Path | None,
+    options: Sequence[str],
+    is_new: bool,
+    wait: float,
+    adopt: bool,
+) -> list[Step]:
+    if sum(map(bool, (emptied, backup, is_new))) > 1:
+        raise click.UsageError("expected at most one of --empty, --restore and --new-cluster")
+    if (options and not backup) or (wait and not (backup or is_new)):
+        raise click.UsageError("--restore-option and --wait need --restore")
+    emptied = [checked_host(each) for each in emptied]
+    if unknown := set(emptied).difference(folder.record.hosts):
+        raise click.UsageError(f"--empty: expected one of {', '.join(folder.record.hosts)}, got {unknown.pop()}")
+    deployment.connect()
+    if adopt:
+        deployment.adopt_editions()
+    if not backup and not is_new:
+        return deployment.plan(emptied, adopts=adopt)
+    if backup:  # before the old cluster stops
+        with tempfile.NamedTemporaryFile(dir=folder.path) as keys:  # they may have come from the machines
+            keys.write(folder.keys if any(each.encryption_key_file for each in folder.configs.values()) else b"")
+            keys.flush()
+            verified_facts(str(backup), keys.name if keys.tell() else None)
+    return deployment.plan_new_cluster(NewCluster(backup=backup, options=options, wait_seconds=wait))
+
+
+def _run(folder: ClusterFolder, deployment: Deployment, steps: Sequence[Step], result: dict[str, Any]) -> None:
+    """Carry out a plan, and add the state of the machines to the result, also after a failure."""
+    _warn(folder.save())
+    try:
+        for step in steps:
+            if step.run:
+                if step.text:
+                    _report(", ".join(step.hosts), step.text)
+                step.run()
+    except KeyboardInterrupt:
+        message = "interrupted. Each machine completes or undoes its present step"
+        raise Failure(message, "failed", outcome="unknown", advice="repeat the command to continue") from None
+    except Failure as error:
+        error.outcome = "unknown"
+        result["machines"] = _states(folder, deployment)
+        raise
+    result["machines"] = _states(folder, deployment)
+    deployment.finish()
+
+
+def _states(folder: ClusterFolder, deployment: Deployment) -> list[dict[str, Any]]:
+    """Return a row for each host, and warn of what needs the operator."""
+    earlier, reported = dict(deployment.machines), dict(deployment.skipped)
+    deployment.survey([host for host in folder.record.hosts if host in earlier])
+    _warn([reason for host, reason in deployment.skipped.items() if host not in reported])
+    rows = []
+    for host in folder.record.hosts:
+        machine = deployment.machines.get(host)
+        status = machine.status if machine else {}
+        rows.append(
+            {
+                "host": host,
+                "state": "not reached" if not machine else "equal" if machine.is_equal else "differs",
+                "node": machine and (status.get("role", "no answer") if machine.is_running else "stopped"),
+                "version": status.get("version"),
+                "wheel": machine and machine.wheel_id,
+                "alarms": status.get("alarms"),
+            }
+        )
+        _warn([f"{host} has the alarm {alarm}; run raftkv doctor" for alarm in status.get("alarms", ())])
+        _warn([f"{host} has a copy of its key; delete {each}" for each in (machine.key_copies if machine else ())])
+    return rows
+
+
+def _checked_wheel(path: Path) -> Path:
+    if not re.fullmatch(r"raftkv-[\w.+!-]+\.whl", path.name) or not zipfile.is_zipfile(path):
+        raise click.UsageError(f"expected a wheel with a name such as raftkv-1.0-py3-none-any.whl, got {path}")
+    return path
+
+
+def _ask_password(host: str) -> str:
+    if not sys.stdin.isatty():
+        return sys.stdin.readline().rstrip("\r\n")
+    return str(click.prompt(f"Password for sudo on {host}", hide_input=True, err=True))
+
+
+def _report(host: str, line: str) -> None:
+    click.echo(f"{host}: {one_line(line)}", err=True)
+
+
+def _warn(warnings: Sequence[str]) -> None:
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)

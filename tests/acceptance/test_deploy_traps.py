@@ -1,0 +1,331 @@
+"""What can go wrong with ``raftkv deploy`` and ``install.sh``, on machines with systemd."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import signal
+import sys
+import zipfile
+from pathlib import Path
+
+from tests.support.machines.containers import HOSTS, wait_until
+from tests.support.machines.deployed_cluster import CURL, DeployedClusterTestCase
+from tests.support.machines.machine_image import PASSWORD
+from tests.support.released.programs import released_program
+
+A, B, C = HOSTS[:3]
+CONFIG = "/etc/raftkv/node.yaml"
+CHECKSUMS = "find /etc/raftkv /etc/systemd/system -type f ! -name installed.json -exec sha256sum {} + | sort"
+
+
+class TrapTestCase(DeployedClusterTestCase):
+    """A cluster on which a test also calls the script itself."""
+
+    def install(self, host: str, folder: str = "", arguments: str = "", status: int = 0) -> str:
+        """Run the script of a folder, by default the host's own, and return its output."""
+        self.shell(f"ssh {host} rm -rf given", f"scp -r {folder or f'raftkv-cluster/{host}'} {host}:given")
+        return self.shell(f"ssh {host} sudo sh given/install.sh {arguments}", status=status)
+
+    def assert_refused(self, message: str, command: str = "raftkv deploy") -> str:
+        """Check that a command fails with a message, and changes no running machine."""
+        hosts = [host for host, each in self.machines.items() if each.is_on]
+
+        def state() -> list[str]:
+            return [self.on(host, f"{CHECKSUMS} 2>&1 || true") for host in hosts] + self.processes(hosts)
+
+        before, output = state(), self.shell(command, status=1)
+        self.assertIn(message, output)
+        self.assertEqual(state(), before)
+        return output
+
+
+class MemberTests(TrapTestCase):
+    """Changes of the hosts."""
+
+    def test_early_revocation(self) -> None:
+        """Of two voters, one gets the list that revokes the other only after the removal. The pause is announced."""
+        self.set_up(A, B)
+        self.set_settings("raft.snapshotInterval: 20s")
+        self.assertIn("THE CLUSTER PAUSES", self.shell("raftkv deploy"))
+        self.shell(f"raftkv init --retire {B}")
+        self.assertIn(f"raftkv member remove {B}", self.install(A, status=1))
+        self.on(A, "test ! -e /etc/raftkv/tls/crl.pem")
+        self.shell("raftkv set k v", "raftkv deploy")
+        self.assert_one_cluster()
+
+    def test_move_of_a_single_node(self) -> None:
+        """A cluster of one cannot be moved in one step, by the command or by the script. It can in two."""
+        self.set_up(A)
+        self.boot(B)
+        self.shell(f"raftkv init {B} --retire {A}")
+        self.assert_refused("keep a host with the data")
+        self.assertIn("second, empty cluster", self.install(B, status=1))
+        self.shell(f"raftkv init {A}", "raftkv deploy", f"raftkv init --retire {A}", "raftkv deploy")
+        self.assert_one_cluster()
+
+    def test_removed_by_hand(self) -> None:
+        """A removed node is skipped with both choices, and joins again when it is emptied."""
+        self.set_up(A, B, C)
+        self.shell(f"raftkv member remove {C} --yes")
+        wait_until(lambda: not self.machines[C].run("test -e /var/lib/raftkv/removed")[0], "the removal")
+        self.assertIn(f"raftkv init --retire {C}", self.assert_refused(f"raftkv deploy --empty {C}"))
+        self.assert_refused(f"cannot lose {B}", f"raftkv deploy --empty {B}")
+        self.shell(f"raftkv deploy --empty {C}")
+        self.assert_one_cluster()
+
+    def test_lost_disks(self) -> None:
+        """A lost majority is named. An empty cluster that systemd has started is refused, unless it is asked for."""
+        self.set_up(A, B, C)
+        self.stop_writing()
+        self.empty_disk(A)
+        self.empty_disk(B)
+        self.assertIn("the majority is lost", self.shell("raftkv deploy", status=1))
+        self.empty_disk(C)
+        self.assert_refused("--new-cluster")
+        for host in (A, B, C):
+            self.on(host, "systemctl start --no-block raftkv")
+        wait_until(
+            lambda: all('"ready"' in self.machines[h].run(f"{CURL} localhost/health/ready")[1] for h in (A, B, C)),
+            "a bootstrap",
+        )
+        self.assert_refused("were all disks replaced?")
+        self.shell("raftkv deploy --new-cluster --yes", "raftkv deploy")
+        self.acknowledged = set()
+        self.assert_one_cluster()
+
+    def test_interrupted_restore(self) -> None:
+        """A damaged backup stops no node. Only a restore continues a failed one. A machine can miss it."""
+        self.set_up(A, B, C)
+        self.stop_writing()
+        self.back_up()
+        self.shell("head -c 300 backup.snapshot > cut.snapshot")
+        self.assert_refused("cut.snapshot", "raftkv deploy --restore cut.snapshot --yes")
+        restore = "raftkv deploy --restore backup.snapshot --yes"
+        self.machines[C].switch_off()
+        self.assertIn("/missing", self.shell(f"{restore} --restore-option=--archive=/missing", status=1))
+        self.assert_refused("a restore was interrupted")
+        self.assertIn("wait 1 s", self.shell(f"{restore} --wait 1s", status=1))
+        self.boot(C)
+        self.assertIn("different clusters", self.shell("raftkv deploy", status=1))
+        self.shell(f"raftkv deploy --empty {C}")
+        self.assert_one_cluster()
+
+
+class FolderTests(TrapTestCase):
+    """The folder and the files on the machines."""
+
+    def test_stale_folders(self) -> None:
+        """An old copy undoes no member, setting, renewal or revocation. Foreign folders are refused."""
+        self.set_up(A)
+        self.boot(B, C)
+        self.shell(
+            "cp -r raftkv-cluster stale", f"raftkv init {B} {C}", "raftkv deploy", f"raftkv init --dir other {A}"
+        )
+        self.assert_refused("newer copy of the folder", "raftkv deploy --dir stale")
+        self.assert_refused("voters that the folder lacks", "raftkv deploy --dir stale --adopt")
+        self.shell("cp -r raftkv-cluster copy", "raftkv certs user bob", "raftkv certs revoke bob")
+        self.shell("sleep 1", "raftkv certs renew --days 366")
+        self.assertEqual(self.install(A).splitlines()[-1], "changed")
+        self.assertEqual(self.install(A).splitlines()[-1], "unchanged")
+        before = self.on(A, CHECKSUMS)
+        older = self.install(A, f"copy/{A}", status=1)
+        self.assertIn("tls.crt is newer", older)
+        self.assertIn("crl.pem revokes more", older)
+        self.assertIn("newer copy", self.install(A, f"stale/{A}", status=1))
+        self.assertIn("another node", self.install(A, f"raftkv-cluster/{B}", status=1))
+        self.assertIn("another cluster", self.install(A, f"other/{A}", status=1))
+        self.assertEqual(self.on(A, CHECKSUMS), before)
+
+        self.shell("rm -r copy", "cp -r raftkv-cluster copy")
+        self.set_settings("limits.maxLeases: 500")
+        self.shell("raftkv deploy", "rm -r raftkv-cluster", "mv copy raftkv-cluster")
+        self.assert_refused("newer copy of the folder")
+        self.shell("raftkv deploy --adopt")
+        self.assert_one_cluster()
+
+    def test_settings_with_files(self) -> None:
+        """The key, the engine and odd paths reach a replaced machine. No key is dropped or shown."""
+        self.set_up(A, B, C)
+        settings = "encryption: {keyFile: /etc/raftkv/raftkv.keys, readableKeyNames: true}\nraft.engine: lmdb\n"
+        archive = '/srv/a\'b "c" %h;`touch x`'
+        self.set_settings(f"{settings}raft.archiveDir: {json.dumps(archive)}\nraft.archiveInterval: 1s")
+        self.assert_refused("raftkv keys create")
+        output = self.shell("raftkv keys create raftkv-cluster/raftkv.keys", "raftkv deploy")
+        self.assertNotIn((self.folder / "raftkv.keys").read_text().split()[1], output)
+        self.destroy(B)
+        self.boot(B)
+        self.shell("raftkv deploy")
+        status = self.status_of(B)
+        self.assertEqual(status["engine"]["name"], "lmdb")
+        self.assertEqual(status["encryption"]["active"], "k1")
+        wait_until(lambda: self.on(B, f"find {shlex.quote(archive)} -type f"), "a file in the archive")
+
+        self.on(A, "/opt/raftkv/bin/raftkv keys add /etc/raftkv/raftkv.keys")
+        self.assert_refused("has the key k2")
+        (self.folder / "raftkv.keys").write_text(self.on(A, "cat /etc/raftkv/raftkv.keys") + "\n")
+        self.shell("raftkv deploy", "raftkv keys use k2 raftkv-cluster/raftkv.keys", "raftkv deploy")
+        self.assertEqual(self.status_of(C)["encryption"]["active"], "k2")
+
+        for host in self.hosts:
+            self.on(host, "mkdir /srv/of-root")
+        self.set_settings(f"{settings}raft.archiveDir: /srv/of-root\nraft.archiveInterval: 1s")
+        self.assertIn("has the alarm archive_failed", self.shell("raftkv deploy"))
+        self.stop_writing()
+        self.back_up()
+        self.shell("raftkv deploy --restore backup.snapshot --yes")
+        self.assert_one_cluster()
+
+    def test_ports(self) -> None:
+        """New ports of Raft and RPC fail no call. The plan says that a new HTTP port concerns the clients."""
+        self.set_up(A, B, C)
+        self.set_settings("rpcAddr: ':9081'\nraft.bindAddr: ':9082'\n")
+        self.empty_disk(C)
+        self.shell("raftkv deploy")
+        self.assert_one_cluster()
+        self.assertEqual(self.failed_calls, [])
+        self.stop_writing()
+        self.set_settings("httpAddr: ':9080'")
+        self.assertIn(
+            "httpAddr, raft.advertisedAddr, raft.bindAddr, rpcAddr; CLIENTS NEED", self.shell("raftkv deploy")
+        )
+        self.assertIn(":9080", self.shell("raftkv status"))
+        self.assert_one_cluster()
+
+
+class TakeoverTests(TrapTestCase):
+    """A folder and machines of 0.11.0."""
+
+    def test_grown_cluster(self) -> None:
+        """No key and no edit is lost, and afterwards the first host can be replaced."""
+        self.layers = []
+        self.boot(A, B, C)
+        old = f"PYTHONPATH={released_program('0.11.0', paths=())} {sys.executable} -m raftkv.cli"
+        for hosts in ([A], [B, C]):
+            self.shell(f"{old} init {' '.join(hosts)}")
+            for host in hosts:
+                self.shell(f"echo 'limits.maxLeases: 500  # mine' >> raftkv-cluster/{host}/node.yaml")
+                self.shell(
+                    f"scp -r raftkv-cluster/{host} {self.old} {host}:", f"ssh {host} sudo sh {host}/install.sh '*.whl'"
+                )
+        self.shell("raftkv token add app > app.token", "raftkv keys create first.keys")
+        self.write()
+        keys = (self.home / "first.keys").read_text()
+        for host in (A, B, C):
+            self.on(host, f"printf %s '{keys}' | install -m 600 -o raftkv /dev/stdin /etc/raftkv/my.keys")
+            self.on(host, rf"printf 'encryption.keyFile: /etc/raftkv/my.keys\nauth.sessionTTL: 2h\n' >> {CONFIG}")
+            self.on(host, "systemctl restart raftkv")
+        self.on(B, "echo Nice=1 >> /etc/systemd/system/raftkv-backup.service")
+        keys_before = self.shell("sha256sum raftkv-cluster/ca.key raftkv-cluster/*/*.key")
+
+        output = self.assert_refused('encryption.keyFile: "/etc/raftkv/my.keys"')
+        self.assertIn("auth.sessionTTL: 2h", output)
+        self.assertIn("+Nice=1", output)
+        self.assertNotIn("maxLeases", output)
+        self.on(B, "rm /etc/systemd/system/raftkv-backup.service")
+        self.shell("raftkv init")
+        edits = "auth.sessionTTL: 7200\nencryption.keyFile: /etc/raftkv/my.keys\n"
+        self.set_settings((self.folder / "settings.yaml").read_text() + edits)
+        before = self.processes()
+        self.assertIn(f"delete /home/ops/{A}/tls.key", self.shell(f"raftkv deploy {self.old}"))
+        self.assertEqual(self.processes(), before)
+        self.assertEqual((self.folder / "raftkv.keys").read_text(), keys)
+        self.assertEqual(self.shell("sha256sum raftkv-cluster/ca.key raftkv-cluster/*/*.key"), keys_before)
+        self.assertIn("# mine", (self.folder / A / "0.11.0/node.yaml").read_text())
+        self.assertIn("maxLeases: 500", self.on(A, f"cat {CONFIG}"))
+
+        self.empty_disk(A)
+        self.on(A, "systemctl start raftkv")  # with its old file, it would bootstrap a second cluster
+        self.shell(f"raftkv deploy {self.new}", f"raftkv deploy {self.old}")
+        self.assert_one_cluster()
+
+
+class FailureTests(TrapTestCase):
+    """Changes that fail."""
+
+    def broken_wheel(self) -> Path:
+        """Return a wheel with the version of the present one, whose node ends at its start."""
+        path = self.home / self.new.name
+        with zipfile.ZipFile(self.new) as source, zipfile.ZipFile(path, "w") as target:
+            for name in source.namelist():
+                target.writestr(
+                    name, b"raise SystemExit('broken')" if name.endswith("/run_command.py") else source.read(name)
+                )
+        return path
+
+    def test_failed_changes(self) -> None:
+        """A wheel or a setting with which the first node fails is undone there, and reaches no other node."""
+        self.set_up(A, B, C)
+        files = [self.on(host, CHECKSUMS, "readlink /opt/raftkv") for host in self.hosts]
+        for settings, arguments, reason, restarts in (
+            ("", self.broken_wheel(), "broken", 1),
+            ("httpAddr: ':22'", "", ":22", 1),
+            ("tls.nodeName: '{id}.other.example'", "", "refused its files", 0),
+        ):
+            self.set_settings(settings)
+            before = self.processes()
+            output = self.shell(f"raftkv deploy {arguments}", status=1)
+            self.assertRegex(output, rf"(?s)Error: .*{reason}.*The change is undone\.")
+            self.assertEqual(len(re.findall(r"(?m)^node\d.example +differs +(follower|leader)", output)), 3)
+            self.assertEqual([self.on(host, CHECKSUMS, "readlink /opt/raftkv") for host in self.hosts], files)
+            self.assertEqual(len(set(before) - set(self.processes())), restarts)
+        self.set_settings("")
+        self.assertIn("No machine needs a change", self.shell("raftkv deploy"))
+        self.assert_one_cluster()
+        self.assertEqual(self.failed_calls, [])
+
+    def test_restart_beside_a_dead_machine(self) -> None:
+        """No node restarts while the cluster needs it, but one reloads. The script finishes if ssh is killed."""
+        self.set_up(A, B, C)
+        self.machines[C].switch_off()
+        self.set_settings("limits.maxLeases: 500")
+        self.assertRegex(self.shell("raftkv deploy", status=1), r"node1.example +equal")
+        self.set_settings("raft.snapshotInterval: 20s")
+        self.assert_refused("the cluster cannot lose")
+        self.boot(C)
+        self.shell(f"scp -r raftkv-cluster/{A} {A}:given")
+        with self.start(f"exec ssh {A} sudo sh given/install.sh") as ssh:
+            self.assertEqual(ssh.stdout.readline(), "updated node.yaml\n")
+            ssh.send_signal(signal.SIGKILL)
+        self.assertEqual(self.install(A).splitlines()[-1], "unchanged")
+        self.shell("raftkv deploy")
+        self.assert_one_cluster()
+
+
+class MachineTests(TrapTestCase):
+    """Machines that are not a fresh Debian with an open sudo."""
+
+    def test_ssh_and_sudo(self) -> None:
+        """One password serves all machines, and is not shown. A changed host key is reported, and not accepted."""
+        self.log_in_as("asked")
+        self.boot(A, B, C)
+        self.on(B, "echo 'asked ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/open")
+        self.shell(f"raftkv init {A} {B} {C}")
+        self.assertIn("sudo has failed", self.shell(f"raftkv deploy {self.new}", given="wrong\n", status=1))
+        self.assertNotIn(PASSWORD, self.shell(f"raftkv deploy {self.new}", given=f"{PASSWORD}\n"))
+        self.assert_one_cluster()
+        self.on(C, "rm /etc/ssh/ssh_host_*", "ssh-keygen -A", "systemctl restart ssh")
+        self.assertIn("Host key verification failed", self.shell("raftkv deploy", given=f"{PASSWORD}\n", status=1))
+        self.assertEqual(self.on(A, "find /var/tmp /home -name 'tls.*'"), "")
+
+    def test_script_alone(self) -> None:
+        """The script finds a Python beside an old one, uses an existing group, and takes an IP address."""
+        self.layers = []
+        self.boot(A)
+        self.on(A, "groupadd --system raftkv", "rm /usr/bin/python3", "ln -s /bin/false /usr/bin/python3")
+        self.on(A, "mkdir -p /opt/raftkv/bin", "ln -s /usr/bin/python3 /opt/raftkv/bin/python")  # of a failed attempt
+        address = self.network.addresses["node1"]
+        self.shell(f"raftkv init {address}", f"scp {self.new} {A}:")
+        folder = f"raftkv-cluster/{address}"
+        self.assertIn("expected the path of its wheel", self.install(A, folder, status=1))
+        self.assertEqual(self.install(A, folder, "'*.whl'").splitlines()[-1], "changed")
+        self.assertEqual(self.install(A, folder, "'*.whl'"), "unchanged")
+        self.shell("raftkv set k v")
+
+        self.on(A, f"echo 'auth.sessionTTL: 1h' >> {CONFIG}")
+        self.assertIn("auth.sessionTTL: 1h", self.install(A, folder, status=1))
+        self.set_settings("auth:\n  sessionTTL: 60m")
+        self.shell("raftkv init")
+        self.assertIn("a restart is needed for auth.sessionTTL", self.install(A, folder))
+        self.assertEqual(self.shell("raftkv get k"), "v")

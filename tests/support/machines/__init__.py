@@ -1,0 +1,1 @@
+"""Containers with real systemd, sshd and sudo, for the tests of ``raftkv deploy`` and ``install.sh``."""
