@@ -170,7 +170,7 @@ class ClusterCalls:
         """
         from raftkv.cli.first_node import NoNodeAnswers, connect
 
-        self._compare_urls()
+        self.compare_urls()
         try:
             return connect(
                 self.urls, self.settings, patience_seconds=self._patience_seconds, lookup_seconds=self.timeout_seconds
@@ -193,7 +193,7 @@ class ClusterCalls:
                 advice = "check that the node runs, and use its user or root"
             raise Failure(f"no node answers at {where}", "unreachable", advice=advice) from None
 
-    def _compare_urls(self) -> None:
+    def compare_urls(self) -> None:
         """Fail if the addresses lead to several clusters. The client does so too late for a short command."""
         if self._are_urls_compared:
             return

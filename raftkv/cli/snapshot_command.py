@@ -121,6 +121,7 @@ def rotate(folder: str, keep: int, free_percent: int, **options: Any) -> None:
 
 
 def _fetch(calls: ClusterCalls, backup: BackupStream, consistency: str) -> DownloadedBackup:
+    calls.compare_urls()
     query = f"?fresh=true&consistency={consistency}"
     with progress_stages() as progress:
         return fetch(

@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import dataclass
 
-from raftkv.client import KVClient, NativeClient
+from raftkv.client import DifferentClusters, KVClient, NativeClient, StaleCache
 from raftkv.errors import RaftKVError
 from tests.functional.commands import CommandTestCase
+
+
+@dataclass(frozen=True)
+class Switches:
+    payments: bool = True
 
 
 class SeparateStoresTests(CommandTestCase):
@@ -36,6 +42,29 @@ class SeparateStoresTests(CommandTestCase):
                 await client.close()
         self.assertEqual(codes, ["different_clusters"] * 6)
         self.assertEqual([node.status()["revision"] for node in self.nodes], [0, 0])
+
+    async def test_first_reads(self) -> None:
+        """The first read, watch or load of settings is refused, so no default replaces the other node's value."""
+        self.nodes[1].set("s/payments", "off")
+        clients = [KVClient(self.urls) for _ in range(4)]
+        for client in clients:
+            self.addCleanup(client.close)
+        await self.assertFailure(clients[0].get("s/payments"), DifferentClusters)
+        await self.assertFailure(clients[1].watch("s/payments").ready(), DifferentClusters)
+        await self.assertFailure(clients[2].settings("s/", Switches, start_within=None).start(), DifferentClusters)
+        settings = await clients[3].settings("s/", Switches, start_within=30).start()
+        self.assertIn("lead to different clusters", str(self.assertRaises(StaleCache, lambda: settings.current)))
+
+    def test_backups(self) -> None:
+        """No backup is saved, and an earlier one stays."""
+        self.nodes[1].set("k", "v")
+        file = self.folder / "b.snap"
+        self.call(f"snapshot save {file} -a {self.urls[1]}")
+        saved = file.read_bytes()
+        for command in (f"save {file}", f"rotate {self.folder}/backups"):
+            self.assertIn("lead to different", self.call(f"snapshot {command} -a {','.join(self.urls)}", status=1))
+        self.assertEqual(file.read_bytes(), saved)
+        self.assertEqual(list(self.folder.glob("backups/*.snap")), [])
 
     def test_commands(self) -> None:
         """A command fails and names the addresses, and ``doctor`` runs."""
