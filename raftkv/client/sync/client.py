@@ -96,11 +96,11 @@ def blocking_end(
     return documented(call, method, "{}")
 
 
-def _needs_threads(start: Callable[[Any], Awaitable[None]]) -> Callable[[Any], Coroutine[Any, Any, None]]:
+def _needs_threads(start: Callable[P, Awaitable[None]]) -> Callable[P, Coroutine[Any, Any, None]]:
     @wraps(start)
-    async def checked(program: Any) -> None:
+    async def checked(*args: P.args, **kwargs: P.kwargs) -> None:  # editors find the docstring through P
         refuse_if_uwsgi_has_no_threads()
-        await start(program)
+        await start(*args, **kwargs)
 
     return checked
 
