@@ -387,7 +387,9 @@ MUTANTS = (
         name="fixture-takes-node-for-mock",
         rule="A test's variables do not lead to a loopback port with another node.",
         reference="our design",
-        edits=(Edit("raftkv/common/node_urls.py", "if may_be_mock and not any(", "if may_be_mock or not any("),),
+        edits=(
+            Edit("raftkv/common/node_urls.py", "any(is_node(url, if_silent=is_command) for url in others)", "False"),
+        ),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
