@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli import main
 from raftkv.cli.client_calls import ClusterCalls
 from raftkv.cli.export_output import ExportOutput
+from raftkv.client import Delete, Put
 from raftkv.errors import BadRequest, NoLeader
 from raftkv.testing.memory_store import MemoryStore
 
@@ -58,6 +59,42 @@ class ImportTests(SynchronousTestCase):
 
     def content(self):
         return {record["key"]: record["value"] for record in map(json.loads, self.client.export_lines())}
+
+    def test_if_absent(self):
+        """With --if-absent, an existing key keeps its record and is reported; the others are set."""
+        before = self.client.get_record("app/db")
+        text = lines({"key": "a", "value": "1"}, {"key": "app/db", "value": "new"}, {"key": "z", "value": "2"})
+        result = self.run_import(text, "--if-absent")
+        self.assertEqual(result.output, "2 keys imported\n1 key existed already, and stayed unchanged:\n  app/db\n")
+        self.assertEqual(self.content(), {"a": "1", "app/db": "old", "z": "2"})
+        self.assertEqual(self.client.get_record("app/db"), before)
+        repeated = json.loads(self.run_import(text, "--if-absent", "--json").output)
+        self.assertEqual(repeated, {"imported": 0, "existing": ["a", "app/db", "z"]})
+
+    def test_if_absent_with_many_keys(self):
+        """With --if-absent, leased keys can be left out, and the report names only the first existing keys."""
+        records = [{"key": f"k{number:03}", "value": "1"} for number in range(300)]
+        text = lines(*records, {"key": "leased", "value": "", "lease": 4})
+        self.assertIn("300 keys imported, 1 with", self.run_import(text, "--if-absent", "--skip-leased").output)
+        report = self.run_import(text, "--if-absent", "--skip-leased").output
+        self.assertIn("300 keys existed already", report)
+        self.assertTrue(report.endswith("  k009\n  ...\n"), report)
+
+    def test_if_absent_with_refused_key(self):
+        """With --if-absent, the error names the key that the nodes refuse."""
+        result = self.run_import(lines({"key": "a", "value": ""}, {"key": "b", "value": "x" * 2**21}), "--if-absent")
+        self.assertEqual(result.exit_code, 1)
+        self.assertIn("key 'b'", result.output)
+
+    def test_export_of_delete(self):
+        """An export with --deleted-at has the last values of the keys that this revision deleted, and no others."""
+        self.client.put_many({"p/a": "a", b"p/b\xff": "b", "p/bz": "kept", "p/c": "later", "p/é": "e", "q": "q"})
+        deleted = self.client.transaction(success=[*map(Delete, ("p/a", b"p/b\xff", "p/é", "q")), Put("p/0", "")])
+        self.client.delete("p/c")
+        options = ["export", "p/", "--deleted-at", str(deleted.revision)]
+        exported = CliRunner().invoke(main, options).output
+        self.assertEqual([json.loads(line)["value"] for line in exported.splitlines()], ["a", "b", "e"])
+        self.assertEqual(CliRunner().invoke(main, [*options, "--revision", "1"]).exit_code, 2)
 
     def test_slow_cluster(self):
         """A longer --timeout also gives each attempt more time, so that a slow cluster does not get each part again."""
