@@ -11,7 +11,7 @@ from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore.callers import ANONYMOUS_USER
 from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commands import LEASE_NOT_FOUND, missing_right, scans_of
-from raftkv.kvstore.lease_rights import keys_without, lease_refusal, readable_keys
+from raftkv.kvstore.lease_rights import keys_without, lease_refusal, readable_keys, refusal_to_use
 from raftkv.kvstore.namespaces import Namespace, client_result, stored_command
 from raftkv.kvstore.page_cache import EncodedPage, Encoding
 from raftkv.kvstore.read_results import LeaseView, LockView, RangePage
@@ -119,6 +119,10 @@ class PermittedState:
         """Refuse a client that sees a lease only as a reader, and may not read all its keys."""
         if (reader := self._as_reader_of(lease)) and any(keys_without(READ, self._store, *reader, lease)):
             self._has_lease(lease)
+
+    def may_revoke(self, lease: int) -> bool:
+        """Return whether the client may revoke a lease that it sees."""
+        return refusal_to_use(self._store, self._rights.caller, (lease,), revokes=True) is None
 
     def leases(self, after: int = 0, *, limit: int) -> list[LeaseView]:
         """Return the client's own leases; for an administrator, all leases of the namespace.

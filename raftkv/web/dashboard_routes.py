@@ -114,8 +114,9 @@ class DashboardRoutes:
         if not prefers_html(exchange.headers):
             self._check(exchange, parameters)
             return
-        response = _response(exchange, _FILES[_PAGE])
-        if not self._node.is_ready()[0]:
+        is_ready = self._node.is_ready()[0]
+        response = _response(exchange, _FILES[_PAGE], may_be_cached=is_ready)
+        if not is_ready:
             headers = tuple(header for header in response.headers if header[0] not in (b"ETag", b"Cache-Control"))
             response = HttpResponse(503, (*headers, NO_STORE), response.body)
         exchange.answer(response)
@@ -135,12 +136,12 @@ class DashboardRoutes:
         exchange.answer(_response(exchange, file))
 
 
-def _response(exchange: Exchange, file: _File) -> HttpResponse:
+def _response(exchange: Exchange, file: _File, *, may_be_cached: bool = True) -> HttpResponse:
     headers = exchange.headers
     is_compressed = accepts_gzip(headers)
     tags = [b'"%b"' % file.tag, b'"%b-gzip"' % file.tag]
     shared: Headers = (_REVALIDATE, (b"ETag", tags[is_compressed]), (b"Vary", b"Accept, Accept-Encoding"))
-    if tag_is_listed(headers.get(b"if-none-match", b""), tags, weakly=True):
+    if may_be_cached and tag_is_listed(headers.get(b"if-none-match", b""), tags, weakly=True):
         return HttpResponse(304, shared, b"")
     encoding: Headers = ((b"Content-Encoding", b"gzip"),) if is_compressed else ()
     body = file.compressed if is_compressed else file.body

@@ -8,6 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from raftkv.access.permitted_state import PermittedState
 from raftkv.access.reads.continue_tokens import ContinueTokens
 from raftkv.access.reads.lease_listing import LISTED, MAX_LISTED, listed_leases, living_lease, remaining_ms
 from raftkv.common.key_text import key_list_fields
@@ -77,7 +78,8 @@ class LeaseRoutes:
         def serve(state: Store) -> HttpResponse:
             found = living_lease(state, lease)
             keys = key_list_fields(state.lease_keys(lease, limit=limit))
-            return json_response({**_lease_document(found, state), **keys, "count": found.keys})
+            rights = {"may_revoke": False} if isinstance(state, PermittedState) and not state.may_revoke(lease) else {}
+            return json_response({**_lease_document(found, state), **keys, "count": found.keys, **rights})
 
         self._store.read(exchange, parameters, serve)
 

@@ -117,11 +117,17 @@ def _lock_document(text: str, lock: LockView | None, state: Store) -> dict[str, 
         "token": holder[0].token if holder else None,
         "lease": holder[0].lease if holder else None,
         "remaining": json_seconds(holder[1]) if holder else None,
-        "held": json_seconds(state.age_ms(holder[0].token)) if holder else None,
+        **(_held_fields(holder[0].token, state) if holder else {"held": None}),
         "waiting": 0 if lock is None else lock.waiting,
         **(_label_field(holder[0]) if holder else {}),
         **(_waiters_field(lock, state) if lock is not None and lock.waiting else {}),
     }
+
+
+def _held_fields(token: int, state: Store) -> dict[str, object]:
+    """A compaction also discards the times of the revisions, so an older token has only a lower bound."""
+    is_minimum = {"held_is_minimum": True} if token < state.compact_revision else {}
+    return {"held": json_seconds(state.age_ms(token)), **is_minimum}
 
 
 def _waiters_field(lock: LockView, state: Store) -> dict[str, list[str | None]]:
@@ -149,7 +155,7 @@ class ElectionRoutes:
                 found = record_document(b"", record) if record is not None and has_value else {"value": None}
                 leader = {field: found[field] for field in ("value", "value_base64") if field in found}
                 leader |= {"token": holder[0].token, "lease": holder[0].lease, "remaining": json_seconds(holder[1])}
-                leader |= {"held": json_seconds(state.age_ms(holder[0].token)), **_label_field(holder[0])}
+                leader |= {**_held_fields(holder[0].token, state), **_label_field(holder[0])}
             candidates = 0 if lock is None else lock.waiting
             return json_response({"name": text, "leader": leader, "candidates": candidates})
 

@@ -88,6 +88,8 @@ The `ttl` counts from when the leader logs the request, and stops while there is
 before the response, or before a repeat of the request, the response is 404 `lease_not_found`: ask for another one.
 """,
     "GET /v1/leases": "The pages do not show one moment. `remaining` can be up to one second too long.",
+    "GET /v1/leases/{id}": "`may_revoke` is present, and false, if the caller may see the lease but not revoke it.",
+    "GET /v1/locks/{name}": "With `held_is_minimum`, the lock is older than the history, and `held` is a lower bound.",
     "POST /v1/locks/{name}": """\
 `ttl` is 10 seconds by default, and starts when the lock is acquired. With `lease`, all requests with that lease are one
 holder. The header `X-Label` can replace `label`; it is percent-encoded, and `;default` marks a default label.

@@ -23,11 +23,17 @@ AWKWARD_NAMES = (
 
 
 class FolderTestCase(DashboardTestCase):
-    """A page of the namespace ``shop``, in an open cluster."""
+    """A page of the namespace ``shop``, in an open cluster.
+
+    :ivar variables: of the shell that runs the commands.
+    """
+
+    has_tls = False
 
     def setUp(self) -> None:
         super().setUp()
-        self.node = self.make_node(limits={"maxTransactionOperations": LIMIT})
+        self.variables: dict[str, str] = {}
+        self.node = self.make_node(tls=self.has_tls, limits={"maxTransactionOperations": LIMIT})
         self.node.start()
         self.wait_ready(self.node)
         self.administer("PUT", "/v1/namespaces/shop", {})
@@ -60,14 +66,19 @@ class FolderTestCase(DashboardTestCase):
         self.fill("Name of the copy", target)
         self.click("Copy")
 
-    def run_command(self, command: str | None = None, shell: str = "sh") -> None:
-        """Run a command in a shell; by default the one on the page."""
+    def run_command(self, command: str | None = None, shell: str = "sh") -> str:
+        """Run a command in a shell, by default the one on the page; return its remarks."""
         command = command or self.browser.run("document.querySelector('.command').innerText")
         path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
         done = subprocess.run(
-            [shell, "-c", command], cwd=self.folder, env=environment({"PATH": path}), capture_output=True, timeout=120
+            [shell, "-c", command],
+            cwd=self.folder,
+            env=environment({**self.variables, "PATH": path}),
+            capture_output=True,
+            timeout=120,
         )
         self.assertEqual(done.returncode, 0, (shell, command, done.stderr))
+        return done.stderr.decode()
 
     def check_commands(self, shell: str, name: str) -> None:
         """Check that the commands on the page copy a folder with a name, and bring it back."""
@@ -83,16 +94,18 @@ class FolderTestCase(DashboardTestCase):
         self.go("folder", f"{name}/", f"{LIMIT + 2} keys")
         target = "".join(filter(str.isprintable, f"{name} copy/"))
         self.copy(target)
-        self.see("Nothing was copied", "limits.maxTransactionOperations", "It overwrites existing keys")
+        self.see("Nothing was copied", "limits.maxTransactionOperations", "raftkv export")
         self.assertEqual(len(self.stored()), len(expected) + 1)
-        self.run_command(shell=shell)
+        self.put({f"{target}1": "set since"})
+        self.assertIn("1 key existed already", self.run_command(shell=shell))
         expected |= {target + key.removeprefix(f"{name}/"): value for key, value in values.items()}
+        expected[f"{target}1"] = "set since"
         self.click("Cancel", "Discard")
         self.wait_for("!document.querySelector('dialog')")
         self.click("Delete")
         self.see(f"with {LIMIT + 2} keys")
         self.click("Delete")
-        self.see(f"{LIMIT + 2} keys were deleted", "0 keys")
+        self.see(f"{LIMIT + 2} keys were deleted", "0 keys", f"{LIMIT + 1} keys that are still missing")
         self.assertEqual(self.stored().keys(), expected.keys() - values.keys())
         self.run_command(shell=shell)
         self.assertEqual(self.stored(), expected)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 
 from tests.functional.canaries import PASSWORD
 from tests.functional.dashboard_folders import AWKWARD_NAMES, LIMIT, FolderTestCase
@@ -172,16 +173,77 @@ class ChangeTests(FolderTestCase):
         self.click("Delete")
         self.see("2 keys were deleted")
         self.browser.run("location.reload()")
-        self.see("The folder had 2 keys before the last delete in it")
+        self.see("deleted 2 keys that are still missing")
         self.put({"a/3": "three"})
         self.click("Refresh", "Find deleted keys")
-        self.see("The folder had 2 keys")
+        self.see("deleted 2 keys that are still missing")
         self.run_command()
         self.assertEqual(self.stored(), {"a/1": "one", "a/2": "two", "a/3": "three"})
         self.administer("POST", "/v1/compact", {"revision": self.node.status()["revision"]})
         self.go("folder", "a/", "3 keys")
         self.click("Find deleted keys")
         self.see("The history has no deleted key")
+
+    def named(self) -> list[str]:
+        """Return the keys that the page names above its command."""
+        self.see("raftkv export")
+        return self.browser.run("[...document.querySelectorAll('.message .names li')].map((one) => one.innerText)")
+
+    def test_way_back_after_expiry(self) -> None:
+        """The end of a key with a lease does not hide an earlier delete, which is not offered after its undo."""
+        self.put({"a/1": "one", "a/2": "two"})
+        self.go("folder", "a/", "2 keys")
+        self.click("Delete")
+        self.see("with 2 keys")
+        self.click("Delete")
+        self.assertEqual(self.named(), ["a/1", "a/2"])
+        self.administer("PUT", "/ns/shop/v1/kv/a/worker?ttl=1", b"")
+        self.wait_until(lambda: not self.stored(), "the end of the lease")
+        self.go("folder", "a/", "0 keys")
+        self.assertEqual(self.named(), ["a/1", "a/2"])
+        self.run_command()
+        self.assertEqual(self.stored(), {"a/1": "one", "a/2": "two"})
+        self.click("Refresh", "Find deleted keys")
+        self.see("The history has no deleted key")
+
+    def test_refresh_after_undo(self) -> None:
+        """The command for the page's own delete names the keys that are still missing, and goes with the last one."""
+        self.put({"a/1": "one", "a/2": "two"})
+        self.go("folder", "a/", "2 keys")
+        self.click("Delete")
+        self.see("with 2 keys")
+        self.click("Delete")
+        self.see("2 keys that are still missing")
+        self.put({"a/1": "new"})
+        self.click("Refresh")
+        self.see("1 key that is still missing")
+        self.run_command()
+        self.assertEqual(self.stored(), {"a/1": "new", "a/2": "two"})
+        self.click("Refresh")
+        self.see("The history has no deleted key")
+
+    def test_only_named_keys_return(self) -> None:
+        """The command reverts neither a change nor another delete, also not one after the page has shown it."""
+        self.put({"a/1": "old", "a/2": "two", "a/3": "three", "a/30": "thirty"})
+        self.administer("DELETE", "/ns/shop/v1/kv/a/3")
+        self.put({"a/1": "new"})
+        self.go("folder", "a/", "3 keys")
+        self.click("Find deleted keys")
+        self.assertEqual(self.named(), ["a/3"])
+        self.administer("DELETE", "/ns/shop/v1/kv/a/30")
+        self.run_command()
+        self.assertEqual(self.stored(), {"a/1": "new", "a/2": "two", "a/3": "three"})
+
+    def test_own_delete_needs_no_search(self) -> None:
+        """The undo of the page's own delete does not read the history, which may have any length."""
+        self.put({"a/1": "one", "k": "its value"})
+        self.hold_responses("poll=")
+        for view, name, text in (("folder", "a/", "raftkv export"), ("keys", "k", "Last value")):
+            self.go(view, name, "bytes")
+            self.click("Delete")
+            self.see("is deleted for all clients")
+            self.click("Delete")
+            self.see(text)
 
     def test_leased_keys(self) -> None:
         """The question says that a key with a lease cannot be restored, and its undo that the lease is lost."""
@@ -218,6 +280,7 @@ class ChangeTests(FolderTestCase):
             self.click("Delete")
             self.see("3 keys were deleted" if key == "a0" else "It has changed since the question")
             self.assertEqual(self.stored(), {"a0": "new"} if key == "a0" else before)
+            self.assertNotIn("may have been applied", self.text())
             self.browser.press("Escape")
             self.wait_for("!document.querySelector('dialog')")
 
@@ -244,11 +307,11 @@ class ChangeTests(FolderTestCase):
         self.click("Delete")
         self.see("with 1 key")
         self.click("Delete")
-        self.see("The change may have been applied", "brings back")
+        self.see("The change may have been applied", "undoes that delete")
         self.assertEqual(self.stored(), {})
         self.browser.run("window.fetch = real")
         self.click("Delete")
-        self.see("The folder has no keys", "It overwrites keys that were set since")
+        self.see("The folder has no keys", "undoes that delete")
         self.run_command()
         self.assertEqual(self.stored(), {"a/1": "value"})
 
@@ -264,7 +327,7 @@ class ChangeTests(FolderTestCase):
         self.click("Delete")
         self.see("with 1 key")
         self.click("Delete")
-        self.see("1 key was deleted")
+        self.see("1 key was deleted", "raftkv export")
         self.put({"a/1": "new"})
         self.run_command("export RAFTKV_NAMESPACE=shop; " + self.browser.run(_COMMAND))
         self.assertEqual((self.node.get("a/1"), self.stored()), ("default", {"a/1": "new"}))
@@ -281,7 +344,7 @@ class ChangeTests(FolderTestCase):
         self.click("Delete")
         self.see("with 1 key")
         self.click("Delete")
-        self.see("1 key was deleted")
+        self.see("1 key was deleted", "raftkv export")
         self.assertEqual(re.findall(r"-a (\S+)", self.browser.run(_COMMAND)), ["HOST:PORT"] * 2)
 
     def test_name_with_zero(self) -> None:
@@ -292,3 +355,21 @@ class ChangeTests(FolderTestCase):
         self.see("with 1 key")
         self.click("Delete")
         self.see("1 key was deleted", "There is no command")
+
+
+class ClosedTests(FolderTestCase):
+    """A cluster with TLS and a login."""
+
+    has_tls = True
+
+    def test_commands(self) -> None:
+        """The commands work for a user with the rights to one namespace, after ``raftkv login``."""
+        grant = {"namespace": "shop", "prefix": "", "rights": ["read", "write", "lock"]}
+        self.administer("PUT", "/v1/auth/roles/shop", {"grants": [grant]})
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": ["shop"], "password": PASSWORD})
+        self.close_cluster()
+        self.log_in("bob")
+        self.see("Log out")
+        self.variables = {"RAFTKV_CA": str(self.certs.authority_path), "XDG_CONFIG_HOME": str(self.folder / "config")}
+        self.run_command(f"echo {shlex.quote(PASSWORD)} | raftkv login bob -a {self.node.url}")
+        self.check_commands("sh", "a")

@@ -6,11 +6,14 @@ import { keyField, rawOf, toUrl, withExactKeys } from "./binary_keys.js";
 const TIMEOUT_MS = 15_000;
 const OVERDUE_MS = 3200; // without a leader, a node refuses a request after 3 s, which is no silence
 const TOLERANCE_PATH = "v1/cluster/fault-tolerance"; // takes as long again if a voter lags
-const MAX_POLLS = 20; // for the last delete of a key or folder
-const LIMITED_PAUSE_MS = 2000; // within that search
+const MAX_SEARCH_STEPS = 100; // polls and examined deletes, in the search for deleted keys
+const FIRST_SEARCHED = 1000; // revisions
+const MAX_REFUSALS = 20; // of one request in that search
+const LIMITED_PAUSE_MS = 2000; // after each of them
 const NAMES_AT_ONCE = 2000; // of a folder or a lease
 const RECONNECT_MS = 2000;
-const PROGRESS_SECONDS = 5; // of a watch, which is lost after a silence of TIMEOUT_MS
+const PROGRESS_SECONDS = 2; // of a watch
+const SILENCE_MS = 5000; // after which a watch is reported as lost; it is replaced after a further TIMEOUT_MS
 const ACCOUNT_PATHS = { user: "v1/auth/users", role: "v1/auth/roles", token: "v1/auth/tokens", namespace: "v1/namespaces" };
 
 /**
@@ -117,9 +120,11 @@ export async function readSession() {
   }
 }
 
+/** Return the name of the user. */
 export async function logIn(user, password) {
   const session = await request("POST", "v1/auth/login", {}, { user, password, cookie: true });
   if (session.user === "anonymous") throw new Error("The cluster has no users yet.");
+  return session.user;
 }
 
 /** End the login in this browser, and return whether its token is revoked. Only with 403, a node's error keeps the cookie. */
@@ -207,39 +212,80 @@ export async function readRecords(keys) {
   return (await request("POST", scoped("v1/get"), {}, { keys_base64: keys.map(rawOf).map(btoa) }, true)).kvs;
 }
 
-/**
- * Search the history for the last delete of a `{ key }`, or in a `{ prefix }`.
- *
- * @returns its `revision`, and the record or the `count` from `before` it; neither if the history has none. `isTooLong`
- *   says that the search has ended before the history.
- */
-export async function readLastDelete(range) {
-  const readAt = (revision) => (range.key ? readKey(range.key, revision) : readKeys({ ...range, count_only: true, revision }));
-  const poll = (from) => get(scoped("v1/watch"), { ...range, filter: "delete", prev_kv: false, poll: 0, from_revision: from });
-  const { revision: last } = await poll();
-  let from = 1;
-  let revision;
-  let refusals = 0;
-  for (let polls = 1; polls - refusals < MAX_POLLS; polls += 1) {
+/** Make a request of a search, and repeat it at a rate limit: a new search would use up the limit again. */
+async function patiently(read) {
+  for (let refusals = 0; ; refusals += 1) {
     try {
-      if (from <= last) {
-        const page = await poll(from);
-        revision = page.events.at(-1)?.kv.mod_revision ?? revision;
-        from = page.revision + 1;
-      }
-      if (from > last) return revision > 1 ? { revision, before: await readAt(revision - 1) } : {};
+      return await read();
     } catch (error) {
-      if (error.status === 429 && refusals < MAX_POLLS) {
-        refusals += 1;
-        await new Promise((resume) => setTimeout(resume, LIMITED_PAUSE_MS)); // a new search would use up the limit again
-        continue;
-      }
-      if (error.code !== "compacted") throw error;
-      from = Math.max(from, error.document.compact_revision);
-      revision = undefined;
+      if (error.status !== 429 || refusals === MAX_REFUSALS) throw error;
+      await new Promise((resume) => setTimeout(resume, LIMITED_PAUSE_MS));
     }
   }
-  return { isTooLong: true };
+}
+
+/**
+ * Search the deletes of a `{ key }` or in a `{ prefix }`, the newest first. A watch only reads forward, so the search goes
+ * back in growing parts of the history.
+ *
+ * @param undoOf is given the revision and the keys of a delete, and returns a result that ends the search, or nothing.
+ * @param known the revision of a delete to try first, without its keys.
+ * @returns that result with its `revision`, or `{}`. `isTooLong` says that the search has ended before the history.
+ */
+async function searchDeletes(range, undoOf, known) {
+  const poll = (from) => get(scoped("v1/watch"), { ...range, filter: "delete", prev_kv: false, poll: 0, from_revision: from });
+  const tried = (revision, keys) => undoOf(revision, keys).then((undo) => undo && { revision, ...undo }, falseFor("compacted"));
+  let found = known && (await tried(known));
+  let [oldest, steps] = [1, MAX_SEARCH_STEPS];
+  for (let end = found ? 0 : (await poll()).revision + 1, size = FIRST_SEARCHED; end > oldest; end -= size, size *= 4) {
+    const deletes = new Map();
+    for (let from = Math.max(oldest, end - size); from < end; ) {
+      if (!steps--) return { isTooLong: true };
+      try {
+        const { events, revision } = await patiently(() => poll(from));
+        for (const { kv } of events) if (kv.mod_revision < end) deletes.set(kv.mod_revision, (deletes.get(kv.mod_revision) ?? new Set()).add(kv.key));
+        from = revision + 1;
+      } catch (error) {
+        if (error.code !== "compacted") throw error;
+        from = oldest = Math.max(from, error.document.compact_revision);
+      }
+    }
+    for (const [revision, keys] of [...deletes].reverse()) {
+      if (!steps--) return { isTooLong: true };
+      if ((found = await tried(revision, keys))) return found;
+    }
+  }
+  return found || {};
+}
+
+/** Search the record of a key from `before` its last delete. */
+export const readLastValue = (key, known) => searchDeletes({ key }, async (revision) => ({ before: await patiently(() => readKey(key, revision - 1)) }), known);
+
+async function* pagesOfNames(query) {
+  const read = (token) => patiently(() => readKeys({ ...query, keys_only: true, limit: NAMES_AT_ONCE, continue: token }));
+  for (let page; !page || page.continue; ) yield (page = await read(page?.continue));
+}
+
+function spanOf(keys) {
+  const sorted = [...keys].sort((one, other) => (rawOf(one) < rawOf(other) ? -1 : 1));
+  return { start: sorted[0], end: `${sorted.at(-1)}\0` };
+}
+
+/**
+ * Search the last delete in a folder with keys that had no lease and are still missing; `names` has these, or the first of
+ * them if there may be more (`isPartial`).
+ *
+ * @param known the revision at which the whole folder was deleted.
+ */
+export function readMissingKeys(prefix, known) {
+  const undoOf = async (revision, deleted) => {
+    for await (const page of pagesOfNames({ ...(deleted ? spanOf(deleted) : { prefix }), revision: revision - 1 })) {
+      const names = new Set(page.kvs.filter(({ key, lease }) => !lease && (deleted?.has(key) ?? true)).map(({ key }) => key));
+      if (names.size) for await (const { kvs } of pagesOfNames(spanOf(names))) kvs.forEach(({ key }) => names.delete(key));
+      if (names.size) return { names: [...names], isPartial: Boolean(page.continue) };
+    }
+  };
+  return searchDeletes({ prefix }, undoOf, known);
 }
 
 const revokeLease = (lease) => request("DELETE", scoped(`v1/leases/${lease}`));
@@ -278,7 +324,7 @@ export async function copyKeys(query, source, target) {
   const [list, txn] = [scoped("v1/kv"), scoped("v1/txn")]; // the address may change between the requests
   const [[kind, name]] = Object.entries(target);
   const noun = kind === "key" ? "key" : "folder";
-  // Before any refusal of the size, after which the page offers a command that would overwrite the folder.
+  // Before any refusal of the size, after which the page offers a command that would mix the two folders.
   const exists = kind === "key" ? await readKey(name) : (await get(list, { prefix: name, count_only: true })).count;
   if (exists) throw new Error(`Nothing was copied: a ${noun} with this name exists already.`);
   const reads = [];
@@ -299,6 +345,7 @@ export async function copyKeys(query, source, target) {
 }
 
 export const readLease = (lease, limit) => get(scoped(`v1/leases/${lease}`), { limit });
+export const isLiving = (lease) => readLease(lease, 1).then(() => true, falseFor("lease_not_found"));
 
 // Removals, for `confirmed`. `read` returns the facts of an object, and fails if the object is gone. `apply` gets the
 // confirmed facts, or null to remove the object in any state. It returns a result, or false if the node has found a change.
@@ -312,31 +359,32 @@ export function keyRemoval(key) {
   const read = async () => (await readKey(key, null, path)) ?? gone("The key does not exist.");
   const apply = async (shown) => {
     const compare = shown ? [isAt(key, shown.mod_revision)] : [];
-    const { succeeded, results } = await request("POST", txn, {}, { compare, success: [{ op: "delete", ...keyField(key) }] });
-    return succeeded && results[0].deleted;
+    const { succeeded, results, revision } = await request("POST", txn, {}, { compare, success: [{ op: "delete", ...keyField(key) }] });
+    return succeeded && results[0].deleted && { revision };
   };
   return { read, apply };
 }
 
-/** The result has the `count` of the deleted keys, and the last `revision` that has them. */
+/** The result has the `count` of the deleted keys, and the `revision` of the delete. */
 export function folderRemoval(prefix) {
   const [list, txn, range] = [scoped("v1/kv"), scoped("v1/txn"), keyField(prefix, "prefix")];
   const read = async () => {
     const { kvs, count, revision } = await get(list, { prefix, keys_only: true, limit: NAMES_AT_ONCE });
     if (!count) return gone("The folder has no keys.");
-    return { names: kvs.map(({ key }) => key), leased: kvs.filter(({ lease }) => lease).length, count, revision };
+    const create_revision = Math.min(...kvs.map((record) => record.create_revision));
+    return { names: kvs.map(({ key }) => key), leased: kvs.filter(({ lease }) => lease).length, count, revision, create_revision };
   };
   const apply = async (shown) => {
     const compare = shown ? [{ ...range, target: "mod_revision", op: "<", value: shown.revision + 1 }] : [];
     const { succeeded, results, revision } = await request("POST", txn, {}, { compare, success: [{ op: "delete", ...range }] });
-    return succeeded && results[0].deleted > 0 && { count: results[0].deleted, revision: revision - 1 };
+    return succeeded && results[0].deleted > 0 && { count: results[0].deleted, revision };
   };
   return { read, apply };
 }
 
 export function leaseRemoval(lease) {
   const path = scoped(`v1/leases/${lease}`);
-  const read = () => get(path, { limit: NAMES_AT_ONCE }).then(({ keys, count }) => ({ keys, count }));
+  const read = () => get(path, { limit: NAMES_AT_ONCE }).then(({ keys, count, may_revoke }) => (may_revoke === false ? gone("You may not revoke this lease.") : { keys, count }));
   return { read, apply: () => request("DELETE", path) };
 }
 
@@ -376,31 +424,33 @@ export const tokenRemoval = (id) => ({ read: async () => ({}), apply: () => requ
  * Watch keys until the returned function is called. The page reconnects, since a browser gives up after a proxy's error.
  *
  * @param onEvent called with the type of each event, such as `put`, and its document. The type `lost` says that no events
- *   arrive until the next `progress`. In the document, `next` is the revision at which to resume, and `isLate` says that
+ *   arrive until the next `progress`, perhaps with an `error`. In the document, `next` is the revision at which to resume, and `isLate` says that
  *   the change was made before this connection.
  */
 export function watch({ from_revision: next, ...query }, onEvent) {
   const path = scoped("v1/watch");
-  let source, timer, isStopped;
+  let source, timer, isStopped, wasLost;
   const schedule = (call, ms) => (clearTimeout(timer), (timer = setTimeout(call, ms)));
+  const poll = () => get(path, { ...query, poll: 0 }); // unlike a stream, it reports why it is refused
+  const silent = () => (onEvent("lost", { next }), schedule(lost, TIMEOUT_MS), poll().catch(lost));
   const open = async () => {
-    const present = next ? (await get(path, { ...query, poll: 0 })).revision : 0;
+    const present = next || wasLost ? (await poll()).revision : 0;
     if (isStopped) return;
     if (next > present + 1) onEvent("compacted", { next: (next = present + 1) }); // a restored cluster has an earlier revision
     source = new EventSource(urlOf(path, { ...query, from_revision: next, progress: PROGRESS_SECONDS }));
-    source.onerror = lost;
-    schedule(lost, TIMEOUT_MS);
+    source.onerror = () => lost();
+    schedule(silent, SILENCE_MS);
     for (const type of ["put", "delete", "progress", "compacted"])
       source.addEventListener(type, ({ data, lastEventId }) => {
         const found = JSON.parse(data, withExactKeys);
         next = found.compact_revision ?? (lastEventId ? Number(lastEventId) + 1 : next);
         onEvent(type, { ...found, next, isLate: found.kv?.mod_revision <= present });
         if (type === "compacted") reopen(0);
-        else schedule(lost, TIMEOUT_MS);
+        else schedule(silent, SILENCE_MS);
       });
   };
   const reopen = (ms) => (source?.close(), schedule(() => open().catch(lost), ms));
-  const lost = () => isStopped || (reopen(RECONNECT_MS), onEvent("lost", { next }));
+  const lost = (error) => isStopped || ((wasLost = true), reopen(RECONNECT_MS), onEvent("lost", { next, error }));
   open().catch(lost);
   return () => ((isStopped = true), clearTimeout(timer), source?.close());
 }

@@ -12,7 +12,7 @@ const factsOf = ({ revision, ...facts }) => JSON.stringify(facts); // the revisi
 /** Return the result of a removal that the user has confirmed; null if the user gives up. */
 async function askAndApply({ read, apply }, { title, action, describe }) {
   let shown = await read();
-  if (document.querySelector("dialog[open]")) return null; // of a second click during that read
+  if (document.querySelector("dialog")) return null; // of a second click during that read
   for (let warning; ; ) {
     const other = warning && `${action} even if it changes again`;
     const answer = await ask(title, [warning, describe(shown)], action, { other });
@@ -20,8 +20,10 @@ async function askAndApply({ read, apply }, { title, action, describe }) {
     const isSent = answer === "other" || factsOf(await read()) === factsOf(shown);
     const result = isSent && (await apply(answer === "other" ? null : shown));
     if (result) return result;
-    warning = changed(isSent);
+    const asked = shown;
     shown = await read();
+    const hasSurvived = shown.create_revision <= (asked.revision ?? asked.mod_revision); // a key that the request would have deleted
+    warning = changed(isSent && !hasSurvived);
   }
 }
 
@@ -29,14 +31,12 @@ async function askAndApply({ read, apply }, { title, action, describe }) {
  * Ask, apply a removal of `api.js`, and report the outcome, even if the user has gone to another view by then.
  *
  * @param question its `title`, the `action` on its button, and `describe`, which returns its text for the object's facts.
- *   `report` returns the text for the result, and `onChanged` is called after a success or a failure.
- * @returns the result, if there is one.
+ *   `report` returns the text for the result, and `onChanged` is called with it after a success, or after a failure.
  */
 export async function confirmed(removal, { report, onChanged, ...question }) {
   say();
   const failed = (error) => say(html`<${Failure} error=${error} />`, { stays: true });
   const result = await askAndApply(removal, question).catch(failed);
   if (result) say(report(result));
-  if (result !== null) onChanged();
-  return result;
+  if (result !== null) onChanged(result);
 }

@@ -18,7 +18,7 @@ const CopyFields = ({ field, source, isFolder, tooLarge }) => html`
   ${tooLarge?.target === field("target").value &&
   html`<${Message}>
     <p><strong>Nothing was copied:</strong> the folder is too large for one transaction${tooLarge.limit && ` (${tooLarge.limit})`}.</p>
-    <p>A command can copy it in parts. <strong>It overwrites existing keys</strong>, and is not atomic.</p>
+    <p>This command copies it in parts, so other clients can see an incomplete copy.</p>
     <${CopyCommand} source=${source} target=${tooLarge.target} />
   </${Message}>`}
 `;

@@ -1,7 +1,7 @@
 // A folder: all keys below it with the start of their values, one page at a time.
 
 import { linkTo } from "./address.js";
-import { folderRemoval, readKeys, readLastDelete, readRecords } from "./api.js";
+import { folderRemoval, readKeys, readMissingKeys, readRecords } from "./api.js";
 import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
 import { bytes, number, plural } from "./format.js";
@@ -53,38 +53,40 @@ function Rows({ prefix, kvs }) {
   `;
 }
 
-/** @param revision the last one that has the deleted keys. */
-const WayBack = ({ prefix, revision, children }) => html`
-  <${Message} kind="warning">
-    <p>${children} Until the next compaction, this command brings back the keys that had no lease. It overwrites keys that were set since.</p>
-    <${RestoreCommand} prefix=${prefix} revision=${revision} />
-  </${Message}>
-`;
-
-function LastDelete({ prefix }) {
-  const { data, error } = useRepeated(() => readLastDelete({ prefix }), 0, []);
+/** @param deletedAt the revision at which this page has deleted the folder. */
+function MissingKeys({ prefix, deletedAt }) {
+  const { data, error } = useRepeated(() => readMissingKeys(prefix, deletedAt), 0, [deletedAt]);
   if (error) return html`<${Failure} error=${error} />`;
   if (!data) return html`<p class="note">Searching the history…</p>`;
-  const { revision, before, isTooLong } = data;
-  if (!before) return html`<p class="note">${isTooLong ? "The history is too long to find deleted keys here." : "The history has no deleted key of this folder."}</p>`;
-  return html`<${WayBack} prefix=${prefix} revision=${revision - 1}>The folder had ${plural(before.count, "key")} before the last delete in it, at revision ${number(revision)}.</${WayBack}>`;
+  const { revision, names, isPartial, isTooLong } = data;
+  if (isTooLong) return html`<p class="note">The history is too long to search all of it here. <code>raftkv export --revision N</code> reads the folder at an earlier revision.</p>`;
+  if (!names) return html`<p class="note">The history has no deleted key of this folder that is still missing and had no lease.</p>`;
+  return html`
+    <${Message} kind="warning">
+      <p>Revision ${number(revision)} deleted ${isPartial && "at least "}${plural(names.length, "key that is", "keys that are")} still missing:</p>
+      <${Names} names=${names} count=${names.length} />
+      <p>Until the next compaction, this command undoes that delete, except for keys that had a lease.</p>
+      <${RestoreCommand} prefix=${prefix} revision=${revision} />
+    </${Message}>
+  `;
 }
 
-/** @param offersWayBack whether to search the history: at once for an empty folder, and else on a click. */
-function Contents({ prefix, offersWayBack, onRefresh }) {
+/** @param offersWayBack whether to search the history: at once for an empty or deleted folder, and else on a click. */
+function Contents({ prefix, offersWayBack, deletedAt, onRefresh }) {
   const [isAsked, setAsked] = useState(false);
   const pages = usePages(readKeys, { prefix, keys_only: true }, 0);
   const at = useMemo(() => pages.at, [pages.data?.revision]); // later pages have the revision of the first one
   if (pages.error) return html`<${Failure} error=${pages.error} />`;
   if (!pages.data) return html`<p class="note">Reading…</p>`;
   const { kvs, count } = pages.data;
+  const searches = isAsked || !count || deletedAt > 0;
   return html`
     <p class="note">
       ${plural(count, "key")}, read at ${new Date(at).toLocaleTimeString("en-GB")}${" "}
       <button type="button" class="quiet" onClick=${onRefresh}>Refresh</button>
-      ${offersWayBack && count > 0 && !isAsked && html`<button type="button" class="quiet" onClick=${() => setAsked(true)}>Find deleted keys</button>`}
+      ${offersWayBack && !searches && html`<button type="button" class="quiet" onClick=${() => setAsked(true)}>Find deleted keys</button>`}
     </p>
-    ${offersWayBack && (isAsked || !count) && html`<${LastDelete} prefix=${prefix} />`}
+    ${offersWayBack && searches && html`<${MissingKeys} prefix=${prefix} deletedAt=${deletedAt} />`}
     ${count > 0 && html`<${Rows} key=${pages.at} prefix=${prefix} kvs=${kvs} />`}
     <${Pager} pages=${pages} />
   `;
@@ -93,7 +95,7 @@ function Contents({ prefix, offersWayBack, onRefresh }) {
 /** @param refreshes counts the calls of `onChanged`. */
 export function FolderView({ prefix, rights, refreshes, onChanged }) {
   const { run, isBusy } = useAction();
-  const [deleted, setDeleted] = useState(null);
+  const [deletedAt, setDeletedAt] = useState();
   const managed = useManagedNotice({ prefix }, rights, refreshes);
   const mayDelete = prefix !== "" && rights.allows("write", { prefix });
   const describe = ({ names, count, leased }) => html`
@@ -103,7 +105,8 @@ export function FolderView({ prefix, rights, refreshes, onChanged }) {
     ${managed}
   `;
   const report = ({ count }) => `${plural(count, "key was", "keys were")} deleted.`;
-  const remove = async () => setDeleted(await confirmed(folderRemoval(prefix), { title: "Delete this folder?", action: "Delete", describe, report, onChanged }));
+  const changed = (result) => (setDeletedAt(result?.revision), onChanged());
+  const remove = () => confirmed(folderRemoval(prefix), { title: "Delete this folder?", action: "Delete", describe, report, onChanged: changed });
   return html`
     <div class="detail-head">
       <${Path} name=${prefix} rights=${rights} />
@@ -114,7 +117,6 @@ export function FolderView({ prefix, rights, refreshes, onChanged }) {
       </div>`}
     </div>
     ${managed}
-    ${deleted && html`<${WayBack} prefix=${prefix} revision=${deleted.revision}>${report(deleted)}</${WayBack}>`}
-    <${Contents} key=${refreshes} prefix=${prefix} offersWayBack=${mayDelete && !deleted} onRefresh=${onChanged} />
+    <${Contents} key=${refreshes} prefix=${prefix} offersWayBack=${mayDelete} deletedAt=${deletedAt} onRefresh=${onChanged} />
   `;
 }

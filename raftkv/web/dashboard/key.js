@@ -1,7 +1,7 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
 import { DEFAULT_NAMESPACE, linkTo, place as currentPlace } from "./address.js";
-import { keyRemoval, putKey, readAuthor, readKey, readLastDelete, readLease, watch } from "./api.js";
+import { isLiving, keyRemoval, putKey, readAuthor, readKey, readLastValue, readLease, watch } from "./api.js";
 import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
 import { Difference } from "./difference.js";
@@ -78,17 +78,19 @@ function Written({ revision }) {
  * A form for a value. It changes no byte that the user has not changed.
  *
  * @param record the value to begin with, `base` the revision that the change replaces: 0 for a new key.
+ * @param lostLease the lease that the key had before its delete.
  * @param onDone called with the name and the replaced revision when the key was set, or with no argument if the user gives up.
  * @param children further fields, for which `isEdited` says whether they were changed.
  */
-function KeyForm({ name, record, base, onDone, isEdited, children }) {
+function KeyForm({ name, record, base, lostLease, onDone, isEdited, children }) {
   const editor = useMemo(() => editorOf(record), [record]);
   const form = useRef();
-  useEffect(() => form.current.querySelector("input, textarea").focus(), []);
+  useEffect(() => (say(), form.current.querySelector("input, textarea").focus()), []);
   const [value, setValue] = useState(editor.text);
   const [file, setFile] = useState(null);
   const firstExpiry = record.lease ? "keep" : "never";
   const [expiry, setExpiry] = useState(firstExpiry);
+  const [lost, setLost] = useState(lostLease);
   const [ttl, setTtl] = useState("3600");
   const { run, error, isBusy, isInDoubt } = useAction();
   const [outcome, setOutcome] = useState({});
@@ -96,7 +98,12 @@ function KeyForm({ name, record, base, onDone, isEdited, children }) {
     setOutcome({});
     const content = file !== null ? { value_base64: file } : editor.stored(value);
     const life = { keep: { lease: record.lease }, after: { ttl: Number(ttl) } }[expiry];
-    const conflict = await putKey(name, revision, content, life);
+    const withoutLease = async (error) => (error.code === "lease_not_found" && life?.lease ? { found: await readKey(name) } : Promise.reject(error));
+    const conflict = await putKey(name, revision, content, life).catch(withoutLease);
+    if (conflict && life?.lease && !(await isLiving(life.lease))) {
+      setLost(life.lease);
+      setExpiry("never");
+    }
     const found = conflict?.found;
     const isSame = found && !life?.ttl && (found.lease || 0) === (life?.lease ?? 0) && base64Of(bytesOf(found)) === base64Of(bytesOf(content));
     if (conflict && !isSame) return setOutcome({ conflict: { found, name, isNew: !revision } });
@@ -131,7 +138,7 @@ function KeyForm({ name, record, base, onDone, isEdited, children }) {
       <label>Or the content of a file <input type="file" onChange=${async ({ target }) => setFile(target.files[0] ? base64Of(new Uint8Array(await target.files[0].arrayBuffer())) : null)} /></label>
       <fieldset class="expiry">
         <legend>Expires</legend>
-        ${record.lease > 0 && html`<label><input type="radio" name="expiry" checked=${expiry === "keep"} onChange=${() => setExpiry("keep")} /> with lease ${record.lease}, as before</label>`}
+        ${record.lease > 0 && !lost && html`<label><input type="radio" name="expiry" checked=${expiry === "keep"} onChange=${() => setExpiry("keep")} /> with lease ${record.lease}, as before</label>`}
         <label><input type="radio" name="expiry" checked=${expiry === "never"} onChange=${() => setExpiry("never")} /> never</label>
         <label><input type="radio" name="expiry" checked=${expiry === "after"} onChange=${() => setExpiry("after")} /> after</label>
         <input
@@ -146,6 +153,7 @@ function KeyForm({ name, record, base, onDone, isEdited, children }) {
         />
         seconds
       </fieldset>
+      ${lost > 0 && html`<${Message} kind="warning">The key had lease ${lost}, and comes back without it. It never expires, unless you choose a time.</${Message}>`}
       <${Failure} error=${error} />
       ${conflict && html`<${Conflict} ...${conflict} mayBeOwn=${isInDoubt} onOverwrite=${() => form.current.reportValidity() && save(conflict.found?.mod_revision ?? 0)} />`}
       <div class="actions">
@@ -168,8 +176,9 @@ const Conflict = ({ found, isNew, mayBeOwn, onOverwrite }) => html`
   </${Message}>
 `;
 
-export function NewKey({ onChanged }) {
+export function NewKey({ rights, onChanged }) {
   const [name, setName] = useState("");
+  const managed = useManagedNotice({ key: name }, rights);
   const done = (saved, replaced) => {
     if (saved !== undefined) {
       onChanged();
@@ -181,6 +190,7 @@ export function NewKey({ onChanged }) {
     <h2>New key</h2>
     <${KeyForm} name=${name} record=${{ value: "" }} base=${0} isEdited=${name !== ""} onDone=${done}>
       <label>Key <input id="name" required autocomplete="off" spellcheck=${false} value=${name} onInput=${(event) => setName(event.target.value)} /></label>
+      ${managed}
     </${KeyForm}>
   `;
 }
@@ -188,13 +198,13 @@ export function NewKey({ onChanged }) {
 /**
  * An earlier value, or its difference from a later one. Neither is computed until the user opens it.
  *
- * @param later the records after it, the current one first.
+ * @param later the records after it, the newest first; `current` is the revision of the key's present value.
  */
-function Version({ version, later, mayAudit, onRestore }) {
+function Version({ version, later, current, mayAudit, onRestore }) {
   const [isOpen, setOpen] = useState(false);
   const [chosen, choose] = useState(String(later.at(-1).mod_revision));
   const other = later.find(({ mod_revision }) => String(mod_revision) === chosen);
-  const title = ({ mod_revision }, place) => `Changes up to revision ${number(mod_revision)}${place ? "" : " (current)"}`;
+  const title = ({ mod_revision }) => `Changes up to revision ${number(mod_revision)}${mod_revision === current ? " (current)" : ""}`;
   return html`
     <details onToggle=${({ target }) => setOpen(target.open)}>
       <summary>
@@ -206,7 +216,7 @@ function Version({ version, later, mayAudit, onRestore }) {
         <div class="toolbar">
           <select aria-label="Show of revision ${version.mod_revision}" value=${chosen} onChange=${({ target }) => choose(target.value)}>
             <option value="">The value</option>
-            ${later.map((record, place) => html`<option value=${record.mod_revision}>${title(record, place)}</option>`)}
+            ${later.map((record) => html`<option value=${record.mod_revision}>${title(record)}</option>`)}
           </select>
           ${onRestore && html`<button type="button" onClick=${() => onRestore(version)}>Edit from this value</button>`}
         </div>
@@ -226,10 +236,10 @@ function DeletedValues() {
 /**
  * The value that a key had before its last delete.
  *
- * @param deletes counts the deletes that the page has seen.
+ * @param deletedAt the revision of that delete, if the page has seen it.
  */
-function LastValue({ name, deletes, mayAudit, onRestore }) {
-  const { data, error } = useRepeated(() => readLastDelete({ key: name }), 0, [deletes]);
+function LastValue({ name, deletedAt, mayAudit, onRestore }) {
+  const { data, error } = useRepeated(() => readLastValue(name, deletedAt), 0, [deletedAt]);
   if (error) return html`<${Failure} error=${error} />`;
   if (!data) return html`<p class="note">Searching the history…</p>`;
   const { revision, before: record, isTooLong } = data;
@@ -245,7 +255,7 @@ function LastValue({ name, deletes, mayAudit, onRestore }) {
 }
 
 /** Earlier values of a key, read one after the other from the newest. */
-function History({ record, mayAudit, onRestore }) {
+function Versions({ record, current, mayAudit, onRestore }) {
   const [versions, setVersions] = useState([]);
   const [end, setEnd] = useState("");
   const [error, setError] = useState(null);
@@ -273,7 +283,7 @@ function History({ record, mayAudit, onRestore }) {
       ${versions.map(
         (version, place) => html`
           <li key=${version.mod_revision}>
-            <${Version} version=${version} later=${[record, ...versions.slice(0, place)]} mayAudit=${mayAudit} onRestore=${onRestore} />
+            <${Version} version=${version} later=${[record, ...versions.slice(0, place)]} current=${current} mayAudit=${mayAudit} onRestore=${onRestore} />
           </li>
         `,
       )}
@@ -284,19 +294,31 @@ function History({ record, mayAudit, onRestore }) {
   `;
 }
 
+/** The earlier values follow the changes of the key, except while one of them is open. */
+function History({ record, ...more }) {
+  const [fixed, fix] = useState(null);
+  const shown = fixed ?? record;
+  return html`
+    ${shown.mod_revision !== record.mod_revision && html`<p class="note">The key has changed. Close the open values to see the newer ones.</p>`}
+    <section onToggleCapture=${({ currentTarget }) => fix(currentTarget.querySelector("details[open]") && shown)}>
+      <${Versions} key=${shown.mod_revision} record=${shown} current=${record.mod_revision} ...${more} />
+    </section>
+  `;
+}
+
 export function KeyView({ name, rights, onChanged }) {
   const mayWrite = rights.allows("write", { key: name });
   const mayAudit = rights.has("admin");
   const { data: record, error, reload } = useRepeated(() => readKey(name), 0, [name]);
   const [draft, setDraft] = useState(null); // the value that is edited, and the revision that it replaces
-  const [deletes, setDeletes] = useState(0);
-  const [isLost, setLost] = useState(false);
+  const [deletedAt, setDeletedAt] = useState();
+  const [lost, setLost] = useState(false); // or the event that reports it
   const follow = () => {
     let hasBegun = false; // a change between the first read and the start of a watch has no event
-    return watch({ key: name, prev_kv: false }, (type) => {
-      setLost(type === "lost");
+    return watch({ key: name, prev_kv: false }, (type, event) => {
+      setLost(type === "lost" && event);
       if (type === "progress" ? !hasBegun : type !== "lost") reload();
-      if (type === "delete") setDeletes((count) => count + 1);
+      if (type === "delete" || (type === "progress" && !hasBegun)) setDeletedAt(event.kv?.mod_revision);
       hasBegun = !["compacted", "lost"].includes(type);
     });
   };
@@ -305,7 +327,7 @@ export function KeyView({ name, rights, onChanged }) {
   if (error && !draft) return html`<${Failure} error=${error} />`;
   if (record === undefined) return html`<p class="note">Reading…</p>`;
   const title = html`<${Path} name=${name} rights=${rights} />`;
-  const notices = html`${isLost && html`<${NotLive} />`}${managed}`;
+  const notices = html`${lost && html`<${NotLive} error=${lost.error} />`}${managed}`;
   if (draft) {
     const done = (saved) => {
       setDraft(null);
@@ -317,8 +339,7 @@ export function KeyView({ name, rights, onChanged }) {
     const isChanged = (record?.mod_revision ?? 0) !== draft.base;
     return html`
       ${title} ${notices} ${isChanged && html`<${Message} kind="warning">This key was ${record ? "set" : "deleted"} since you began to edit.</${Message}>`}
-      ${draft.lostLease && html`<${Message} kind="warning">The key had lease ${draft.lostLease}, and comes back without it. It never expires, unless you choose a time.</${Message}>`}
-      <${KeyForm} name=${name} record=${draft.record} base=${draft.base} onDone=${done} />
+      <${KeyForm} name=${name} record=${draft.record} base=${draft.base} lostLease=${draft.lostLease} onDone=${done} />
     `;
   }
   // An earlier value never brings its lease back.
@@ -328,7 +349,7 @@ export function KeyView({ name, rights, onChanged }) {
       <div class="detail-head">${title} ${mayWrite && html`<button type="button" onClick=${() => edit({ value: "" })}>Create it</button>`}</div>
       ${notices}
       <p>This key does not exist, or was deleted.</p>
-      <${LastValue} name=${name} deletes=${deletes} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
+      <${LastValue} name=${name} deletedAt=${deletedAt} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
       <${DeletedValues} />
     `;
   const describe = ({ value, mod_revision, lease }) => html`
@@ -336,8 +357,8 @@ export function KeyView({ name, rights, onChanged }) {
     <p class="preview"><${Text} value=${(value ?? "binary").slice(0, 80)} /></p>
     ${managed}
   `;
-  const remove = () =>
-    confirmed(keyRemoval(name), { title: "Delete this key?", action: "Delete", describe, report: () => "The key was deleted.", onChanged: () => (onChanged(), reload()) });
+  const changed = (result) => (setDeletedAt(result?.revision), onChanged(), reload());
+  const remove = () => confirmed(keyRemoval(name), { title: "Delete this key?", action: "Delete", describe, report: () => "The key was deleted.", onChanged: changed });
   return html`
     <div class="detail-head">
       ${title}
@@ -356,6 +377,6 @@ export function KeyView({ name, rights, onChanged }) {
     </dl>
     <${Value} record=${record} />
     <h3>Earlier values</h3>
-    <${History} key=${record.mod_revision} record=${record} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
+    <${History} record=${record} mayAudit=${mayAudit} onRestore=${mayWrite && edit} />
   `;
 }

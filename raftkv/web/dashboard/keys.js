@@ -19,17 +19,9 @@ import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
  */
 function Level({ range, parent, tree }) {
   const { prefix } = range; // without one, a folder could extend beyond the range
-  const pages = usePages(readKeys, { ...queryOf(range), delimiter: prefix === undefined ? null : "/", keys_only: true }, 0);
-  // A token continues at its old revision, so a new list pages forward to where the previous one was.
-  const [isReturning, setReturning] = useState(tree.pages.get(JSON.stringify(range)) > 1);
-  useEffect(() => {
-    if (!pages.data) return;
-    if (isReturning && pages.next && pages.page < tree.pages.get(JSON.stringify(range))) return pages.next();
-    tree.pages.set(JSON.stringify(range), pages.page);
-    setReturning(false);
-  }, [pages.data]);
+  const pages = usePages(readKeys, { ...queryOf(range), delimiter: prefix === undefined ? null : "/", keys_only: true }, 0, { visited: tree.pages });
   if (pages.error) return html`<${Failure} error=${pages.error} />`;
-  if (!pages.data || isReturning) return html`<p class="note">Reading…</p>`;
+  if (!pages.data) return html`<p class="note">Reading…</p>`;
   const { folders = [], kvs, count } = pages.data;
   if (!count && prefix === undefined) return null;
   if (!count) return html`<p class="note">${prefix ? html`No key starts with <${Text} value=${prefix} />` : "There are no keys yet."}</p>`;
@@ -155,7 +147,7 @@ export function Keys({ item, isFolder, rights }) {
         ${item !== undefined && html`<a class="back" href=${linkTo("keys")}>All keys</a>`}
         ${isFolder && html`<${FolderView} key=${folder} prefix=${folder} rights=${rights} refreshes=${refreshes} onChanged=${changed} />`}
         ${selected && html`<${KeyView} key=${selected} name=${selected} rights=${rights} onChanged=${changed} />`}
-        ${selected === "" && html`<${NewKey} onChanged=${changed} />`}
+        ${selected === "" && html`<${NewKey} rights=${rights} onChanged=${changed} />`}
         ${item === undefined &&
         html`<${Empty} title="No key selected">Choose a key to see its value, its history and when it expires. Open a folder to compare its values.</${Empty}>`}
       </section>

@@ -39,7 +39,7 @@ const readOne = (lease) =>
 export const Leases = ({ item }) => html`<${LeaseList} key=${item} only=${/^\d+$/.test(item) ? item : undefined} />`;
 
 function LeaseList({ only }) {
-  const pages = usePages(only ? () => readOne(only) : readLeases, {}, 2);
+  const pages = usePages(only ? () => readOne(only) : readLeases, {}, 2, { isEmpty: ({ leases }) => !leases.length });
   const revoke = ({ lease }) => {
     const report = ({ deleted }) => `Lease ${lease} was revoked, and ${plural(deleted, "key")} deleted.`;
     confirmed(leaseRemoval(lease), { title: `Revoke lease ${lease}?`, action: "Revoke", describe, report, onChanged: pages.reload });
@@ -49,13 +49,13 @@ function LeaseList({ only }) {
     ["Keys", (lease) => (lease.count ? html`<${KeyCount} ...${lease} startsOpen=${Boolean(only)} />` : "none")],
     ["Expires in", ({ ttl, remaining }) => html`${duration(remaining)} <meter max=${ttl} value=${remaining} aria-label="Remaining share of the time"></meter>`, "numeric"],
     ["Time to live", ({ ttl }) => duration(ttl), "numeric"],
-    ["Action", (lease) => html`<button type="button" class="danger" onClick=${() => revoke(lease)}>Revoke</button>`, "action"],
+    ["Action", (lease) => lease.may_revoke !== false && html`<button type="button" class="danger" onClick=${() => revoke(lease)}>Revoke</button>`, "action"],
   ];
   const leases = pages.data?.leases ?? [];
   return html`
     <div class="detail-head"><h1>${only ? `Lease ${only}` : "Leases"}</h1>${only && html`<a href=${linkTo("leases")}>All leases</a>`}</div>
     <${Failure} error=${pages.error} />
-    ${pages.data && !leases.length && html`<${Empty} title=${only ? "This lease has ended" : "There are no leases"}>A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
+    ${pages.data && !leases.length && !pages.next && !pages.previous && html`<${Empty} title=${only ? "This lease has ended" : "There are no leases"}>A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
     ${leases.length > 0 &&
     html`
       ${!only && html`<p class="note">${plural(pages.data.count, "lease")}</p>`}

@@ -68,21 +68,39 @@ export function whileVisible(start) {
   return () => (document.removeEventListener("visibilitychange", follow), stop?.());
 }
 
-/** Read one page of a list at a time, however long the list is. `seconds` is 0 to read each page once. */
-export function usePages(readPage, query, seconds) {
+/** The pages of the lists at the present address, which the browser keeps for its Back. */
+const VISITED = {
+  get: (list) => history.state?.[list],
+  set: (list, page) => page !== (VISITED.get(list) ?? 1) && history.replaceState({ ...history.state, [list]: page }, ""),
+};
+
+/**
+ * Read one page of a list at a time, however long the list is. `seconds` is 0 to read each page once.
+ *
+ * @param visited keeps the number of the page for the next list with this query.
+ * @param isEmpty says whether a page has no rows.
+ */
+export function usePages(readPage, query, seconds, { visited = VISITED, isEmpty = () => false } = {}) {
   const [tokens, setTokens] = useState([null]); // of the pages up to the wanted one
+  const list = JSON.stringify(query);
   const read = async () => ({ ...(await readPage({ ...query, limit: PAGE_LENGTH, continue: tokens.at(-1) })), tokens });
-  const found = useRepeated(read, seconds, [JSON.stringify(query), tokens]);
-  const { continue: next, tokens: shown = tokens } = found.data ?? {}; // the number and the buttons belong to the shown rows
+  const found = useRepeated(read, seconds, [list, tokens]);
+  const { continue: token, tokens: shown = tokens } = found.data ?? {}; // the number and the buttons belong to the shown rows
+  const next = token && (() => setTokens([...shown, token]));
+  const previous = shown.length > 1 && (() => setTokens(shown.slice(0, -1)));
   const isOld = found.error?.code === "compacted"; // the revision of the first page
   useEffect(() => isOld && setTokens([null]), [isOld]);
-  return {
-    ...found,
-    error: isOld ? null : found.error,
-    page: shown.length,
-    next: next && (() => setTokens([...shown, next])),
-    previous: shown.length > 1 && (() => setTokens(shown.slice(0, -1))),
-  };
+  // A token continues at its old revision, so a new list pages forward to where the previous one was.
+  const [isReturning, setReturning] = useState(visited.get(list) > 1);
+  useEffect(() => {
+    if (!found.data) return;
+    if (isReturning && next && shown.length < visited.get(list)) return next();
+    if (previous && !next && isEmpty(found.data)) previous();
+    visited.set(list, shown.length);
+    setReturning(false);
+  }, [found.data]);
+  const data = isReturning ? undefined : found.data;
+  return { ...found, data, error: isOld ? null : found.error, page: shown.length, next: data && next, previous: data && previous };
 }
 
 /** Return `run`, which calls an asynchronous function, with the state of the last call. */

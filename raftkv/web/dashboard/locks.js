@@ -78,7 +78,7 @@ export function Locks({ rights }) {
 }
 
 function LockList({ range, rights }) {
-  const pages = usePages((query) => readRows(query, rights), queryOf(range), 2);
+  const pages = usePages((query) => readRows(query, rights), queryOf(range), 2, { isEmpty: ({ rows }) => !rows.length });
   const locks = pages.data?.rows ?? [];
   const leaders = useRepeated(() => readLeaders(locks, rights), 0, [locks.map(({ name, token }) => `${name} ${token}`).join("\n")]).data;
   const release = (lock, row) => {
@@ -109,14 +109,14 @@ function LockList({ range, rights }) {
     ["Name", (row) => html`<${Text} value=${row.title ?? row.name.slice(isElection(row) ? ELECTIONS.length : 0)} />`],
     ["Kind", kind],
     ["Holder", (row) => (row.holders ? slots(row) : holder(row))],
-    ["Held for", ({ held }) => duration(held), "numeric"],
+    ["Held for", ({ held, held_is_minimum }) => (held_is_minimum ? `at least ${duration(held)}` : duration(held)), "numeric"],
     ["Expires in", ({ remaining }) => duration(remaining), "numeric"],
     ["Waiting", queue],
     ["Action", (row) => !row.holders && html`<button type="button" class="danger" onClick=${() => release(row, row)}>Release</button>`, "action"],
   ];
   return html`
     <${Failure} error=${pages.error} />
-    ${pages.data && !locks.length && html`<${Empty} title="Nothing is locked">Clients acquire a lock with <code>POST /v1/locks/NAME</code>, and campaign with <code>POST /v1/elections/NAME</code>.</${Empty}>`}
+    ${pages.data && !locks.length && !pages.next && !pages.previous && html`<${Empty} title="Nothing is locked">Clients acquire a lock with <code>POST /v1/locks/NAME</code>, and campaign with <code>POST /v1/elections/NAME</code>.</${Empty}>`}
     ${locks.length > 0 && html`<${Table} columns=${columns} rows=${locks} keyOf=${({ name }) => name} />`}
     <${Pager} pages=${pages} />
   `;

@@ -122,6 +122,18 @@ async function leave() {
   else render(html`<${LoggedOut} />`, document.getElementById("app"));
 }
 
+/** The same user continues with the page, whose refused reads are repeated as if it had been hidden. */
+function LoginAgain({ user }) {
+  const discard = () => (removeEventListener("beforeunload", unloading), location.reload());
+  const done = (name) => (name === user ? document.dispatchEvent(new Event("visibilitychange")) : discard());
+  return html`
+    <${Dialog} title="Your login has ended" mayClose=${mayDiscard} onClose=${discard}>
+      <p>Log in as <${Text} value=${user} /> to keep your unsaved changes.</p>
+      <${Login} onDone=${done} />
+    </${Dialog}>
+  `;
+}
+
 function App() {
   const [{ view, namespace, item, isFolder }, setPlace] = useState(place);
   const [isHelpOpen, setHelpOpen] = useState(false);
@@ -131,8 +143,13 @@ function App() {
   const [isOverdue, setOverdue] = useState(false);
   overdue.onChange = () => setOverdue(overdue.requests.size > 0);
   const logout = useAction();
-  const needsLogin = error?.status === 401;
-  const { self, granted, state } = (!needsLogin && data) || {};
+  // Unsaved input outlasts its login: the view stays, below a dialog for the next one.
+  const session = useRef();
+  const hasNoLogin = error?.status === 401;
+  const isInterrupted = session.current?.self.how === "cookie" && hasDraft() && (hasNoLogin || data.self.user !== session.current.self.user);
+  if (!isInterrupted) session.current = hasNoLogin ? undefined : data;
+  const needsLogin = hasNoLogin && !isInterrupted;
+  const { self, granted, state } = session.current ?? {};
   const rights = self && rightsOf(self, namespace);
   const isAnonymous = self?.how === "anonymous";
   const showsLogin = needsLogin || (isAnonymous && view === "login");
@@ -180,7 +197,7 @@ function App() {
     </header>
     <main id="main" tabindex="-1" class=${isOld && !needsLogin ? "old" : ""}>
       ${logout.error && self?.how === "cookie" && html`<${Message}><strong>You are still logged in.</strong> Log out has failed: ${logout.error.message}</${Message}>`}
-      ${isLost ? html`<${Lost} state=${state} at=${at} isOverdue=${!error} />` : !needsLogin && html`<${Failure} error=${error} />`}
+      ${isLost ? html`<${Lost} state=${state} at=${at} isOverdue=${!error} />` : !hasNoLogin && html`<${Failure} error=${error} />`}
       ${isRefused && html`<${Message} kind="warning">You lack the rights to open this address in the namespace <${Text} value=${namespace} />.</${Message}>`}
       ${showsLogin && html`<${Login} isOpen=${self?.open} hasEnded=${data?.self.how === "cookie"} onDone=${() => location.reload()} />`}
       ${shown &&
@@ -188,6 +205,7 @@ function App() {
       ${!self && !error && html`<p class="note">Reading…</p>`}
     </main>
     <div id="news" role="status"></div>
+    ${isInterrupted && html`<${LoginAgain} user=${self.user} />`}
     ${isHelpOpen && html`<${Shortcuts} onClose=${() => setHelpOpen(false)} />`}
   `;
 }

@@ -13,16 +13,16 @@ function quoted(word) {
   return `'${word.replace(/['\\]/g, "'\\$&'")}'`; // fish also reads a backslash within single quotes
 }
 
-/** Return the command that exports a folder and imports it again, at the node and in the namespace of this page. */
+/** Return the command that exports a folder and imports the keys that do not exist, at the node and in the namespace of this page. */
 function pipeline(prefix, options) {
   if ([prefix, ...options].join().includes("\0")) return html`<p>There is no command for this folder, since a shell cannot pass the byte 0.</p>`;
   const address = location.pathname === "/" ? location.origin : "HOST:PORT"; // the command cannot use a path of a proxy
   const where = ["-a", address, "--namespace", place().namespace]; // also the default one, which RAFTKV_NAMESPACE would replace
   const exporting = ["raftkv", "export", ...where, "--skip-leased", ...options, ...(prefix.startsWith("-") ? ["--"] : []), prefix];
-  const commands = [exporting, ["raftkv", "import", ...where]];
+  const commands = [exporting, ["raftkv", "import", ...where, "--if-absent"]];
   return html`<code class="command">${commands.map((words) => words.map(quoted).join(" ")).join(" | ")}</code>`;
 }
 
-export const RestoreCommand = ({ prefix, revision }) => pipeline(prefix, ["--revision", String(revision)]);
+export const RestoreCommand = ({ prefix, revision }) => pipeline(prefix, ["--deleted-at", String(revision)]);
 
 export const CopyCommand = ({ source, target }) => pipeline(source, ["--dest-prefix", target]);

@@ -29,7 +29,7 @@ function entry({ type, kv, at, isLate, next }) {
 /** The latest changes of one range, the newest first. After a pause or an outage, it continues where it has stopped. */
 function ChangeList({ range, isRunning }) {
   const [events, setEvents] = useState([]);
-  const [isLost, setLost] = useState(false);
+  const [lost, setLost] = useState(false); // or the event that reports it
   const [since, setSince] = useState(null); // when the first watch began
   const stream = useRef({ fresh: [], next: undefined }).current; // `next` is a revision
   useEffect(() => {
@@ -42,20 +42,20 @@ function ChangeList({ range, isRunning }) {
       if (event.kv || type === "compacted") stream.fresh.push({ ...event, type, at: new Date() });
       if (type !== "lost") setSince((at) => at ?? new Date());
       stream.next = event.next;
-      setLost(type === "lost");
+      setLost(type === "lost" && event);
     };
     let stop;
     const start = setTimeout(() => (stop = whileVisible(() => watch({ ...range, prev_kv: false, from_revision: stream.next }, received))), 300);
     return () => (clearInterval(show), clearTimeout(start), stop?.(), setLost(false));
   }, [isRunning]);
   return html`
-    ${isLost && html`<${NotLive} />`}
+    ${lost && html`<${NotLive} error=${lost.error} />`}
     ${events.length
       ? html`
           <ol class="changes">${events.map(entry)}</ol>
           <p class="note">${!isRunning && "Paused. "}${events.length < MAX_EVENTS ? `The list begins at ${clock(since)}.` : `The list keeps only the latest ${MAX_EVENTS} changes.`}</p>
         `
-      : !isLost && html`<${Empty} title=${!isRunning ? "Paused" : since ? "Waiting for changes" : "Connecting…"}>Each change of <${Range} range=${range} /> appears here as soon as it is committed.</${Empty}>`}
+      : !lost && html`<${Empty} title=${!isRunning ? "Paused" : since ? "Waiting for changes" : "Connecting…"}>Each change of <${Range} range=${range} /> appears here as soon as it is committed.</${Empty}>`}
   `;
 }
 

@@ -43,7 +43,7 @@ export function Path({ name, rights }) {
 export const Names = ({ names, count, limit = 10, show = (name) => html`<${Text} value=${name} />` }) => html`
   <ul class="names">
     ${names.slice(0, limit).map((name) => html`<li key=${name}>${show(name)}</li>`)}
-    ${count > limit && html`<li class="note">and ${number(count - limit)} more</li>`}
+    ${count > Math.min(limit, names.length) && html`<li class="note">and ${number(count - Math.min(limit, names.length))} more</li>`}
   </ul>
 `;
 
@@ -63,7 +63,8 @@ export const Failure = ({ error }) =>
     ${error.followsUnknown && "Your earlier attempt may have been applied."}
   </${Message}>`;
 
-export const NotLive = () => html`<${Message} kind="warning">Changes do not reach this page at the moment. It tries again.</${Message}>`;
+export const NotLive = ({ error }) =>
+  html`<${Message} kind="warning">Changes do not reach this page at the moment${error?.status ? `: ${error.message}` : ""}. It tries again.</${Message}>`;
 
 export const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
 

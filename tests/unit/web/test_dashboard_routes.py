@@ -26,6 +26,16 @@ class PageTests(ApiTestCase):
                 self.assertEqual((page.status, page.headers[b"Content-Type"]), (status, b"text/html; charset=utf-8"))
         self.assertEqual(page.headers[b"Cache-Control"], b"no-store")
 
+    def test_cached_without_leader(self) -> None:
+        """A browser that has the page gets all of it with the 503, which cannot refer to its cache."""
+        page = self.ask("GET", "/", BROWSER)
+        cached = f"If-None-Match: {page.headers[b'ETag'].decode()}"
+        self.assertEqual(self.ask("GET", "/", BROWSER, cached).status, 304)
+        self.set_ready(False)
+        again = self.ask("GET", "/", BROWSER, cached)
+        self.assertEqual(again.status, 503)
+        self.assertEqual(again.body, page.body)
+
     def test_others(self) -> None:
         """Any other client gets the same as from ``/health/ready``."""
         for is_ready in (True, False):
