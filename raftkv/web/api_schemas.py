@@ -240,7 +240,8 @@ def _key_responses() -> dict[str, Schema]:
     page = {"continue": _either(_TEXT)}
     lease_times = {"lease": lease, "ttl": _SECONDS}
     lock = {"name": _TEXT, "token": _either(count), "lease": _either(lease), "remaining": _either(_SECONDS)}
-    leader = _response({"token": count, "lease": lease, "remaining": _SECONDS}, {**value, "label": _TEXT})
+    holder = {"label": _TEXT, "held_is_minimum": _FLAG}
+    leader = _response({"token": count, "lease": lease, "remaining": _SECONDS}, {**value, **holder})
     record = {**revisions, **binary, **value, "lease": lease}
     results = {"succeeded": _FLAG, "revision": revision, "results": _list(_either(reference("OperationResult")))}
     listed = {"kvs": _list(reference("Record")), **page}
@@ -266,11 +267,12 @@ def _key_responses() -> dict[str, Schema]:
         "Compacted": _response({"compact_revision": revision, "revision": revision}),
         "Lease": _response(
             lease_times,
-            {"remaining": _SECONDS, "keys": _list(_TEXT), "keys_base64": _list(_KEY_BASE64), "count": count},
+            {"remaining": _SECONDS, "keys": _list(_TEXT), "keys_base64": _list(_KEY_BASE64), "count": count}
+            | {"may_revoke": _FLAG},
         ),
         "Leases": _response({"leases": _list(reference("Lease")), "count": count, **page}),
         "RevokedLease": _response({"lease": lease, "deleted": count, "revision": revision}),
-        "Lock": _response({**lock, "waiting": count}, {"label": _TEXT, "waiters": _list(_either(_TEXT))}),
+        "Lock": _response({**lock, "waiting": count}, {**holder, "waiters": _list(_either(_TEXT))}),
         "Locks": _response({"locks": _list(reference("Lock")), **page}),
         "Acquired": _response({"name": _TEXT, "token": _integer(1), "lease": lease}),
         "Released": _response({"name": _TEXT, "released": _FLAG, "revision": revision}),
