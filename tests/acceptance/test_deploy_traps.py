@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.support.machines.containers import HOSTS, wait_until
 from tests.support.machines.deployed_cluster import CURL, DeployedClusterTestCase
-from tests.support.machines.machine_image import PASSWORD
+from tests.support.machines.machine_image import PASSWORD, program_layer
 from tests.support.released.programs import released_program
 
 A, B, C = HOSTS[:3]
@@ -199,7 +199,7 @@ class TakeoverTests(TrapTestCase):
 
     def test_grown_cluster(self) -> None:
         """No key and no edit is lost, and afterwards the first host can be replaced."""
-        self.layers = []
+        self.layers.append(program_layer(self.old))
         self.boot(A, B, C)
         old = f"PYTHONPATH={released_program('0.11.0', paths=())} {sys.executable} -m raftkv.cli"
         for hosts in ([A], [B, C]):
@@ -228,7 +228,7 @@ class TakeoverTests(TrapTestCase):
         edits = "auth.sessionTTL: 7200\nencryption.keyFile: /etc/raftkv/my.keys\n"
         self.set_settings((self.folder / "settings.yaml").read_text() + edits)
         before = self.processes()
-        self.assertIn(f"delete /home/ops/{A}/tls.key", self.shell(f"raftkv deploy {self.old}"))
+        self.assertIn(f"delete /home/ops/{A}/tls.key", self.shell("raftkv deploy"))
         self.assertEqual(self.processes(), before)
         self.assertEqual((self.folder / "raftkv.keys").read_text(), keys)
         self.assertEqual(self.shell("sha256sum raftkv-cluster/ca.key raftkv-cluster/*/*.key"), keys_before)

@@ -174,6 +174,7 @@ class Installer:
     def restore(self, options: Sequence[str]) -> str:
         """Restore the folder's file ``backup`` into the empty data directory; return the id of the new cluster."""
         command = (f"{programs.LINK}/bin/raftkv", "snapshot", "restore", "-", f"--config={_ETC}/node.yaml", *options)
+        self._add_user_and_folders()
         with (self._folder / "backup").open("rb") as backup:
             text = run(*command, stdin=backup, user=USER, group=USER, extra_groups=[], umask=0o077, cwd="/")
         say("\n".join(line.strip() for line in text.partition("\nIf ")[0].splitlines()[1:]))

@@ -14,7 +14,6 @@ from raftkv.cli.deploy.machine.system import InstallError, run, say
 
 LINK: Final = Path("/opt/raftkv")
 _FOLDER: Final = Path("/opt/raftkv-programs")
-_METADATA: Final = "lib/*/site-packages/raftkv-*.dist-info"
 _ENGINE_PACKAGES: Final = {"rocksdb": "rocksdict", "lmdb": "lmdb"}
 
 
@@ -30,12 +29,7 @@ def installed() -> Path | None:
 
 def wheel_of(environment: Path) -> str:
     """Return the id of the wheel in an environment."""
-    if environment != LINK:
-        return environment.name
-    # 0.11.0 installed directly into this folder. pip has noted the hash, unless it is old.
-    notes = environment.glob(f"{_METADATA}/direct_url.json")
-    found = re.search(r"sha256=(\w{16})", "".join(each.read_text() for each in notes))
-    return found[1] if found else "unknown"
+    return "unknown" if environment == LINK else environment.name  # 0.11.0 installed directly into that folder
 
 
 def engines_of(environment: Path) -> set[str]:
@@ -63,7 +57,7 @@ def prepare(wheel: Path | None, engine: str, pip_options: Sequence[str]) -> Path
     for name in sorted(engines - engines_of(environment)):
         say(f"installing the engine {name}")
         # With "raftkv[NAME]", pip could take another raftkv from the index.
-        metadata = next(environment.glob(f"{_METADATA}/METADATA")).read_text()
+        metadata = next(environment.glob("lib/*/site-packages/raftkv-*.dist-info/METADATA")).read_text()
         _pip(environment, *pip_options, *re.findall(rf"(?m)^Requires-Dist: (.*); extra == .{name}.$", metadata))
     return environment
 
