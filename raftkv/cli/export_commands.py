@@ -25,7 +25,7 @@ from raftkv.common.key_text import encode_key, key_fields, key_list_fields
 from raftkv.errors import BadRequest, RaftKVError, TooLarge
 
 if TYPE_CHECKING:
-    from raftkv.client import KVClient
+    from raftkv.client.sync import KVClient
 
 _MIN_ATTEMPT_SECONDS = 4.0  # the default of the clients
 _ATTEMPT_SHARE = 0.4  # of --timeout, as with the defaults

@@ -78,7 +78,7 @@ class LeaseRoutes:
         def serve(state: Store) -> HttpResponse:
             found = living_lease(state, lease)
             keys = key_list_fields(state.lease_keys(lease, limit=limit))
-            rights = {"may_revoke": False} if isinstance(state, PermittedState) and not state.may_revoke(lease) else {}
+            rights = {} if _may_revoke(state, lease) else {"may_revoke": False}
             return json_response({**_lease_document(found, state), **keys, "count": found.keys, **rights})
 
         self._store.read(exchange, parameters, serve)
@@ -107,6 +107,10 @@ class LeaseRoutes:
 
 def _lease_of_path(exchange: Exchange) -> int:
     return number("lease", exchange.path[len(_PATH) :].partition(b"/")[0])
+
+
+def _may_revoke(state: Store | PermittedState, lease: int) -> bool:
+    return not isinstance(state, PermittedState) or state.may_revoke(lease)
 
 
 def _lease_document(lease: LeaseView, state: Store) -> dict[str, object]:
