@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, Final
 
-from raftkv.access.caller_rights import CallerRights, command_fields, error_of_refusal
+from raftkv.access.caller_rights import CallerRights, command_fields
 from raftkv.config import Limits
 from raftkv.interfaces import Command, Record, Result
 from raftkv.kvstore.callers import ANONYMOUS_USER
@@ -171,7 +171,7 @@ class PermittedState:
         result = lease_refusal(self._store, self._rights.caller, lease)
         if result is not None and result[0] == LEASE_NOT_FOUND:
             return False
-        refusal = None if result is None else self._rights.for_client(error_of_refusal(result))
+        refusal = None if result is None else self._rights.error_of(result)
         self._rights.enforce(refusal, READ, {"lease": lease})
         return True
 

@@ -245,7 +245,7 @@ _ROWS: Final = {
         new_value=None,
     ),
     commands.LOCK: Row(
-        "ns name lease ttl_ms wait_ms key value label is_default",
+        "ns name lease ttl_ms wait_ms key value label unused",
         use=Use.CLIENTS,
         keys={"name": (LOCK,), "key": (WRITE,)},
         cluster_right=None,

@@ -65,7 +65,7 @@ KEEPALIVE: Final = _code(12)  # (KEEPALIVE, ns, lease)                -> (OK, tt
 REVOKE: Final = _code(13)  # (REVOKE, ns, lease)                      -> (OK, revision, number of keys)
 EXPIRE: Final = _code(14)  # (EXPIRE, limit)                          -> (OK, number, whether more are due)
 # (LOCK, ns, name, lease, ttl_ms, wait_ms[, key, value]) -> (OK, token or 0 if waiting, lease, ticket)
-LOCK: Final = _code(15)  # (..., key or None, value, label, is_default), see :func:`with_label`
+LOCK: Final = _code(15)  # (..., key or None, value, label, an unused flag), see :func:`with_label`
 UNLOCK: Final = _code(16)  # (UNLOCK, ns, name, token, ticket)        -> (OK, revision, released)
 FENCED: Final = _code(17)  # (FENCED, ns, name, token, command)       -> the result of the command
 SET_FEATURE_LEVEL: Final = _code(22)  # (SET_FEATURE_LEVEL, level) -> (OK, level)
@@ -358,17 +358,16 @@ def lock(
     return (*command, key, value) if key else command
 
 
-def with_label(command: Command, label: bytes, *, is_default: bool = False) -> Command:
+def with_label(command: Command, label: bytes) -> Command:
     """Return a request for a lock with a text that names its client.
 
     Call it after :func:`in_session`, since the fingerprint does not depend on the label.
 
     :param command: a ``LOCK`` without a label, with or without a session or fence.
-    :param is_default: whether the client has added it without being asked to. Only a leader of 0.10.0 uses this.
     """
     if command[0] != LOCK:
-        return (*command[:4], with_label(command[4], label, is_default=is_default))
-    return (*command[:6], *(command[6:] or (None, b"")), label, is_default)
+        return (*command[:4], with_label(command[4], label))
+    return (*command[:6], *(command[6:] or (None, b"")), label, False)
 
 
 def without_label(command: Command) -> Command:

@@ -98,7 +98,7 @@ class LockRoutes:
         document = json_object(exchange.body, _LOCK_FIELDS) if exchange.body else {}
         lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
         command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms)
-        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
+        self._store.acquire(exchange, command, partial(_acquired, text), _label_of(exchange, document))
 
     @app.route("/v1/locks/<path:name>", methods=["DELETE"])
     @_releasing("Release a lock")
@@ -172,7 +172,7 @@ class ElectionRoutes:
             value = value_field(document, self._store.limits)
         lease, ttl_ms, wait_ms = _lease_and_wait(document, self._store.limits)
         command = commands.lock(name, lease=lease, ttl_ms=ttl_ms, wait_ms=wait_ms, key=name, value=value)
-        self._store.acquire(exchange, command, partial(_acquired, text), *_label_of(exchange, document))
+        self._store.acquire(exchange, command, partial(_acquired, text), _label_of(exchange, document))
 
     @app.route("/v1/elections/<path:name>", methods=["PUT"])
     @_writing(
@@ -227,8 +227,8 @@ def _lease_and_wait(document: dict[str, Any], limits: Limits) -> tuple[int, int,
     return 0, ttl_ms_field(document, limits, default), wait_ms
 
 
-def _label_of(exchange: Exchange, document: dict[str, Any]) -> tuple[bytes, bool]:
-    """Return the label of a request, or ``b""``, and whether it is a client's default.
+def _label_of(exchange: Exchange, document: dict[str, Any]) -> bytes:
+    """Return the label of a request, or ``b""``.
 
     The Python clients send it in a header, which can also mark it as a default.
 
@@ -247,7 +247,7 @@ def _label_of(exchange: Exchange, document: dict[str, Any]) -> tuple[bytes, bool
         if not is_default:
             raise
         label = b""
-    return label, is_default
+    return label
 
 
 def _label_field(lock: LockView) -> dict[str, str]:
@@ -267,10 +267,7 @@ def _acquired(text: str, result: Result) -> HttpResponse:
 def _release(store: StoreAccess, exchange: Exchange, parameters: Parameters, name: bytes, text: str) -> None:
     token = number_of(parameters, "token")
     if bool(token) == flag_of(parameters, "force"):
-        raise BadRequest(
-            "token: expected either the holder's token, or force=true to release the lock of any holder; "
-            "unlock(name) and 'raftkv lock --release' send that after an upgrade from 0.10.0"
-        )
+        raise BadRequest("token: expected either the holder's token, or force=true to release the lock of any holder")
     store.write(exchange, commands.unlock(name, token=token), partial(_released, text))
 
 

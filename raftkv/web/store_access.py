@@ -113,9 +113,7 @@ class StoreAccess:
         """Do the same for a put. A small one shares a write with the others of this iteration of the reactor."""
         self._puts.add(exchange.access, (exchange, render), self._wrapped(exchange, command), exchange.size_bytes)
 
-    def acquire(
-        self, exchange: Exchange, command: Command, render: Render, label: bytes = b"", is_default: bool = False
-    ) -> None:
+    def acquire(self, exchange: Exchange, command: Command, render: Render, label: bytes = b"") -> None:
         """Acquire a lock, and wait for it if necessary. If the client disconnects, it loses its place in the queue.
 
         :param label: a valid one, or ``b""``; see :func:`raftkv.kvstore.commands.with_label`.
@@ -125,7 +123,7 @@ class StoreAccess:
         self.check(command)
         whole = self._wrapped(exchange, command)
         if label:
-            whole = commands.with_label(whole, label, is_default=is_default)
+            whole = commands.with_label(whole, label)
 
         def settled(outcome: Result | RaftKVError) -> None:
             try:

@@ -3,7 +3,7 @@
 Snapshots are fetched from random nodes, piece by piece, as a client does over HTTP. Each machine archives its log on a
 separate disk that fails, fills up, hangs and loses its power like any other. At the end, each complete backup must have
 the state of its index, and everything that was committed before the request. The archives together must produce the
-state of any revision, and the last backup is restored twice. Each disk is also recovered as if it were the
+state of any revision, and the last backup begins a chain of restores. Each disk is also recovered as if it were the
 only one left at the end of the faults.
 """
 

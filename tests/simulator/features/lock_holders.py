@@ -155,7 +155,7 @@ class Locks(Feature, ClusterObserver):
                 )
                 command = self._in_session(client, command) if style == "session" else command
                 if self._has_labels:
-                    command = commands.with_label(command, client.encode(), is_default=client != "holder0")
+                    command = commands.with_label(command, client.encode())
             newest = max((ticket.token for ticket in self.cluster.replay.reference.queues.get(_NAME, ())), default=0)
             result = await self._ask(client, command, patience_seconds=rng.choice((0.2, 0.6, 3.0)))
             if result is not None and result[0] == OK and result[1] < newest:

@@ -205,8 +205,8 @@ def _route(command: Command, headers: list[str], short: bool) -> tuple[str, byte
             return f"POST /v1/leases/{lease}/keepalive", b""
         case (commands.REVOKE, _, lease):
             return f"DELETE /v1/leases/{lease}", b""
-        case (commands.LOCK, *_, None, b"", label, is_default):
-            headers.append(f"X-Label: {quote(label)}{';default' * is_default}")
+        case (commands.LOCK, *_, None, b"", label, _):
+            headers.append(f"X-Label: {quote(label)}")
             return _route(commands.without_label(command), headers, short)
         case (commands.LOCK, _, name, lease, ttl_ms, wait_ms):
             return f"POST /v1/locks/{quote(name)}", {"wait": wait_ms / 1000, **(_ttl(ttl_ms) or {"lease": lease})}
