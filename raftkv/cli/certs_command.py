@@ -24,7 +24,7 @@ from raftkv.common.tls import is_plain_server, server_name, ssl_problem, unverif
 from raftkv.config import Address, load_config
 from raftkv.config.node_config import DEFAULT_NODE_NAME
 from raftkv.errors import ConfigurationError
-from raftkv.transport.certificate_authority import RENEWAL_DAYS, CertificateFolder, host_name
+from raftkv.transport.certificate_authority import RENEWAL_DAYS, STILL_VALID, CertificateFolder, host_name
 from raftkv.transport.certificate_files import date_text, expires_soon, member_name, names_of, read_certificates
 
 _FOLDER: Final = Path("certs")
@@ -165,14 +165,18 @@ def renew(folder: CertificateFolder, days: int) -> _Report:
 @_folder_command
 def revoke(folder: CertificateFolder, name: str) -> _Report:
     """Revoke all certificates of a node or user."""
-    found = [_describe(each, name, folder.now, "revoked") for each in folder.revoke(name)]
-    return _Report(found, f"Every node needs {folder.revocation_path}. {_for_nodes(folder)}")
+    found = [
+        _describe(each, name, folder.now, "revoked" if folder.is_revoked(each) else "") for each in folder.revoke(name)
+    ]
+    warning = STILL_VALID if any(each["state"].startswith(("valid", "expires")) for each in found) else ""
+    return _Report(found, f"Every node needs {folder.revocation_path}. {_for_nodes(folder)}", warning)
 
 
 @certs.command("replace-ca", short_help="Replace the CA, in three stages.")
 @click.argument("stage", type=click.Choice(("trust", "switch", "finish")))
+@click.option("--installed", is_flag=True, help="The nodes got the last stage without 'raftkv deploy'.")
 @_folder_command
-def replace_ca(folder: CertificateFolder, stage: str) -> _Report:
+def replace_ca(folder: CertificateFolder, stage: str, installed: bool) -> _Report:
     """Replace the CA while the cluster serves. All nodes and clients need the files of a stage before the next one.
 
     \b
@@ -180,13 +184,13 @@ def replace_ca(folder: CertificateFolder, stage: str) -> _Report:
       switch  Give all nodes and users new keys and certificates of that CA.
       finish  Remove the old CA from ca.crt.
     """
-    record = read_record(folder.path) if (folder.path / RECORD_FILE).exists() else None
-    if stage != "trust" and record and record.authorities:
+    if stage != "trust" and not installed and (folder.path / RECORD_FILE).exists():
+        deployed = read_record(folder.path).authorities
         if stage == "switch" and folder.next_authority_path.exists():
-            needed, installed = folder.next_authority_path, record.authorities
+            needed = folder.next_authority_path
         else:
-            needed, installed = folder.authority_path, record.authorities[:1]
-        if read_certificates(needed)[0].subject.rfc4514_string() not in installed:
+            needed, deployed = folder.authority_path, deployed[:1]
+        if read_certificates(needed)[0].subject.rfc4514_string() not in deployed:
             raise ConfigurationError("some machines lack the files of the last stage; first run: raftkv deploy")
     if stage == "switch":
         found = [_describe_file(folder, path, "created") for path in folder.switch_authority()]

@@ -19,13 +19,13 @@ from raftkv.cli.argument_parsing import Duration, GivenPath
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.deploy.cluster_folder import ClusterFolder
 from raftkv.cli.deploy.deployment import Deployment, NewCluster, Step
-from raftkv.cli.deploy.folder_record import checked_host
+from raftkv.cli.deploy.folder_record import RECORD_FILE, checked_host
 from raftkv.cli.deploy.ssh_machines import SshMachines
 from raftkv.cli.failures import Failure
 from raftkv.cli.init_command import folder_option
 from raftkv.cli.precautions import AFTER_START
 from raftkv.cli.printing import json_line, one_line, print_table
-from raftkv.cli.snapshot_command import verified_facts
+from raftkv.cli.snapshot_command import restore_, verified_facts
 from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS
 
 _FILE: Final = GivenPath(exists=True, dir_okay=False, path_type=Path)
@@ -47,7 +47,11 @@ _QUESTION: Final = (
     "--wait", type=Duration(0, 86_400), default=0.0, metavar="TIME", help="Pause before a new cluster starts."
 )
 @click.option("--yes", is_flag=True, help="Do not ask before the cluster is replaced.")
-@click.option("--adopt", is_flag=True, help="Accept machines that a lost copy of the folder has deployed.")
+@click.option(
+    "--adopt",
+    is_flag=True,
+    help="Accept the machines and their data, although this copy of the folder does not know them.",
+)
 @folder_option
 @json_option
 def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bool, **choices: Any) -> None:
@@ -56,7 +60,7 @@ def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bo
     WHEEL is the release to install, to upgrade to, or to go back to. The folder keeps it for later runs.
 
     Nodes restart only if they must, one at a time. A failed change is undone, and stops the run. The command can be
-    repeated at any point. Its exit status is 1 unless all machines are equal to the folder.
+    repeated at any point. Its exit status is 1 if it fails, or skips a machine.
     """
     with ExitStack() as cleanups:
         if path.is_dir():
@@ -112,10 +116,12 @@ def _plan(
     if sum(map(bool, (emptied, backup, is_new))) > 1:
         raise click.UsageError("expected at most one of --empty, --restore and --new-cluster")
     if (options and not backup) or (wait and not (backup or is_new)):
-        raise click.UsageError("--restore-option and --wait need --restore")
+        raise click.UsageError("--restore-option needs --restore, and --wait needs that or --new-cluster")
     emptied = [checked_host(each) for each in emptied]
     if unknown := set(emptied).difference(folder.record.hosts):
         raise click.UsageError(f"--empty: expected one of {', '.join(folder.record.hosts)}, got {unknown.pop()}")
+    if options:  # a mistyped one would show only after the old cluster has stopped
+        restore_.make_context("raftkv snapshot restore", ["-", "--config", str(folder.path / RECORD_FILE), *options])
     deployment.connect()
     if adopt:
         deployment.adopt_editions()

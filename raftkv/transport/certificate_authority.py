@@ -35,6 +35,9 @@ from raftkv.transport.certificate_files import (
 from raftkv.transport.connection_facts import USER_URI
 
 RENEWAL_DAYS: Final = 60
+STILL_VALID: Final = (
+    "the key of the old CA is missing, so its certificate is valid until: raftkv certs replace-ca finish"
+)
 _AUTHORITY_LIFE: Final = timedelta(days=3652)
 _LIFE: Final = timedelta(days=365)
 _CLOCK_SKEW: Final = timedelta(hours=1)  # a new certificate is also valid on a machine whose clock is behind
@@ -172,18 +175,34 @@ class CertificateFolder:
         """Revoke all certificates of a node or user, copy the list to the nodes' folders, and return them.
 
         :param name: with ``node:`` or ``user:`` before it, if a node and a user have this name, or if it begins so.
+        :returns: while the CA is being replaced, also certificates that stay valid, since the old CA's key is lost.
         """
-        authority, key = self._authority()
+        trusted = read_certificates(self.authority_path) if self.authority_path.exists() else []
+        old = self.path / _OLD_FILE
+        paths = [self.authority_path, *([old] if old.exists() and read_certificates(old)[0] in trusted else [])]
+        may_lack_key = [self.authority_path] if self.next_authority_path.exists() else paths[1:]
+        signers = [
+            self._authority(each) for each in paths if each not in may_lack_key or each.with_suffix(".key").exists()
+        ]
+        issuers = [read_certificates(each)[0].subject for each in paths]
         kind, bare = name.split(":", 1) if name.startswith(("node:", "user:")) else ("", name)
         subjects = [_subject(each, bare) for each in ("node", "user") if bare and kind in ("", each)]
         issued = read_certificates(self.path / _ISSUED_FILE)
-        found = [each for each in issued if each.subject in subjects and each.issuer == authority.subject]
+        found = [each for each in issued if each.subject in subjects and each.issuer in issuers]
         if not found:
             raise ConfigurationError(f"{self.path}: no certificate was created for a node or user {name!r}")
         if len({each.subject for each in found}) > 1:
             raise ConfigurationError(f"{name!r} is a node and a user; expected node:{name} or user:{name}")
+        for authority, key in signers:
+            if serials := [each.serial_number for each in found if each.issuer == authority.subject]:
+                self._extend_list(authority, key, serials)
+        return found
+
+    def _extend_list(
+        self, authority: x509.Certificate, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey, serials: Sequence[int]
+    ) -> None:
         lists = read_revocation_lists(self.revocation_path)
-        dates = dict.fromkeys((each.serial_number for each in found), self.now)
+        dates = dict.fromkeys(serials, self.now)
         for earlier in lists:
             if earlier.issuer == authority.subject:
                 dates.update((entry.serial_number, entry.revocation_date_utc) for entry in earlier)
@@ -200,7 +219,6 @@ class CertificateFolder:
             builder = builder.add_revoked_certificate(entry)
         lists = [builder.sign(key, SHA256()), *(each for each in lists if each.issuer != authority.subject)]
         self._distribute(REVOCATION_FILE, lists)
-        return found
 
     def _distribute(self, name: str, items: Iterable[x509.Certificate | x509.CertificateRevocationList]) -> None:
         """Write a file in this folder and in those of the nodes; remove it if it would be empty."""

@@ -309,6 +309,34 @@ class MachineTests(TrapTestCase):
         self.assertIn("Host key verification failed", self.shell("raftkv deploy", given=f"{PASSWORD}\n", status=1))
         self.assertEqual(self.on(A, "find /var/tmp /home -name 'tls.*'"), "")
 
+    def test_broken_machines(self) -> None:
+        """A machine that cannot run the script can be retired, and damaged data does not prevent a restore."""
+        self.set_up(A, B)
+        self.on(B, "mount -t tmpfs -o ro none /var/tmp")
+        self.assertIn("cannot be disabled", self.shell(f"raftkv init --retire {B}", "raftkv deploy"))
+        self.stop_writing()
+        self.back_up()
+        self.on(A, "systemctl stop raftkv", ": > /var/lib/raftkv/meta")
+        self.assert_refused("--restore")
+        self.shell("raftkv deploy --restore backup.snapshot --yes")
+        self.assert_one_cluster()
+
+    def test_edits_on_the_machine(self) -> None:
+        """A renewed ``http.key`` stays. A value that the node has not loaded is in the plan, though no file differs."""
+        self.set_up(A)
+        self.shell(f"cd raftkv-cluster/{A}; cp tls.crt http.crt; cp tls.key http.key; cd ../..", "raftkv deploy")
+        self.on(A, "echo >> /etc/raftkv/tls/http.key")
+        self.assert_refused("http.key was edited")
+        self.on(A, "sed -i '$d' /etc/raftkv/tls/http.key")
+        self.set_settings("auth.sessionTTL: 1h")
+        self.shell(f"rm raftkv-cluster/{A}/http.*", "raftkv init")
+        self.on(A, f"cat > {CONFIG} <<'END'\n{(self.folder / A / 'node.yaml').read_text()}END")
+        self.assertIn("restart if the node does not use these values yet", self.shell("raftkv deploy"))
+        self.on(A, "test ! -e /etc/raftkv/tls/http.key")
+        self.assert_one_cluster()
+        self.on(A, f"sed -i s,/var/lib/raftkv,/data, {CONFIG}")
+        self.assert_refused("move or mount its data")
+
     def test_script_alone(self) -> None:
         """The script finds a Python beside an old one, uses an existing group, and takes an IP address."""
         self.layers = []

@@ -35,7 +35,7 @@ from raftkv.config import Address, NodeConfig
 from raftkv.errors import ConfigurationError
 from raftkv.offline.accounts_file import initial_commands
 from raftkv.persistence.key_file import load_keys
-from raftkv.transport.certificate_authority import CertificateFolder, host_name
+from raftkv.transport.certificate_authority import STILL_VALID, CertificateFolder, host_name
 from raftkv.transport.certificate_files import names_of, read_certificates, read_key
 
 _FILES: Final = Path(__file__).parents[1] / "init_files"
@@ -96,13 +96,16 @@ class ClusterFolder:
         if (path / _ACCOUNTS).exists():
             initial_commands(path / _ACCOUNTS, lambda warning: None)  # the node logs them
         self.keys = b""
-        if (path / KEY_FILE).exists():
-            load_keys(str(path / KEY_FILE))
-            self.keys = (path / KEY_FILE).read_bytes()
+        copies = [each for each in sorted(path.glob(f"*/{KEY_FILE}")) if self._is_of_0_11]
+        for each in [path / KEY_FILE] if (path / KEY_FILE).exists() else copies:
+            load_keys(str(each))
+            if self.keys not in (b"", each.read_bytes()):
+                raise ConfigurationError(f"{each} differs from {copies[0]}; merge them into {path / KEY_FILE}")
+            self.keys = each.read_bytes()
         self.wheel = next((path / _WHEELS / self.record.wheel_id).glob("*.whl"), None) if self.record.wheel_id else None
 
-    def issue_certificates(self) -> None:
-        """Create the missing certificates, and revoke those of retired hosts."""
+    def issue_certificates(self) -> list[str]:
+        """Create the missing certificates, and revoke those of retired hosts; return warnings."""
         certificates, record = self.certificates, self.record
         if self.is_new:  # so that a run that is interrupted can be continued
             self.path.mkdir(parents=True, exist_ok=True)
@@ -111,9 +114,12 @@ class ClusterFolder:
         certificates.create_authority()
         for user in ("admin", "prometheus"):
             certificates.add_user(user)
-        for host in self._gone:
-            if not self._is_revoked(host):
-                certificates.revoke(f"node:{node_id_of(host)}")
+        warnings = [
+            f"{host}: {STILL_VALID}"
+            for host in self._gone
+            if not self._is_revoked(host)
+            and not all(map(certificates.is_revoked, certificates.revoke(f"node:{node_id_of(host)}")))
+        ]
         for host in record.hosts:
             path = certificates.node_path(node_id_of(host))
             if self._is_revoked(host):
@@ -121,6 +127,7 @@ class ClusterFolder:
             if not path.exists():
                 path.with_suffix(".key").unlink(missing_ok=True)
             certificates.add_node(node_id_of(host), [host, *record.proxies])
+        return warnings
 
     def files(self, host: str, *, config: str = "") -> dict[str, bytes]:
         """Return the folder of a host without the wheel. A retired host gets that of a present one, without secrets.
@@ -166,12 +173,13 @@ class ClusterFolder:
             if data and not (self.path / name).exists():
                 _write(self.path / name, data)
         if self._is_of_0_11:
-            for host in record.hosts:
-                self._keep_old_files(self.path / node_id_of(host))
+            for folder in (self.path / node_id_of(host) for host in (*record.hosts, *self._gone)):
+                if (folder / "install.sh").exists():  # that release left all these files to the user
+                    shutil.copytree(folder, self.path / "0.11.0" / folder.name, dirs_exist_ok=True)
             self._is_of_0_11 = False
         self.save_record()
         for host in record.retired:
-            shutil.rmtree(self.path / node_id_of(host), ignore_errors=True)
+            _remove_generated(self.path / node_id_of(host))
         stored = [*(self.path / _WHEELS / record.wheel_id).glob("*.whl")] if record.wheel_id else []
         for host in record.hosts:
             folder = self.path / node_id_of(host)
@@ -229,17 +237,11 @@ class ClusterFolder:
         if (self.path / name).exists():
             return _read_yaml(self.path / name)
         own = "node.yaml" if name == SETTINGS_FILE else name
-        paths = {host: self.path / node_id_of(host) / own for host in self.record.hosts}
+        paths = {host: self.path / node_id_of(host) / own for host in (*self.record.hosts, *self._gone)}
         texts = {host: (path, _read_yaml(path)) for host, path in paths.items() if path.exists()}
         if name == SETTINGS_FILE:
             return first_settings(texts)
         return next((text for _, text in texts.values()), (_FILES / name).read_text())
-
-    def _keep_old_files(self, folder: Path) -> None:
-        """Keep the files that 0.11.0 left to the user, with their comments."""
-        for path in (folder / name for name in ("node.yaml", _ACCOUNTS, *UNITS)):
-            if path.exists() and not (kept := folder / "0.11.0" / path.name).exists():
-                _write(kept, path.read_bytes())
 
     def _content(self, host: str, config: str = "") -> dict[str, bytes]:
         certificate = self.certificates.node_path(node_id_of(host))
@@ -311,6 +313,27 @@ def _writable(config: NodeConfig) -> list[str]:
     """Return the folders in which a node writes, except those that its unit allows."""
     paths = {config.archive_dir, config.audit_file and str(Path(config.audit_file).parent)}
     return sorted(each for each in paths if each and each not in _UNIT_WRITES)
+
+
+def _remove_generated(folder: Path) -> None:
+    """Remove the folder of a retired host, except the user's own files."""
+    shutil.rmtree(folder / "raftkv", ignore_errors=True)
+    names = (
+        "tls.crt",
+        "tls.key",
+        "ca.crt",
+        "crl.pem",
+        "node.yaml",
+        "install.sh",
+        _ACCOUNTS,
+        KEY_FILE,
+        MANIFEST,
+        DROP_IN,
+    )
+    for path in (*folder.glob("*.whl"), *(folder / name for name in (*names, *UNITS))):
+        path.unlink(missing_ok=True)
+    if folder.exists() and not any(folder.iterdir()):
+        folder.rmdir()
 
 
 def _read_yaml(path: Path) -> str:

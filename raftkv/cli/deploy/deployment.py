@@ -18,6 +18,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+import yaml
+
 from raftkv.cli.deploy.cluster_folder import ClusterFolder
 from raftkv.cli.deploy.folder_record import node_id_of
 from raftkv.cli.deploy.folder_settings import config_text, settings_in
@@ -93,7 +95,9 @@ class Deployment:
             try:  # one after the other, since ssh may ask a question
                 self._ssh.connect(host)
                 reached.append(host)
-            except Unreachable as error:
+            except Failure as error:
+                if host in self._record.hosts and not isinstance(error, Unreachable):
+                    raise  # probably a mistyped password
                 self._skip(host, error.message)
         self.survey(reached)
         for host in self._record.leaving:
@@ -110,7 +114,7 @@ class Deployment:
             try:
                 found = self._request(host, "survey")
                 self.machines[host] = Machine(**{**found, "difference": Difference(**found["difference"])})
-            except Unreachable as error:
+            except Failure as error:  # a broken machine must not prevent its retirement, or a restore
                 self.machines.pop(host, None)
                 self._skip(host, error.message)
 
@@ -146,8 +150,9 @@ class Deployment:
         :param adopts: whether to accept a cluster that the folder does not know.
         """
         record, machines = self._record, self.machines
-        if record.is_restoring:
-            raise Failure("a restore was interrupted", "failed", advice="repeat it with --restore or --new-cluster")
+        if record.is_restoring and not adopts:
+            advice = "repeat it, or move the old data back on all machines and give --adopt"
+            raise Failure("a restore was interrupted", "failed", advice=advice)
         hosts = self._checked_hosts()
         stored = {host: each.stored for host, each in machines.items() if each.stored and not each.is_removed}
         holders = {host: stored[host] for host in hosts if host in stored and host not in emptied}
@@ -212,7 +217,8 @@ class Deployment:
             names: list[str] = [
                 name for name in MEMBER_FILES if name in machine.difference.files and name not in withheld
             ]
-            names += ["raft.peers"] if self._config_for_members(host) != machine.config else []
+            if yaml.safe_load(self._config_for_members(host)) != yaml.safe_load(machine.config):
+                names.append("raft.peers")
             yield Step([host], _action("reload", names) if names else "", partial(self._update_members, host, names))
 
     def _steps_for_hosts(self, empty: Sequence[str], members: Mapping[str, Mapping[str, Any]]) -> Iterator[Step]:
@@ -234,9 +240,13 @@ class Deployment:
         for host in sorted(self._holders, key=lambda host: node_id_of(host) == self._leader):
             if (machine := self.machines[host]).is_running and machine.changes:
                 text = _action("restart" if machine.needs_restart else "reload", machine.changes)
+                if machine.difference.unconfirmed and not machine.needs_restart:
+                    text += "; restart if the node does not use these values yet"
                 if {"httpAddr", "rpcAddr"}.intersection(machine.changes):
                     text += "; CLIENTS NEED THE NEW ADDRESS"
-                if machine.needs_restart and len(self._record.hosts) < TOLERANT_VOTERS:
+                if (machine.needs_restart or machine.difference.unconfirmed) and len(
+                    self._record.hosts
+                ) < TOLERANT_VOTERS:
                     text += "; THE CLUSTER PAUSES"
                 yield Step([host], text, None)
         yield Step([], "", self._roll_out)
@@ -310,7 +320,10 @@ class Deployment:
                     return members
                 refuse_lost_majority(members, empty)
             if time.monotonic() > deadline:
-                raise Failure("the cluster has no leader", "no_leader", advice="see 'No leader' in the manual")
+                advice = (
+                    "if half of its disks are gone for good, see 'Lost majority' in the manual, otherwise 'No leader'"
+                )
+                raise Failure("the cluster has no leader", "no_leader", advice=advice)
             time.sleep(0.5)
 
     def _change_members(self, change: dict[str, Any]) -> None:
@@ -413,6 +426,7 @@ class Deployment:
     def _note(self, cluster: StoredCluster | None) -> None:
         if cluster:
             self._record.has_started = True
+            self._record.is_restoring = False
             self._record.cluster_id = cluster["cluster_id"]
             self._record.history_id = cluster["history_id"]
 

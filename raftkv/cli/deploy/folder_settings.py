@@ -14,6 +14,7 @@ from typing import Final
 import yaml
 
 from raftkv.cli.deploy.folder_record import checked_host, node_id_of
+from raftkv.cli.deploy.machine.installer import DATA_ADVICE
 from raftkv.config import Address, NodeConfig
 from raftkv.config.config_file import PATH_KEYS, check_document
 from raftkv.config.setting_kinds import describe, is_empty
@@ -148,6 +149,7 @@ def _changeable(settings: Settings, name: str) -> Settings:
     for key, value in settings.items():
         if key.startswith(_FIXED):
             expected = "none, since raftkv init decides the identity of each node, the members and these paths"
+            expected += f". {DATA_ADVICE}" if key == "raft.dataDir" and not name.endswith(SETTINGS_FILE) else ""
             raise FileMistake(name, value.start_mark.line + 1, key=key, found="a value", expected=expected)
     return settings
 

@@ -51,7 +51,7 @@ class Machine:
         """Whether the node runs with the folder's files and wheel."""
         found = self.difference
         is_up = self.is_running and self.is_enabled and "error" not in self.status
-        return is_up and not (found.files or found.is_other_program or found.is_pending)
+        return is_up and not (found.files or found.is_other_program or found.is_pending or found.unconfirmed)
 
     @property
     def needs_restart(self) -> bool:
@@ -65,6 +65,7 @@ class Machine:
         return [
             *(["the program"] if found.is_other_program else []),
             *found.settings,
+            *found.unconfirmed,
             *(name for name in found.files if name not in (*MEMBER_FILES, "node.yaml")),
             *(["a change that is not complete"] if found.is_pending else []),
             *([] if self.is_enabled else ["the start at a boot"]),
@@ -98,7 +99,9 @@ def existing_cluster(record: Record, holders: Mapping[str, StoredCluster], *, ad
         return "recovered or restored from it" if is_derived else ""
 
     if len(groups) > 1:
-        sides = "; ".join(f"{', '.join(each)} ({origin(each) or 'unknown to the folder'})" for each in groups)
+        sides = "; ".join(
+            f"{', '.join(each)} ({origin(each) or 'unknown to the folder, or damaged'})" for each in groups
+        )
         raise Failure(
             f"the machines have different clusters: {sides}",
             "failed",

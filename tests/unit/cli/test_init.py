@@ -247,8 +247,10 @@ class LaterRunTests(InitTestCase):
         self.raftkv("certs", "revoke", "bob")
         before = self.files()
         for stage, refused, count in (("trust", "finish", 2), ("switch", "trust", 2), ("finish", "switch", 1)):
-            self.raftkv("certs", "replace-ca", stage)
-            self.raftkv("certs", "replace-ca", refused, status=1)
+            if stage != "trust":
+                self.assertIn("raftkv deploy", self.raftkv("certs", "replace-ca", stage, status=1).stderr)
+            self.raftkv("certs", "replace-ca", stage, "--installed")
+            self.raftkv("certs", "replace-ca", refused, "--installed", status=1)
             self.assertEqual(len(read_certificates(self.folder / "a.example/ca.crt")), count)
         (authority,) = read_certificates(self.folder / "ca.crt")
         for name in ("a.example/tls", "users/admin"):
@@ -258,6 +260,31 @@ class LaterRunTests(InitTestCase):
         self.assertEqual(self.files()["old-ca.key"], before["ca.key"])
         self.assertNotIn("a.example/crl.pem", self.files())
         self.raftkv("init", "d.example")
+
+    def test_revocation_between_two_cas(self) -> None:
+        """While both CAs are trusted, the certificates of both are revoked."""
+        old = read_certificates(self.folder / "c.example/tls.crt")[0]
+        for stage in ("trust", "switch"):
+            self.raftkv("certs", "replace-ca", stage, "--installed")
+        new = read_certificates(self.folder / "c.example/tls.crt")[0]
+        self.raftkv("init", "--retire", "c.example")
+        certificates = CertificateFolder(self.folder, now=datetime.now(UTC))
+        self.assertTrue(certificates.is_revoked(old))
+        self.assertTrue(certificates.is_revoked(new))
+
+    def test_retirement_without_the_key(self) -> None:
+        """A dead host does not prevent the replacement of a lost CA. Its own files stay."""
+        (self.folder / "ca.key").unlink()
+        (self.folder / "c.example/http.key").write_text("mine")
+        self.assert_refused("ca.key", "--retire", "c.example")
+        self.raftkv("certs", "replace-ca", "trust")
+        self.assertIn("valid until", self.raftkv("init", "--retire", "c.example").stderr)
+        self.assertEqual([name for name in self.files() if name.startswith("c.example")], ["c.example/http.key"])
+
+    def test_mistyped_restore_option(self) -> None:
+        """It is refused before any machine is contacted."""
+        done = self.raftkv("deploy", "--restore=raftkv-cluster/ca.crt", "--restore-option=--archiv=/x", status=2)
+        self.assertIn("--archiv", done.stderr)
 
     def test_renewal(self) -> None:
         """``certs renew`` finds the folder, also beside that of a trial, and renews all certificates but no key."""
@@ -369,9 +396,23 @@ class ReleasedFolderTests(InitTestCase):
             self.assertEqual(self.files()[name], before[name])
         for host in HOSTS:
             self.assertEqual(tuple(self.config(host).peers), HOSTS)
-            self.assertEqual(self.files()[f"{host}/0.11.0/node.yaml"], before[f"{host}/node.yaml"])
+            self.assertEqual(self.files()[f"0.11.0/{host}/node.yaml"], before[f"{host}/node.yaml"])
+
+    def test_other_hosts_at_once(self) -> None:
+        """If the first run retires all hosts, the new ones get their settings, accounts and encryption key."""
+        self.raftkv("keys", "create", "raftkv-cluster/b.example/raftkv.keys")
+        for host in HOSTS:
+            self.edit(host, "tls:", "encryption.keyFile: /etc/raftkv/raftkv.keys\ntls:")
+            with (self.folder / host / "accounts.yaml").open("a") as file:
+                file.write("  mine: {roles: [app]}\n")
+        before = self.files()
+        self.raftkv("init", "x.example", *(f"--retire={host}" for host in HOSTS))
+        self.assertEqual(self.config("x.example").encryption_key_file, "/etc/raftkv/raftkv.keys")
+        for name in ("raftkv.keys", "accounts.yaml"):
+            self.assertEqual(self.files()[f"x.example/{name}"], before[f"b.example/{name}"])
 
     def test_other_data_directory(self) -> None:
         """A node is not pointed away from its data."""
         self.edit("b.example", "/var/lib/raftkv", "/data")
         self.assert_refused("b.example/node.yaml, line 12: raft.dataDir")
+        self.assert_refused("move or mount its data")

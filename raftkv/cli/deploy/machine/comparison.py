@@ -32,6 +32,10 @@ def _values(text: str, name: str) -> dict[str, str]:
     return {key: value for key, value in values.items() if key not in ("raft.peers", "raft.join")}
 
 
+def _needs_restart(key: str) -> bool:
+    return key not in _SETTINGS or not _SETTINGS[key].is_reloadable
+
+
 def _certificate_problems(given: Path, installed: Path, *, is_known: bool) -> Iterator[str]:
     """Yield the reasons not to install the certificates of a folder.
 
@@ -64,7 +68,11 @@ def _compare(request: dict[str, Any]) -> dict[str, Any]:
         present = _values(path.read_text(errors="replace"), str(path))
     changed = sorted(key for key in present.keys() | wanted.keys() if present.get(key) != wanted.get(key))
     earlier = [_values(text, "node.yaml") for text in request["installed_texts"]]
-    if edits := [key for key in changed if all(present.get(key) != each.get(key) for each in earlier)]:
+    keys = sorted({*present, *(key for each in earlier for key in each)}) if path.exists() else []
+    edited = [key for key in keys if all(present.get(key) != each.get(key) for each in earlier)]
+    if "raft.dataDir" in edited:  # undoing this edit would start the node without its data
+        problems.append(f"{path} has another raft.dataDir. {request['data_advice']}")
+    elif edits := [key for key in edited if key in changed]:
         lines = "".join(
             f"\n  {key}: {present.get(key, '(not set)')}   # the folder has {wanted.get(key, 'none')}" for key in edits
         )
@@ -78,7 +86,8 @@ def _compare(request: dict[str, Any]) -> dict[str, Any]:
         "problems": problems,
         "mistakes": [str(each) for each in check_file(str(given / "node.yaml")).mistakes],
         "settings": changed,
-        "needs_restart": not all(key in _SETTINGS and _SETTINGS[key].is_reloadable for key in changed),
+        "unconfirmed": [key for key in edited if key not in changed and _needs_restart(key)],
+        "needs_restart": any(map(_needs_restart, changed)),
         "keys_only_here": only_here,
         "has_list_of_old_ca": any(each.issuer not in issuers for each in read_revocation_lists(etc / "tls/crl.pem")),
     }

@@ -31,10 +31,14 @@ MANIFEST: Final = "install.json"
 KEY_FILE: Final = "raftkv.keys"
 UNITS: Final = ("raftkv.service", "raftkv-backup.service", "raftkv-backup.timer")
 DROP_IN: Final = "writable-paths.conf"
+DATA_ADVICE: Final = (
+    f"Stop the node, and move or mount its data at {node_service.DATA}; only then name that path in its file"
+)
 _ETC: Final = Path("/etc/raftkv")
 _RECORD: Final = _ETC / "installed.json"
 _SYSTEMD: Final = Path("/etc/systemd/system")
 _REQUIRED: Final = ("ca.crt", "tls.key", "tls.crt", "accounts.yaml", "node.yaml", *UNITS)
+_HTTP_FILES: Final = ("http.key", "http.crt")  # left alone unless the folder has, or had, them
 SECRETS: Final = ("tls.key", "http.key", "accounts.yaml", KEY_FILE)
 #: With ``members``, only what a running node needs for a change of the members is installed, and it never restarts.
 Scope = Literal["members", "all"]
@@ -89,11 +93,13 @@ class Difference:
     :ivar problems: reasons not to change it.
     :ivar files: names in the folder.
     :ivar settings: keys, without the members.
+    :ivar unconfirmed: keys that an edit on the machine has set as in the folder, perhaps without a restart.
     """
 
     problems: list[str]
     files: list[str]
     settings: list[str]
+    unconfirmed: list[str]
     is_other_program: bool
     needs_restart: bool
     is_pending: bool
@@ -114,7 +120,11 @@ class Installer:
         self._compared_with: Path | None = None
         self._targets = {
             **{name: _ETC / "tls" / name for name in ("ca.crt", "tls.key", "tls.crt", "crl.pem")},
-            **{name: _ETC / "tls" / name for name in ("http.key", "http.crt") if (folder / name).exists()},
+            **{
+                name: _ETC / "tls" / name
+                for name in _HTTP_FILES
+                if (folder / name).exists() or any(self._record.hashes.get(name, ()))
+            },
             **({KEY_FILE: Path(self._manifest.key_file)} if (folder / KEY_FILE).exists() else {}),
             **{name: _SYSTEMD / name for name in UNITS},
             DROP_IN: _SYSTEMD / "raftkv.service.d" / DROP_IN,
@@ -185,7 +195,10 @@ class Installer:
     def prepare(self, wheel: str = "", pip_options: Sequence[str] = ()) -> str:
         """Install a wheel beside the running one, by default the folder's, and check the settings with it."""
         programs.normalize()
-        path = Path(wheel) if wheel else next(self._folder.glob("*.whl"), None)
+        wheels = {programs.wheel_id(each.read_bytes()): each for each in self._folder.glob("*.whl")}
+        path = Path(wheel) if wheel else wheels.get(self._manifest.wheel_id)
+        if not path and self._manifest.wheel_id:
+            raise InstallError(f"{self._folder} lacks its wheel; copy the whole folder")
         program = programs.prepare(path, self._manifest.engine, pip_options)
         if problems := self._difference(program).problems + self._findings.get("mistakes", []):
             raise InstallError("\n".join(problems))
@@ -203,7 +216,9 @@ class Installer:
         names = [name for name in difference.files if name not in self._withheld(scope)]
         switches = scope == "all" and program != programs.installed()
         is_stopped = scope == "all" and starts and not (node_service.is_running() and node_service.is_enabled())
-        if not (names or switches or is_stopped or (scope == "all" and self._record.pending)):
+        if not (
+            names or switches or is_stopped or (scope == "all" and (self._record.pending or difference.unconfirmed))
+        ):
             replace(self._record, edition=self._manifest.editions[-1]).save()
             return False
         restarts = scope == "all" and (switches or difference.needs_restart)
@@ -222,7 +237,7 @@ class Installer:
         if starts and is_empty and not manifest.may_bootstrap and not any(map(_listens, manifest.peers)):
             raise InstallError(
                 "this node has no data and reaches no other node, so it could start a second, empty cluster. "
-                "Start the others, or restore a backup with 'raftkv deploy --restore'"
+                "Start the others, or run 'raftkv deploy' with --restore or --new-cluster"
             )
         has_changed = self.install(starts=starts, wheel=wheel, pip_options=pip_options)
         if starts and is_empty and all(map(_listens, manifest.peers)):
@@ -244,7 +259,8 @@ class Installer:
         """Compare the machine with the folder. Without a program, there is no comparison of values."""
         manifest, record, present = self._manifest, self._record, programs.installed()
         files = [name for name, path in self._targets.items() if content(path) != content(self._folder / name)]
-        if program and program != self._compared_with and (files or program != present):
+        is_recorded = record.configs == [(self._folder / "node.yaml").read_text()]
+        if program and program != self._compared_with and (files or program != present or not is_recorded):
             self._compared_with = program
             request = {
                 "folder": str(self._folder),
@@ -252,6 +268,7 @@ class Installer:
                 "is_known": bool(record.edition),
                 "installed_texts": record.configs or [manifest.plain_config],
                 "key_file": manifest.key_file,
+                "data_advice": DATA_ADVICE,
             }
             script = Path(__file__).with_name("comparison.py")
             self._findings = json.loads(run(program / "bin/python", "-I", script, input=json.dumps(request)))
@@ -265,6 +282,7 @@ class Installer:
             problems=problems,
             files=files,
             settings=self._findings.get("settings", []),
+            unconfirmed=self._findings.get("unconfirmed", []),
             is_other_program=is_other_program,
             needs_restart=self._findings.get("needs_restart", False)
             or record.pending == "restart"
@@ -285,7 +303,7 @@ class Installer:
             lines = difflib.unified_diff(wanted, present.decode(errors="replace").splitlines(), n=0)
             shown = "".join(f"\n  {line}" for line in list(lines)[2:] if not line.startswith("@"))
             return f"{path} was edited on the machine. Move this to 'systemctl edit', and delete the file:{shown}"
-        if name == "accounts.yaml" or (name == "ca.crt" and self._record.edition):
+        if name in ("accounts.yaml", *_HTTP_FILES) or (name == "ca.crt" and self._record.edition):
             return f"{path} was edited on the machine. Make the same change in the folder's {name}, or delete the file"
         return ""
 

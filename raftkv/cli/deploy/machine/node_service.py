@@ -36,10 +36,13 @@ class StoredCluster(TypedDict):
 
 def stored_cluster() -> StoredCluster | None:
     """Return the cluster whose data this machine has; ``None`` for an empty node, also if it waits for a cluster."""
-    meta, history = (
-        json.loads(path.read_bytes().splitlines()[0]) if path.exists() else {}
-        for path in (DATA / "meta", DATA / "history")
-    )
+    try:
+        meta, history = (
+            json.loads(path.read_bytes().partition(b"\n")[0]) if path.exists() else {}
+            for path in (DATA / "meta", DATA / "history")
+        )
+    except ValueError:  # it has data, which can only be set aside
+        return StoredCluster(cluster_id="damaged", history_id="", former_cluster_id="")
     history_id = history.get("history_id", "") if history.get("incarnation") == meta.get("incarnation") else ""
     if not history_id and "former_cluster_id" not in meta:
         return None
