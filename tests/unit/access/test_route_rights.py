@@ -120,7 +120,7 @@ class RouteTableTests(ServedClusterTestCase):
         """A 401 names neither node nor leader, and does not make a browser ask for a password."""
         for line in ("GET /get?key=k", "GET /v1/status"):
             headers = self.ask(line).headers
-            self.assertEqual([value for name, value in headers.items() if name.startswith(b"X-Raft")], [b""] * 3)
+            self.assertEqual([value for name, value in headers.items() if name.startswith(b"X-Raft")], [b""] * 4)
             self.assertEqual(headers[b"WWW-Authenticate"], b'Bearer realm="raftkv"')
 
 

@@ -909,6 +909,7 @@ class ErrorTests(SynchronousTestCase):
             errors.Forbidden("no"),
             errors.MissingRight("no", {"right": "read", "namespace": "default", "key": "k"}),
             errors.Unauthenticated(),
+            errors.AnonymousRefused("no"),
             errors.TlsRequired("a login needs TLS"),
             errors.QuotaExceeded("no"),
             errors.ShareExceeded("max_leases"),
