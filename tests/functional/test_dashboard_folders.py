@@ -234,6 +234,26 @@ class ChangeTests(FolderTestCase):
         self.run_command()
         self.assertEqual(self.stored(), {"a/1": "new", "a/2": "two", "a/3": "three"})
 
+    def test_keys_that_exist_again(self) -> None:
+        """The page also names a key that was set since the delete, because the command restores it if it ends first."""
+        self.put({"a/1": "one", "a/2": "two"})
+        self.administer("DELETE", "/ns/shop/v1/kv?prefix=a/")
+        self.put({"a/1": "new"})
+        self.go("folder", "a/", "1 key")
+        self.click("Find deleted keys")
+        self.assertEqual(self.named(), ["a/2", "a/1"])
+        self.see("1 key that is still missing", "1 key that exists again")
+
+    def test_longest_name(self) -> None:
+        """The undo is offered for a key of the greatest length, although a range cannot end just after it."""
+        key = "a/".ljust(4096, "x")
+        self.put({key: "value", "a/kept": ""})
+        self.administer("DELETE", f"/ns/shop/v1/kv/{key}")
+        self.go("folder", "a/", "1 key")
+        self.click("Find deleted keys")
+        self.wait_for("Boolean(document.querySelector('.message'))")
+        self.assertIn("deleted 1 key that is still missing", self.text())
+
     def test_own_delete_needs_no_search(self) -> None:
         """The undo of the page's own delete does not read the history, which may have any length."""
         self.put({"a/1": "one", "k": "its value"})

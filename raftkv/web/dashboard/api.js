@@ -261,9 +261,13 @@ async function searchDeletes(range, undoOf, known) {
 /** Search the record of a key from `before` its last delete. */
 export const readLastValue = (key, known) => searchDeletes({ key }, async (revision) => ({ before: await patiently(() => readKey(key, revision - 1)) }), known);
 
-async function* pagesOfNames(query) {
-  const read = (token) => patiently(() => readKeys({ ...query, keys_only: true, limit: NAMES_AT_ONCE, continue: token }));
-  for (let page; !page || page.continue; ) yield (page = await read(page?.continue));
+/** List a folder, or only its part from the first to the last of `keys`, unless these bounds are too long for the node. */
+async function* pagesOfNames(prefix, keys, revision) {
+  let range = keys ? spanOf(keys) : { prefix };
+  const read = (token) => patiently(() => readKeys({ ...range, revision, keys_only: true, limit: NAMES_AT_ONCE, continue: token }));
+  let page = await read().catch((error) => (error.status === 413 ? ((range = { prefix }), read()) : Promise.reject(error)));
+  yield page;
+  while (page.continue) yield (page = await read(page.continue));
 }
 
 function spanOf(keys) {
@@ -273,16 +277,17 @@ function spanOf(keys) {
 
 /**
  * Search the last delete in a folder with keys that had no lease and are still missing; `names` has these, or the first of
- * them if there may be more (`isPartial`).
+ * them if there may be more (`isPartial`). `existing` has the keys of that delete that were set since.
  *
  * @param known the revision at which the whole folder was deleted.
  */
 export function readMissingKeys(prefix, known) {
   const undoOf = async (revision, deleted) => {
-    for await (const page of pagesOfNames({ ...(deleted ? spanOf(deleted) : { prefix }), revision: revision - 1 })) {
+    const existing = [];
+    for await (const page of pagesOfNames(prefix, deleted, revision - 1)) {
       const names = new Set(page.kvs.filter(({ key, lease }) => !lease && (deleted?.has(key) ?? true)).map(({ key }) => key));
-      if (names.size) for await (const { kvs } of pagesOfNames(spanOf(names))) kvs.forEach(({ key }) => names.delete(key));
-      if (names.size) return { names: [...names], isPartial: Boolean(page.continue) };
+      if (names.size) for await (const { kvs } of pagesOfNames(prefix, names)) kvs.forEach(({ key }) => names.delete(key) && existing.push(key));
+      if (names.size) return { names: [...names], existing, isPartial: Boolean(page.continue) };
     }
   };
   return searchDeletes({ prefix }, undoOf, known);

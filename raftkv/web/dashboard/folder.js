@@ -58,13 +58,16 @@ function MissingKeys({ prefix, deletedAt }) {
   const { data, error } = useRepeated(() => readMissingKeys(prefix, deletedAt), 0, [deletedAt]);
   if (error) return html`<${Failure} error=${error} />`;
   if (!data) return html`<p class="note">Searching the history…</p>`;
-  const { revision, names, isPartial, isTooLong } = data;
+  const { revision, names, existing, isPartial, isTooLong } = data;
   if (isTooLong) return html`<p class="note">The history is too long to search all of it here. <code>raftkv export --revision N</code> reads the folder at an earlier revision.</p>`;
   if (!names) return html`<p class="note">The history has no deleted key of this folder that is still missing and had no lease.</p>`;
   return html`
     <${Message} kind="warning">
       <p>Revision ${number(revision)} deleted ${isPartial && "at least "}${plural(names.length, "key that is", "keys that are")} still missing:</p>
       <${Names} names=${names} count=${names.length} />
+      ${existing.length > 0 &&
+      html`<p>It also deleted ${isPartial && "at least "}${plural(existing.length, "key that exists", "keys that exist")} again. The command sets such a key only if it is missing by then:</p>
+        <${Names} names=${existing} count=${existing.length} />`}
       <p>Until the next compaction, this command undoes that delete, except for keys that had a lease.</p>
       <${RestoreCommand} prefix=${prefix} revision=${revision} />
     </${Message}>
