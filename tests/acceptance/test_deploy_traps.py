@@ -232,7 +232,7 @@ class TakeoverTests(TrapTestCase):
         self.assertEqual(self.processes(), before)
         self.assertEqual((self.folder / "raftkv.keys").read_text(), keys)
         self.assertEqual(self.shell("sha256sum raftkv-cluster/ca.key raftkv-cluster/*/*.key"), keys_before)
-        self.assertIn("# mine", (self.folder / A / "0.11.0/node.yaml").read_text())
+        self.assertIn("# mine", (self.folder / "0.11.0" / A / "node.yaml").read_text())
         self.assertIn("maxLeases: 500", self.on(A, f"cat {CONFIG}"))
 
         self.empty_disk(A)
