@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from typing import Final
+from weakref import ref
 
 from raftkv.client.addresses import leader_address
 from raftkv.client.answers import fields_of
@@ -35,6 +36,7 @@ class AddressChecks:
         self._closing = closing
         self._over: Flag | None = None  # of the comparison that calls wait for
         self._until = 0.0
+        self._cancel: Callable[[], object] | None = None  # ends the pause before a check of the members
 
     def start(self) -> None:
         """Ask the other addresses in the background, once for each history, and the members if that is due."""
@@ -44,14 +46,27 @@ class AddressChecks:
         if route.members.due < math.inf and route.members.begin_check(self._runtime.now(), self._core.random):
             if route.members.id == members_id(address.partition("://")[2] for address in route.given):
                 route.list_members(route.given, self._core.random)
-            else:
-                with suppress(RuntimeError):  # without a thread, until the next check
-                    spawn(self._runtime, self._check_members())
+            elif not self._closing.is_set:
+                # Unlike a coroutine, a timer keeps no thread during a fork, and no client that the program has dropped.
+                self.stop()
+                seconds = _LIST_DELAY_SECONDS * (1 + self._core.random.random())
+                self._cancel = self._runtime.call_later(seconds, partial(self._begin_check, ref(self)))
+
+    def stop(self) -> None:
+        """Cancel a check of the members that has not begun."""
+        if cancel := self._cancel:
+            self._cancel = None
+            cancel()
+
+    @staticmethod
+    def _begin_check(weak: ref[AddressChecks]) -> None:
+        if (checks := weak()) is not None:
+            checks._cancel = None
+            with suppress(RuntimeError):  # without a thread, until the next check
+                spawn(checks._runtime, checks._check_members())
 
     async def _check_members(self) -> None:
         if self._core.route.members.is_outdated:
-            if await self._runtime.wait(self._closing, _LIST_DELAY_SECONDS * (1 + self._core.random.random())):
-                return
             with suppress(ExchangeFailed, Stopped, UnexpectedAnswer):  # the next check asks again
                 await self._list_members()
         self._ask_all(self._core.route.unreached, lambda: None)

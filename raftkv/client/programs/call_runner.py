@@ -216,6 +216,7 @@ class CallRunner:
             stop.set()
         parts.admission.close()
         parts.update_queues.close()
+        parts.address_checks.stop()
         deadline = parts.runtime.now() + SETTLING_SECONDS
         while parts.unsettled and (left := deadline - parts.runtime.now()) > 0:
             await parts.runtime.wait(next(iter(parts.unsettled)), left)

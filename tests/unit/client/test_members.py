@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import gc
+import weakref
+from contextlib import closing
 from dataclasses import replace
 from random import Random
 from typing import Any
@@ -9,12 +13,14 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import KVClient
+from raftkv.client import KVClient, aio, sync
+from raftkv.client.programs import address_checks
 from raftkv.client.retry import Refusals, Route
 from raftkv.errors import AnonymousRefused
 from tests import marks
 from tests.support.client_network import ADDRESSES, ClientReactor, ListeningCluster
 from tests.unit.client import native_cases
+from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.native_cases import A, B
 from tests.unit.client.onenode import OneNode
 
@@ -140,6 +146,43 @@ class LearningTests(SimulatedTestCase):
         client = self.make(ADDRESSES[self.cluster.leader()])
         self.use(client)
         self.assertEqual(self.known(client), {*ADDRESSES.values()} - {ADDRESSES[follower]})
+
+
+class PauseTests(SynchronousTestCase):
+    """A client has made one call, and its request for the members is not due yet."""
+
+    def setUp(self) -> None:
+        self.patch(address_checks, "_LIST_DELAY_SECONDS", 3600)
+        self.cluster = FakeCluster(1)
+        self.addCleanup(self.cluster.close)
+
+    def make(self, kind: Any) -> Any:
+        client = kind(*self.cluster.addresses)
+        client._runner.core.route.members.heard(self.cluster.addresses[0], "others")
+        return client
+
+    def test_fork(self) -> None:
+        """The thread of the blocking client is idle, so that it ends before a fork."""
+        with self.make(sync.KVClient) as client:
+            client.get("k")
+            self.cluster.wait_for(client._runner.runtime._worker._is_idle)
+
+    def test_dropped(self) -> None:
+        """A client that the program has dropped keeps no thread or connection."""
+        client = self.make(sync.KVClient)
+        client.get("k")
+        runtime = weakref.ref(client._runner.runtime)
+        del client
+        self.cluster.wait_for(lambda: gc.collect() >= 0 and runtime() is None)
+
+    def test_no_task(self) -> None:
+        """The client for asyncio has no task, of which a closed loop would complain."""
+        client = self.make(aio.KVClient)
+        with closing(asyncio.new_event_loop()) as loop:
+            loop.run_until_complete(client.get("k"))
+            tasks = asyncio.all_tasks(loop)
+            loop.run_until_complete(client.close())
+        self.assertEqual(tasks, set())
 
 
 @marks.long
