@@ -90,14 +90,14 @@ class NamedLeader(NamedTuple):
 class Members:
     """The members as the nodes list them, and when the client has to check them in the background.
 
-    :ivar id: changes with their addresses; ``None`` until a node with a leader has responded.
+    :ivar id: changes with their addresses; empty until a node with a leader has reported one.
     :ivar source: the address that has reported it last.
     :ivar is_outdated: whether ``listed`` belongs to an earlier id.
     :ivar due: when to read the list, or to check the listed addresses that have not responded yet.
     """
 
     def __init__(self) -> None:
-        self.id: str | None = None
+        self.id = ""
         self.source = ""
         self.listed: Sequence[str] = ()
         self.is_outdated = False
@@ -106,9 +106,9 @@ class Members:
         self._pauses = Backoff(_BETWEEN_CHECKS)
 
     def heard(self, address: str, members_id: str) -> None:
-        """Note the id that a node reports; empty if it has none."""
+        """Note the id that a node reports."""
         self.source = address
-        if members_id != self.id and (members_id or self.id is None):
+        if members_id != self.id:
             self.id, self.is_outdated, self._pauses = members_id, True, Backoff(_BETWEEN_CHECKS)
             self.due = min(self.due, self._began + 1)  # a node that lags behind can make the ids alternate
 
@@ -312,7 +312,7 @@ class Route:
             leader = None
         self._leader = leader
         self._leader_term = term
-        if leader is not None and history and self._follow_leader:
+        if leader is not None and history and members_id and self._follow_leader:
             self.members.heard(address, members_id)
 
     def _adopt(self, address: str, history: str, *, has_leader: bool) -> bool:

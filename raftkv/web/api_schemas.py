@@ -305,6 +305,7 @@ def _node_responses() -> dict[str, Schema]:
         ),
         "MemberStatuses": {"type": "object", "additionalProperties": _either(reference("Status"))},
         "Cluster": _response({"cluster_id": name, "leader": name, "term": count, "members": _list({"type": "object"})}),
+        "Addresses": _response({"members": _list(_response({"http_addr": _TEXT}))}),
         "FaultTolerance": _response(
             {"can_lose_node": _FLAG, "reason": _TEXT, "voters": {"type": "object", "additionalProperties": voter}}
         ),

@@ -77,6 +77,12 @@ class NodeRoutes:
         host = b"" if exchange.peer.is_control else exchange.headers.get(b"host", b"")
         _answer_when_done(exchange, self._node.cluster().addCallback(as_reached, self._guessed_http_addr, host))
 
+    @app.route("/v1/cluster/addresses", methods=["GET"])
+    @Operation("Addresses of the members, as this node knows them", right="login", response="Addresses")
+    def addresses(self, exchange: Exchange, parameters: Parameters) -> None:
+        members = self._node.local_cluster()["members"]
+        exchange.answer(json_response({"members": [{"http_addr": each["http_addr"]} for each in members]}))
+
     @app.route("/v1/cluster/status", methods=["GET"])
     @Operation("State of all members", right="monitor", response="MemberStatuses")
     def member_statuses(self, exchange: Exchange, parameters: Parameters) -> None:

@@ -382,7 +382,7 @@ SMALL = (
         GET /openapi.json, GET /v1/status, GET /v1/cluster, GET /v1/cluster/status, GET /v1/cluster/fault-tolerance,
         POST /v1/reload, GET /v1/snapshots, GET /v1/snapshots/progress, GET /v1/watches, GET /v1/leases, GET /v1/locks,
         GET /v1/auth/self, GET /v1/auth/users, GET /v1/auth/roles, GET /v1/auth/tokens, GET /v1/auth/callers,
-        GET /v1/auth/passwords,
+        GET /v1/auth/passwords, GET /v1/cluster/addresses,
         GET /v1/namespaces, RPC leader, RPC cluster, RPC status, RPC leases"""
     ),
     *_small("GET /health, OPTIONS /health", refusal="NOSPACE"),

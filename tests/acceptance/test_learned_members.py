@@ -84,11 +84,8 @@ class ReleaseTests(MixedClusterTestCase, MembershipTestCase):
         self.assertEqual(self.program.stdout.readline().strip(), str(self.calls))
 
     def test_released_nodes(self) -> None:
-        """The program learns the members from nodes of the release, and survives the loss of its only address."""
-        leader = self.leader(self.make_mixed_cluster(released=3))
-        self.start_program(leader)
-        self.assert_served()
-        leader.kill()
+        """Nodes of the release list no members. They serve the program as before."""
+        self.start_program(self.make_mixed_cluster(released=3)[0])
         self.assert_served()
 
     def test_replaced_nodes(self) -> None:

@@ -20,7 +20,6 @@ from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, read_whole, spawn
 from raftkv.common.node_urls import COMPARISON_SECONDS, members_id
 
-_MEMBER_LIST: Final = "/v3/cluster/member/list"  # unlike /v1/cluster, it needs no right
 _LIST_DELAY_SECONDS: Final = 0.4  # to twice that; spares clients that make only a few calls, and spreads a crowd
 
 
@@ -75,15 +74,14 @@ class AddressChecks:
         core, members = self._core, self._core.route.members
         if not (source := members.source):
             return  # another history has begun meanwhile
-        request = core.probe(source, _MEMBER_LIST, core.policy.attempt_timeout_seconds)
-        request.method, request.body = "POST", b"{}"
+        request = core.probe(source, "/v1/cluster/addresses", core.policy.attempt_timeout_seconds)
         request.headers = {**request.headers, **({"Authorization": f"Bearer {core.token}"} if core.token else {})}
         with closing(await self._runtime.open(request, self._closing)) as response:
             answer = await read_whole(response, request.timeout_seconds, self._closing)
-        urls = [url for each in fields_of(answer).objects("members") for url in each.raw.get("clientURLs", ())]
-        is_current = answer.headers.get("x-raft-members", members.id) == members.id  # a proxy may choose any node
+        named = [each.text("http_addr") for each in fields_of(answer).objects("members")]
+        is_current = answer.headers.get("x-raft-members") == members.id  # a proxy may choose any node
         if is_current and answer.headers.get("x-raft-history") == core.route.history:
-            core.route.list_members([each for url in urls if (each := leader_address(url, asked=source))], core.random)
+            core.route.list_members([url for each in named if (url := leader_address(each, asked=source))], core.random)
 
     async def compare(self, deadline: float, stop: Flag) -> None:
         """Wait for a comparison of all addresses, which concurrent calls share."""

@@ -365,7 +365,7 @@ class WatchProgram(Iteration[Event]):
 
     def _on_members(self, message: StreamMessage, body: Fields) -> None:
         members = self._runner.core.route.members
-        if self._call is not None and members.id is not None:  # otherwise the client does not follow them
+        if self._call is not None and members.id:  # otherwise the client does not follow them
             members.heard(self._call.address, body.text("id"))
 
     def _on_compacted(self, message: StreamMessage, body: Fields) -> None:

@@ -16,7 +16,7 @@ from tests.support.served_cluster import CONTROL, PASSWORD, REMOTE, RpcPeer, Ser
 
 PUBLIC = {"/", "/dashboard/{name}", "/health/live", "/health/ready", "/openapi.json", "/v1/auth/login", "/version"}
 PUBLIC |= {"/health", "/livez", "/readyz"}
-ABOUT_ONESELF = {"/v1/auth/self", "/v1/auth/logout", "/v1/auth/tokens"}
+FOR_ANY_USER = {"/v1/auth/self", "/v1/auth/logout", "/v1/auth/tokens", "/v1/cluster/addresses"}
 BODIES = {
     "SetKey": {"key": "k", "value": "v"},
     "Increment": {"key": "k"},
@@ -59,7 +59,7 @@ class RouteTableTests(ServedClusterTestCase):
             elif template not in PUBLIC:
                 for each in (line, line.replace(" ", " /ns/other"), line.replace(" ", " /ns/missing")):
                     self.expect(401, each, body=body)
-                    if template not in ABOUT_ONESELF:
+                    if template not in FOR_ANY_USER:
                         self.expect(403, each, nobody, body=body)
 
     @marks.long

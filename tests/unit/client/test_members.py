@@ -17,6 +17,7 @@ from raftkv.client import KVClient, aio, sync
 from raftkv.client.programs import address_checks
 from raftkv.client.retry import Refusals, Route
 from raftkv.errors import AnonymousRefused
+from raftkv.server import replica
 from tests import marks
 from tests.support.client_network import ADDRESSES, ClientReactor, ListeningCluster
 from tests.unit.client import native_cases
@@ -34,10 +35,12 @@ class SimulatedTestCase(SynchronousTestCase):
     :ivar dialed: the address of each connection that a client has begun.
     """
 
-    def start(self, *, without_waiver: tuple[str, ...] = ()) -> None:
+    def start(self, *, without_waiver: tuple[str, ...] = (), **settings: Any) -> None:
         self.cluster = cluster = ListeningCluster(1)
         adapt = cluster.adapt
-        cluster.adapt = lambda config: replace(adapt(config), auth_anonymous=config.node_id not in without_waiver)
+        cluster.adapt = lambda config: replace(
+            adapt(config), auth_anonymous=config.node_id not in without_waiver, **settings
+        )
         self.clock = cluster.clock
         cluster.start_all()
         self.clock.advance(6)
@@ -141,11 +144,39 @@ class LearningTests(SimulatedTestCase):
     def test_other_cluster(self) -> None:
         """An advertised address that leads to another cluster stays unused."""
         follower = next(name for name in self.cluster.names if name != self.cluster.leader())
-        replica = self.cluster.nodes[follower].life.replica
-        self.patch(replica, "leadership", lambda own=replica.leadership: replace(own(), history_id="theirs"))
+        node = self.cluster.nodes[follower].life.replica
+        self.patch(node, "leadership", lambda own=node.leadership: replace(own(), history_id="theirs"))
         client = self.make(ADDRESSES[self.cluster.leader()])
         self.use(client)
         self.assertEqual(self.known(client), {*ADDRESSES.values()} - {ADDRESSES[follower]})
+
+
+@marks.long
+class SourceTests(SimulatedTestCase):
+    """Which nodes a client learns from."""
+
+    def test_without_etcd_api(self) -> None:
+        """The client learns the members of nodes that do not serve etcd's API."""
+        self.start(etcd_api=False)
+        client = self.make(ADDRESSES["n1"])
+        self.use(client)
+        self.assertEqual(self.known(client), {*ADDRESSES.values()})
+
+    def test_only_reads(self) -> None:
+        """Learning changes nothing in an empty store."""
+        self.start()
+        client = self.make(ADDRESSES["n1"])
+        self.result(client.get("k"))
+        self.clock.advance(3)
+        self.assertEqual(self.known(client), {*ADDRESSES.values()})
+        self.assertEqual(self.result(client.page()).revision, 0)
+
+    def test_without_id(self) -> None:
+        """A node that reports no changes, as of 0.11.0, is not asked: former addresses would delay each failover."""
+        self.patch(replica, "members_id", lambda _: "")
+        self.start()
+        self.use(self.make(leader := ADDRESSES[self.cluster.leader()]))
+        self.assertEqual(self.dialed, [leader])
 
 
 class PauseTests(SynchronousTestCase):
