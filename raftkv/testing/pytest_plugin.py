@@ -92,6 +92,7 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
 
     Without ``raftkv_session``: if a test also uses a fixture with module or session scope, ``from_env()`` connects to
     an empty node during that fixture's teardown. So do not share that fixture with tests of your real cluster.
+    A cache, settings or a watch that an import has started still show the real cluster's keys.
 
     With ``raftkv_session``:
 

@@ -21,6 +21,7 @@ from raftkv.client.addresses import RPC_OBSERVERS
 from raftkv.client.discovered_route import DiscoveredRoute
 from raftkv.client.handles import RUNNER_OBSERVERS
 from raftkv.client.http_call import HTTPCall, HTTPRequest
+from raftkv.client.programs.address_checks import AddressChecks
 from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.retry import GiveUp, Route
 from raftkv.common.node_urls import DEFAULT_ADDRESSES, REAL_CLUSTER, endpoint, is_node, nodes_in
@@ -78,7 +79,7 @@ class RequestGuard:
         self._real = set()
         self.note_variables()
         self._is_discovered = bool(os.environ.get("RAFTKV_DISCOVER"))
-        send = HTTPCall.send
+        send, check_members = HTTPCall.send, AddressChecks._check_members
 
         def checked_send(call: HTTPCall[Any], now: float) -> HTTPRequest | GiveUp:
             request = send(call, now)
@@ -87,7 +88,13 @@ class RequestGuard:
             is_older = self._creators.get(call._core.route, self._test) != self._test
             return GiveUp(self._refusal(call.address, fails=not is_older and self._is_running(call.address)))
 
+        async def check_unless_real(checks: AddressChecks) -> None:
+            route = checks._core.route
+            if not self._is_real(route.preferred, route):
+                await check_members(checks)
+
         self._patches.setattr(HTTPCall, "send", checked_send)
+        self._patches.setattr(AddressChecks, "_check_members", check_unless_real)
         RPC_OBSERVERS.append(self._check_native)
 
     def _is_real(self, address: str, route: Route) -> bool:

@@ -376,6 +376,26 @@ def test_innocent(raftkv_store, monkeypatch):
     assert refused.wait(60)
     assert flags["dark"] == "off"
 """
+_LEARNING_CLIENT = """
+import os, urllib.request
+from raftkv.client.programs import address_checks
+from raftkv.client.sync import KVClient
+
+address_checks._LIST_DELAY_SECONDS = 3600
+client = KVClient(os.environ["REAL"].replace("127.0.0.1", "localhost"))
+client.get("order")
+
+def test_innocent(raftkv_store):
+    runtime = client._runner.runtime
+    [timer] = runtime._worker.paused
+    runtime.run(lambda: elapse(runtime, timer))
+    assert b"cluster/addresses" not in urllib.request.urlopen(os.environ["REAL"] + "/metrics").read()
+
+async def elapse(runtime, timer):
+    timer.resume()
+    for ended in list(runtime._spawned):
+        await runtime.wait(ended, 60)
+"""
 _OLD_CLEANUP = """
 import pytest
 from shop import client
@@ -711,6 +731,10 @@ class FixtureTests(FunctionalTestCase):
         """No test fails because a cache retries at an address where nothing listens."""
         setup = "import loader; loader.load(loader.dead_address())"
         self.assertIn("= 1 passed in", self.pytest(loader=_LOADER, conftest=setup, test_it=_RETRYING_CACHE))
+
+    def test_no_list_of_members(self) -> None:
+        """The client of an import does not ask the real cluster for its members during a test."""
+        self.assertIn("= 1 passed in", self.pytest(test_it=_LEARNING_CLIENT))
 
     def test_cleanup_with_an_older_client(self) -> None:
         """A fixture that outlives its test does not reach the real cluster with a client of an import."""
