@@ -132,7 +132,7 @@ def callers(calls: ClusterCalls, user: str | None) -> None:
         raise Failure(f"the callers of {names} are missing: {first.message}", first.code)
 
 
-@auth.command()
+@auth.command(short_help="Create or update the accounts in FILE.")
 @click.argument("file", type=InputFile(dir_okay=False))
 @click.option("--dry-run", is_flag=True, help="Only print the changes. The cluster may still refuse one.")
 @cluster_command

@@ -56,6 +56,7 @@ class DashTests(SynchronousTestCase):
         handled = {(name, "file") for name in (*handled, "set")}
         handled |= {("export", "output"), ("run", "logfile"), ("cluster", "configs")}
         handled |= {("snapshot to-etcd", "file"), ("snapshot to-etcd", "output")}
+        handled |= {("deploy", "wheel"), ("deploy", "backup")}  # refused: each machine reads the file again
         for words, command in commands():
             for parameter in command.params:
                 kind = parameter.type

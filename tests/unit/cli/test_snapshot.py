@@ -755,6 +755,9 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nX-Raft-Node: n1\r\n\r\n")
 
     def do_GET(self) -> None:
+        if self.path.startswith("/health/"):  # the comparison of several addresses
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nX-Raft-Node: n1\r\n\r\n")
+            return
         self.asked.append((self.path, {name.lower(): value for name, value in self.headers.items()}))
         if self.path.endswith("/progress"):
             figures = {
