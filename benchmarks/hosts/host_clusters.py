@@ -232,9 +232,7 @@ class RaftKVHosts(HostCluster):
         raft |= {"bindAddr": f":{_PEER_PORT}", "advertisedAddr": peers[name]}
         tls = {"dir": str(self._certificates.node_path(name).parent)} if self.authority else {"mode": "plaintext"}
         settings = {"httpAddr": f":{HTTP_PORT}", "rpcAddr": f":{RPC_PORT}", "raft": raft, "tls": tls}
-        table = Path(self.setup.sources.get(name, "."), "raftkv/config/settings_table.py")
-        if not table.exists() or "auth.anonymous" in table.read_text():  # 0.10.0 refuses this setting
-            settings["auth"] = {"anonymous": True}
+        settings["auth"] = {"anonymous": True}
         Path(f"{name}.yaml").write_text(yaml.safe_dump(settings))
 
     def _command(self, name: str) -> list[str]:

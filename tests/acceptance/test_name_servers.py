@@ -187,7 +187,6 @@ class NameServerTests(FunctionalTestCase):
     def test_empty_node(self):
         """A node that has lost its data joins while the first name server is silent, beside one of the last release."""
         self.nodes[0].stop()
-        self.nodes[0].configure(auth=None)  # that release does not know the waiver
         self.nodes[0].start(first_path=released_program())
         self.wait_for_voters()
         self.silent = SERVERS[:1]

@@ -97,9 +97,6 @@ class ReleasedDescriptionTests(LanguageTestCase):
         super().setUp()
         self.released, self.present = self.start_node("old", released_program()), self.start_node("new")
         self.old, self.new = (node.request("GET", "/openapi.json").json for node in (self.released, self.present))
-        # The changelog names this removal.
-        del self.old["paths"]["/v1/cluster/feature-level"]
-        del self.old["components"]["schemas"]["FeatureLevel"], self.old["components"]["schemas"]["LowerFeatureLevel"]
 
     def test_names(self) -> None:
         """Operations keep their names, groups and schemas, and no schema loses its name."""

@@ -157,7 +157,8 @@ class MemberTests(MachinesTestCase):
         """A node of another machine cannot join a cluster that has not waived TLS."""
         first = self.serve(self.node_on("n1"))
         joiner = self.node_on("n2", join=[f"{self.addresses['n1']}:8081"])
-        joiner.start(first_path=released_program())
+        joiner.configure(tls={"mode": "plaintext"})
+        joiner.start()
         self.wait_until(lambda: "only with TLS" in joiner.log() or "has caught up" in joiner.log(), "an answer")
         self.assertEqual([member["id"] for member in first.control("GET", "/v1/cluster").json["members"]], ["n1"])
 
@@ -244,7 +245,7 @@ class MemberTests(MachinesTestCase):
         """An upgrade without the new settings stops at its first node. With them, clients are served throughout."""
         nodes = [self.node_on(host, peers=HOSTS) for host in HOSTS]
         for node in nodes:
-            node.start(first_path=released_program())
+            node.start(first_path=released_program("0.10.0"))  # the last release that needed no waivers
         self.wait_serving(*nodes)
         first = nodes[0]
         self.assertEqual(first.control("PUT", "/v1/kv/k", b"secret").status, 200)
