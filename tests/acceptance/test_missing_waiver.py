@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 
 from tests.acceptance import test_other_machines
-from tests.acceptance.test_other_machines import HOSTS
 from tests.functional.processes import RAFTKV
 
 CLIENTS = """
@@ -28,6 +27,8 @@ async def main(reactor):
 
 react(main)
 """
+
+HOSTS = ("n1", "n2", "n3")
 
 
 class MissingWaiverTests(test_other_machines.MachinesTestCase):
