@@ -39,7 +39,6 @@ from tests.tools.mutants import (
     request_rules,
     scheduling,
     services,
-    shared_calls,
     snapshots,
     state_digests,
     state_machine,
@@ -116,7 +115,6 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Services": services.MUTANTS,
     "The Python clients": clients.MUTANTS,
     "Writes of the Python clients": client_writes.MUTANTS,
-    "Shared calls": shared_calls.MUTANTS,
     "Keys from a file": applied_files.MUTANTS,
 }
 
