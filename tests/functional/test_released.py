@@ -32,7 +32,8 @@ def unpack(archive: Path, folder: Path) -> None:
 def without_clocks(value: Any) -> Any:
     """Return a document without the times of leases and locks."""
     if isinstance(value, dict):
-        return {key: without_clocks(one) for key, one in value.items() if key not in ("remaining", "held")}
+        clocks = ("remaining", "held", "held_is_minimum")
+        return {key: without_clocks(one) for key, one in value.items() if key not in clocks}
     return [without_clocks(one) for one in value] if isinstance(value, list) else value
 
 
