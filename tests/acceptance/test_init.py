@@ -8,6 +8,7 @@ import subprocess
 
 import yaml
 
+from raftkv.config import Address
 from tests.acceptance.host_networks import make_network
 from tests.functional.processes import RAFTKV, FunctionalTestCase, environment
 
@@ -45,6 +46,8 @@ class InitTests(FunctionalTestCase):
     def set_up(self, *names: str) -> None:
         """Write the folders of some machines, and run their nodes there."""
         self.shell(f"raftkv init {' '.join(self.hosts[name] for name in names)}")
+        for name in names if self.nodes else ():
+            self.shell(f"raftkv member add {self.node_id(name)} '{Address(self.hosts[name], 8082)}'")
         for name in names:
             folder = shutil.copytree(self.folder / "raftkv-cluster" / self.node_id(name), self.folder / f"etc-{name}")
             text = (folder / "node.yaml").read_text().replace("/var/lib/raftkv", f"data/{name}")
