@@ -39,8 +39,6 @@ PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
     },
     "Throughput": {
         ("http-put-64", "per_second", "POST /set"): "`POST /set` on 64 connections",
-        ("grpc-cas-64", "per_second", ""): "compare-and-swaps over gRPC, 64 at a time",
-        ("threads-50", "per_second", ""): "reads and writes from 50 Python threads",
         ("mix-500", "cpu_us", ""): "nodes' CPU time per request, mixed load of 500 requests/s",
         ("past", "cpu_us", ""): "nodes' CPU time to read 1,000 keys at an old revision",
         (
@@ -53,6 +51,8 @@ PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
         ("closed-http-put-64", "per_second", "POST /set"): "`POST /set` on 64 connections",
         ("closed-grpc-cas-64", "per_second", ""): "compare-and-swaps over gRPC, 64 at a time",
         ("closed-threads-50", "per_second", ""): "reads and writes from 50 Python threads",
+        ("closed-tasks-50", "per_second", ""): "reads and writes from 50 asyncio tasks",
+        ("closed-tasks-500", "per_second", ""): "reads and writes from 500 asyncio tasks",
     },
     "Recovery and memory": {
         ("failover", "failover_seconds", ""): "failover if the leader's process is killed",
@@ -66,6 +66,7 @@ PAGE_TABLES: Final[Mapping[str, Mapping[_Row, str]]] = {
 _HEADLINES: Final[Mapping[_Row, str]] = {
     ("closed-http-put-64", "per_second", "POST /set"): "`POST /set`, compared with etcd's JSON gateway",
     ("closed-threads-50", "per_second", ""): "reads and writes from 50 Python threads",
+    ("closed-tasks-50", "per_second", ""): "reads and writes from 50 asyncio tasks",
     ("closed-grpc-cas-64", "per_second", ""): "compare-and-swaps through etcd's own gRPC API",
 }
 
@@ -222,7 +223,7 @@ def page(sessions: Sequence[Session]) -> str:
 
 
 def summary(sessions: Sequence[Session]) -> str:
-    """Return the table for the README: three rates of a closed cluster, without those that have too few rounds."""
+    """Return the table for the README: some rates of a closed cluster, without those that have too few rounds."""
     found = {row: each for row, each in _rows(sessions).items() if len(round_advantages(each[0])) >= HEADLINE_ROUNDS}
     chosen = [(text, *found[row]) for row, text in _HEADLINES.items() if row in found]
     cores = " or ".join(sorted({str(session.machine["cores"]) for _, _, session in chosen}))

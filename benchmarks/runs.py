@@ -274,7 +274,7 @@ def _native(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengths
 
 
 def _threads(peer: Peer, cluster: Cluster, work: Workload, contestant: Contestant, lengths: Lengths) -> Figures:
-    """Measure a blocking client. raftkv's uses HTTP."""
+    """Measure a client for Python. raftkv's uses HTTP."""
     address = cluster.http_address if isinstance(peer, RaftKV) else cluster.native_address
     load = replace(
         _native_load(peer, cluster, work, lengths),
@@ -451,6 +451,7 @@ def _snapshot(peer: Peer, cluster: Cluster, work: Workload, _: Contestant, lengt
 _KINDS: Final[Mapping[str, Callable[[Peer, Cluster, Workload, Contestant, Lengths], Figures]]] = {
     "native": _native,
     "threads": _threads,
+    "tasks": _threads,
     "python_locks": _threads,
     "python_watch": _python_watch,
     "python_cache": _python_cache,

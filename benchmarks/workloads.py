@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 Better = Literal["higher", "lower"]
 Kind = Literal[
-    "native", "threads", "python_locks", "http", "grpc", "watch", "failover", "footprint", "snapshot",
+    "native", "threads", "tasks", "python_locks", "http", "grpc", "watch", "failover", "footprint", "snapshot",
     "mix", "written", "kubernetes", "pages", "past_reads", "lock_cycles", "burst", "large-range", "overload",
     "crowd", "python_watch", "python_cache",
 ]  # fmt: skip
@@ -43,8 +43,8 @@ class Workload:
     """One workload; each of its measures is a line of the table.
 
     :ivar kind: ``native`` uses the system's own protocol with a lean generator, ``threads`` and
-        ``python_locks`` a blocking client for Python. ``grpc`` and ``mix`` use etcd's API of both raftkv and etcd.
-        :mod:`benchmarks.runs` has the others.
+        ``python_locks`` a blocking client for Python, and ``tasks`` one for asyncio. ``grpc`` and ``mix`` use etcd's
+        API of both raftkv and etcd. :mod:`benchmarks.runs` has the others.
     :ivar operation: ``mixed`` alternates between ``get`` and ``put``. :mod:`benchmarks.load.checked_calls`
         describes swaps and leases.
     :ivar outstanding: concurrent requests; over HTTP, connections.
@@ -254,7 +254,12 @@ def closed(work: Workload) -> Workload:
 
 
 def _closed_works() -> Iterator[Workload]:
-    return (closed(work) for work in _full_load_works() if work.name in ("http-put-64", "grpc-cas-64", "threads-50"))
+    yield from (
+        closed(work) for work in _full_load_works() if work.name in ("http-put-64", "grpc-cas-64", "threads-50")
+    )
+    for count in (50, 500):
+        tasks = replace(_native(f"asyncio client, {count} tasks", "mixed", count), name=f"tasks-{count}", kind="tasks")
+        yield closed(replace(tasks, seconds=10.0, least_rounds=HEADLINE_ROUNDS))
 
 
 def _node_works() -> Iterator[Workload]:

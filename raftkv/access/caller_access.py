@@ -338,6 +338,15 @@ class Access:
         store = self._key_value.state()
         return (store if self._gets_directly(store) else self.state()).get(key)
 
+    def is_larger(self, key: bytes, size_bytes: int) -> bool:
+        """Return whether the client may read a key, and its value here exceeds a size. It does not count as a read."""
+        namespace = self.rights.namespace
+        try:
+            record = namespace and self._key_value.state().get(namespace.key(key))
+        except RaftKVError:  # the read itself reports it
+            return False
+        return bool(record and len(record[0]) > size_bytes and not self.rights.range_refusal(READ, key, key + b"\0"))
+
     def getter(self) -> Callable[[bytes], Record | None]:
         """Return :meth:`get` for many calls in this turn. The credentials are checked only once."""
         store, rights = self._key_value.state(), self.rights

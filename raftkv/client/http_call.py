@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from random import Random, SystemRandom
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from raftkv.client.addresses import leader_address, parse_addresses, split_namespace, url_of_socket
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
@@ -56,7 +56,7 @@ _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock h
 _FAILED_NODES: Final = 3  # the most that a cluster of seven survives
 _RATE_LIMITS: Final = (429, 503)  # statuses of proxies; nginx uses the second. Smaller pages would need more requests.
 _IN_NAMESPACES: Final = tuple(
-    f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "watch", "leases", "locks", "elections")
+    f"/v1/{name}" for name in ("kv", "get", "txn", "increment", "calls", "watch", "leases", "locks", "elections")
 )
 
 _leader_address = lru_cache(leader_address)  # each response names the same one
@@ -237,6 +237,16 @@ class HTTPCall(Generic[T]):
         self.deadline = self._retries.deadline
 
     @property
+    def operation(self) -> Operation[T]:
+        """What it asks for."""
+        return self._operation
+
+    @property
+    def attempt_timeout_seconds(self) -> float:
+        """The limit of one attempt."""
+        return self._retries.attempt_timeout_seconds
+
+    @property
     def queues(self) -> bool:
         """Whether it has to wait for admission."""
         return self._operation.queues
@@ -295,6 +305,20 @@ class HTTPCall(Generic[T]):
             timeout_seconds=attempt.timeout_seconds,
         )
 
+    def session_headers(self) -> dict[str, str]:
+        """Return the headers with its sequence number, for a request that it shares."""
+        return {} if self._sequence is None else {"X-Client-Id": self._client_id, "X-Request-Seq": str(self._sequence)}
+
+    def sent_in(self, shared: HTTPCall[Any]) -> None:
+        """Note an attempt that is a part of another call's request, in place of :meth:`send`."""
+        self.address, self._token, self._sent = shared.address, shared._token, shared._sent
+        self._is_under_way = True
+        self._retries.attempted(self.address, self._sent)
+
+    def declined(self) -> None:
+        """Handle such an attempt that has had no effect, and is no failure."""
+        self._is_under_way = False
+
     def answered(self, now: float, answer: Answer) -> Finished[T | None] | RetryAfter | GiveUp:
         """Handle a complete response."""
         self._is_answered = True
@@ -303,6 +327,8 @@ class HTTPCall(Generic[T]):
             result = self._operation.interpret(answer)
         except RaftKVError as error:
             if self._operation.none_if_missing and isinstance(error, KeyNotFound):
+                if self._needs_peers and not self._core.route.comparison.is_due:
+                    self._core.route.comparison.checked.add(self.address)
                 return Finished(None)
             is_wrong_token = isinstance(error, Unauthenticated) and not isinstance(error, AnonymousRefused)
             if is_wrong_token and self._token and self._core.credentials.is_renewable:

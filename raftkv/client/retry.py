@@ -559,7 +559,7 @@ class RetryState:
         attempt_timeout_seconds: float | None = None,
     ) -> None:
         self._timeout_seconds = policy.timeout_seconds if timeout_seconds is None else timeout_seconds
-        self._attempt_timeout_seconds = (
+        self.attempt_timeout_seconds = (
             policy.attempt_timeout_seconds if attempt_timeout_seconds is None else attempt_timeout_seconds
         )
         self.deadline = started + self._timeout_seconds
@@ -598,10 +598,10 @@ class RetryState:
         if late and now > self._route.late_until:
             self._route.late_handshakes.clear()
         if address not in late:
-            return Attempt(address, min(self._attempt_timeout_seconds, self.deadline - now))
+            return Attempt(address, min(self.attempt_timeout_seconds, self.deadline - now))
         self._late = LateHandshakes(late)
         factor = late.factor(address, self._random)
-        seconds = self._policy.extended(self._attempt_timeout_seconds, factor)
+        seconds = self._policy.extended(self.attempt_timeout_seconds, factor)
         return Attempt(address, min(seconds, self.deadline - now), factor)
 
     def renew(self, now: float) -> None:

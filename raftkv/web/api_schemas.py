@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, Final, get_args
 
 from raftkv.access.reads.lease_listing import LISTED, MAX_LISTED
+from raftkv.common.shared_calls import MAX_CALLS
 from raftkv.config import Limits
 from raftkv.config.node_config import MAX_PASSWORD_CHARACTERS
 from raftkv.errors import BY_CODE
@@ -18,6 +19,7 @@ from raftkv.kvstore.commands import MAX_LABEL_BYTES, OPERATORS, TARGETS
 from raftkv.kvstore.namespaces import USAGE_FIELDS, WRITE_LIMIT_FIELDS
 from raftkv.kvstore.rights import CLUSTER_RIGHTS, RANGE_RIGHTS
 from raftkv.monitoring.fault_tolerance import VoterState
+from raftkv.web.call_routes import CALL_HEADERS
 from raftkv.web.request_parameters import CONSISTENCIES, LARGEST_INTEGER, MAX_STALE_SECONDS
 
 Schema = dict[str, Any]
@@ -160,6 +162,8 @@ def _requests(limits: Limits) -> dict[str, Schema]:
     lock["label"] = {**_TEXT, "maxLength": MAX_LABEL_BYTES}
     member = {"id": MEMBER_ID, "raft_addr": _TEXT}
     details = {"rpc_addr": _TEXT, "http_addr": _TEXT, "role": {"enum": ["voter", "learner"]}}
+    call = {"request": {**_TEXT, "pattern": "^(GET /v1/kv/[^?]*|(PUT|DELETE) /v1/kv/.*|POST /v1/increment)$"}}
+    one_body: Schema = {"not": {"required": ["body", "body_base64"]}}
     changes = dict.fromkeys(("remove", "promote", "demote"), _list(MEMBER_ID))
     return {
         "SetKey": _request({**key, **value, "lease": lease, "ttl": ttl}, None, one_key, one_value, one_lease),
@@ -167,6 +171,8 @@ def _requests(limits: Limits) -> dict[str, Schema]:
         "GetKeys": _request(
             {name: {**each, "maxItems": MAX_RANGE_RECORDS} for name, each in keys.items()}, None, _one_of("keys")
         ),
+        "Calls": _request({}, {"calls": {**_list(reference("Call")), "minItems": 1, "maxItems": MAX_CALLS}}),
+        "Call": _request({"body": _TEXT, "body_base64": _BASE64, **dict.fromkeys(CALL_HEADERS, _TEXT)}, call, one_body),
         "Compact": _request({}, {"revision": _integer(1)}),
         "GrantLease": _request({}, {"ttl": ttl}),
         "AcquireLock": _request(lock, None, one_lease),
@@ -259,6 +265,10 @@ def _key_responses() -> dict[str, Schema]:
         ),
         "DeletedRange": _response({"deleted": count, "revision": revision}),
         "TransactionResult": _response(results),
+        "CallResults": _response({"results": _list(_either(reference("CallResult")))}),
+        "CallResult": _response(
+            {"status": INTEGER, "content-type": _TEXT}, {"body": _TEXT, "body_base64": _BASE64, "retry-after": _TEXT}
+        ),
         "OperationResult": {
             **_response({}, result),
             "description": "has the fields that the operation's route returns",

@@ -29,6 +29,7 @@ from raftkv.transport.connection_facts import facts_of
 from raftkv.transport.memory_account import MemoryAccount
 from raftkv.transport.reactor_calls import reactor_calls
 from raftkv.web.account_routes import LOGOUT_PATH, AccountRoutes
+from raftkv.web.call_routes import CallRoutes
 from raftkv.web.cluster_routes import MemberRoutes, NodeRoutes
 from raftkv.web.dashboard_routes import DashboardRoutes
 from raftkv.web.etcd_gateway import EtcdGateway, context_of
@@ -131,6 +132,7 @@ class Api:
             keys,
             ranges,
             self._transactions,
+            CallRoutes(limits, reactor_calls(clock).after_events, self.overload, self.observer),
             LeaseRoutes(store, tokens),
             LockRoutes(store, tokens),
             ElectionRoutes(store),

@@ -58,6 +58,11 @@ the revision is compacted during a large response, the connection is reset. With
 Needs `prefix`, `start` or `end`, none of them empty, or `all_keys=true`.
 Other writes and linearizable reads wait for it.
 """,
+    "POST /v1/calls": """\
+At most 128 calls and 1 MiB. Each call has a `request` such as `PUT /v1/kv/a?ttl=5`, its `body`, and its headers as
+further fields. The calls are independent and have no order. Each result is the response that its call would get alone.
+It is null for a read of more than 32 KiB, or beyond 512 KiB in all; send that call alone.
+""",
     "POST /v1/get": "Reads at most 4 MiB of values, at one revision. `kvs` has null for a missing key.",
     "POST /v1/increment": """\
 A missing key counts as 0, and an existing one keeps its lease; `ttl` applies only to a new one. If the value is not a

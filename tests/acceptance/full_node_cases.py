@@ -244,6 +244,7 @@ READS = (
     Case("GET /v1/kv", {**PREFIX, "delimiter": "/"}),
     Case("GET /v1/kv/", {**PREFIX, "reverse": "true", "limit": 500}, "reverse page"),
     Case("POST /v1/get", lambda d: {"body": {"keys": d.keys}}, "1,000 keys", refusal=TOO_LARGE, repeats=8),
+    Case("POST /v1/calls", lambda d: {"body": {"calls": [{"request": f"GET /v1/kv/{d.keys[0]}"}] * 128}}, repeats=32),
     Case("POST /v1/get", lambda d: {"body": {"keys": d.keys[:3]}}, "3 keys", repeats=32),
     Case("POST /v1/txn", http_transaction(*[{"op": "range", **PREFIX}] * 128), "ranges", refusal=TOO_LARGE),
     Case("GET /v1/leases/{id}", lambda d: {"id": d.lease, "limit": 2500}, "with keys", repeats=8),

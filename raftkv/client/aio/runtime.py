@@ -73,13 +73,19 @@ class AsyncioRuntime:
 
         forget = signal.on_set(partial(_call_in, loop, wake))
         try:
-            async with timeout(None if timeout_seconds == math.inf else max(0.0, timeout_seconds)):
+            if timeout_seconds == math.inf:
                 await woken
+            else:
+                async with timeout(max(0.0, timeout_seconds)):
+                    await woken
         except TimeoutError:
             pass
         finally:
             forget()
         return signal.is_set
+
+    async def next_turn(self) -> None:
+        await asyncio.sleep(0)
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> Callable[[], object]:
         return _need_loop().call_later(seconds, function).cancel

@@ -321,8 +321,8 @@ class KVClient(CallsHandle):
         second and another node names a new leader.
     :param connect_timeout: seconds to open a connection, and again for its TLS handshake. A handshake that is repeated
         after a time-out gets up to eight times as long, which extends its attempt, but not ``timeout``.
-    :param max_connections: the maximum number of concurrent calls; others wait, within ``timeout``. Watches and
-        requests for locks have additional connections.
+    :param max_connections: the maximum number of concurrent requests; other calls wait, within ``timeout``. Beyond
+        eight, calls for single keys share requests. Watches and requests for locks have additional connections.
     :param follow_leader: whether to use the advertised addresses of the leader and the other members too.
     :param tls: a context for ``https`` addresses, instead of ``ca``, ``cert`` and ``key``.
     :param ca: a file with the certificate authorities to trust; ``None``: those of the system.

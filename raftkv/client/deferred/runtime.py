@@ -119,6 +119,9 @@ class TwistedRuntime:
                 timer.cancel()
         return signal.is_set
 
+    async def next_turn(self) -> None:
+        await self.wait(Flag(), 0.0)
+
     def call_later(self, seconds: float, function: Callable[[], object]) -> Callable[[], object]:
         timer: IDelayedCall = self._reactor.callLater(seconds, function)
         return timer.cancel

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import math
 import os
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -23,9 +23,11 @@ from raftkv.client.http_call import Core, Finished, HTTPCall
 from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
 from raftkv.client.programs.address_checks import AddressChecks
+from raftkv.client.programs.admission import Admission
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.long_waits import LongWait, NodeChecks
 from raftkv.client.programs.semaphore_waiters import SemaphoreWaiters
+from raftkv.client.programs.shared_calls import CROWD, SharedCalls
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
@@ -60,7 +62,7 @@ class CallRunner:
     runner that is used in another event loop than before.
 
     :param make_core: makes the :class:`~raftkv.client.http_call.Core`, given ``entropy``.
-    :param max_running: the maximum number of concurrent calls; others wait.
+    :param max_running: the maximum number of concurrent requests; other calls wait.
     :param entropy: returns random bytes for the first client IDs. Later ones use the system's, because copies of a
         generator could return the same bytes in several children.
     :param write: writes the lines of the log. It can be pickled.
@@ -123,8 +125,13 @@ class CallRunner:
         :param timeout_seconds: for the whole call; ``None``: the client's.
         :param stop: cancels the call when it is set.
         """
+        call, parts = self.begin(operation, timeout_seconds=timeout_seconds), self._parts
+        is_crowded = len(parts.admission.inside) + parts.shared.pending >= CROWD
         try:
-            result: T = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
+            if is_crowded and stop is None and parts.shared.accepts(operation):
+                result: T = await self._share(call, timeout_seconds)
+            else:
+                result = await self._carry_out(call, stop=stop)
             return result
         except LockNotHeld as refusal:
             if not isinstance(fence := operation.fence, InheritedFence):
@@ -332,6 +339,36 @@ class CallRunner:
                 call.end()
             parts.admission.leave(call)
 
+    async def _share(self, call: HTTPCall[Any], timeout_seconds: float | None) -> Any:
+        """Carry out a call whose first attempt shares a request with others."""
+        parts = self._parts
+        runtime = parts.runtime
+        verdict: Finished[Any] | RetryAfter | GiveUp
+        try:
+            outcome = await parts.shared.attempt(call, timeout_seconds)
+            if isinstance(outcome, Answer):
+                verdict = call.answered(runtime.now(), outcome)
+            elif isinstance(outcome, ExchangeFailed):
+                verdict = self.broke(call, outcome)
+            elif outcome is None:
+                call.declined()
+                verdict = RetryAfter(0.0)
+            else:
+                raise call.abandoned(under_way=True) if isinstance(outcome, Stopped) else outcome
+            if isinstance(verdict, Finished):
+                if (node := parts.core.route.preferred) != self.reporter.node:
+                    self.reporter.moved(runtime.now(), node)
+                parts.address_checks.start()
+                return verdict.value
+            if isinstance(verdict, RetryAfter) and verdict.reason:
+                self.reporter.retried(runtime.now(), verdict.reason)
+            with suppress(Stopped):  # the next step reports it
+                await self.rest(verdict, self.closing)
+            return await self._carry_out(call)
+        finally:
+            call.end()
+            parts.admission.leave(call)
+
     async def _long_attempts(self, call: HTTPCall[Any], stop: Flag) -> Any:
         wait = LongWait(self._parts.runtime, self._parts.node_checks)
         try:
@@ -521,7 +558,7 @@ class _Parts:
         self.process = this_process()
         self.core = core
         self.runtime = runtime
-        self.admission = _Admission(max_running)
+        self.admission = Admission(max_running)
         self.address_checks = AddressChecks(core, runtime, closing)
         self.leader_checks = LeaderChecks(core, runtime, closing)
         self.node_checks = NodeChecks(core, runtime, self.leader_checks, self.address_checks)
@@ -529,65 +566,12 @@ class _Parts:
         self.semaphore_waiters: WeakValueDictionary[tuple[str, int], SemaphoreWaiters] = WeakValueDictionary()
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
+        self.shared = SharedCalls(core, runtime, self.admission, self.leader_checks, closing, self.unsettled)
         self.tenures: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()
         self.recent_tenures: deque[Tenure] = deque(maxlen=_RECENT_TENURES)
         self.over = Flag()
         self.login: _Login | None = None
         self.login_backoff = Backoff()
-
-
-class _Admission:
-    """Limits concurrent calls, in order of arrival. A write that waits for a sequence number does not hold up reads."""
-
-    def __init__(self, max_inside: int) -> None:
-        self._max_inside = max_inside
-        self._inside: set[HTTPCall[Any]] = set()
-        self._waiting: OrderedDict[HTTPCall[Any], Flag] = OrderedDict()
-        self._waiting_for_number: OrderedDict[HTTPCall[Any], Flag] = OrderedDict()
-        self._is_closed = False
-
-    def enter(self, call: HTTPCall[Any]) -> Flag | None:
-        """Admit a call and return ``None``; or queue it, and return a flag that is set when it is admitted."""
-        if not call.queues:
-            if call.admit():
-                return None
-        elif len(self._inside) < self._max_inside and not (self._waiting or self._waiting_for_number) and call.admit():
-            self._inside.add(call)
-            return None
-        turn = self._waiting[call] = Flag()
-        self.admit()
-        return turn
-
-    def leave(self, call: HTTPCall[Any]) -> None:
-        """Remove a call that is waiting or admitted."""
-        self._inside.discard(call)
-        if self._waiting or self._waiting_for_number:
-            self._waiting.pop(call, None)
-            self._waiting_for_number.pop(call, None)
-            self.admit()
-
-    def close(self) -> None:
-        """Wake all waiting calls, so that they notice that the client is closed."""
-        self._is_closed = True
-        for turn in [*self._waiting.values(), *self._waiting_for_number.values()]:
-            turn.set()
-
-    def admit(self) -> None:
-        """Admit waiting calls, up to the limit."""
-        while len(self._inside) < self._max_inside and not self._is_closed and (found := self._next()):
-            call, turn = found
-            self._inside.add(call)
-            turn.set()
-
-    def _next(self) -> tuple[HTTPCall[Any], Flag] | None:
-        if self._waiting_for_number and next(iter(self._waiting_for_number)).admit():
-            return self._waiting_for_number.popitem(last=False)
-        while self._waiting:
-            call, turn = self._waiting.popitem(last=False)
-            if call.admit():
-                return call, turn
-            self._waiting_for_number[call] = turn
-        return None
 
 
 def _no_stream(answer: Answer) -> RaftKVError:

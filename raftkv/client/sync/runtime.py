@@ -90,6 +90,10 @@ class BlockingRuntime:
         job.check()
         return signal.is_set
 
+    async def next_turn(self) -> None:
+        await pause(0.0)
+        self._job.check()
+
     def call_later(self, seconds: float, function: Callable[[], object]) -> Callable[[], object]:
         return Timer(self._worker, self.now() + seconds, function).cancel
 

@@ -29,6 +29,7 @@ from tests.simulator.features.memory_limits import MemoryLimits
 from tests.simulator.features.old_copies import OldCopies
 from tests.simulator.features.outsiders import Outsiders
 from tests.simulator.features.port_clients import Ports
+from tests.simulator.features.sharing_clients import SharedCalls
 from tests.simulator.features.wrong_snapshots import WrongSnapshots
 
 FIRST_ENGINE_SEED: Final = 10**9  #: the seeds before it have no features, and those from it on have engines
@@ -55,6 +56,7 @@ FEATURES: Final[Mapping[str, type[Feature]]] = {
     "old-copies": OldCopies,
     "late-writes": LateWrites,
     "outsiders": Outsiders,
+    "shared-calls": SharedCalls,
 }
 
 
@@ -64,11 +66,11 @@ def features_of(seed: int, added: Collection[str] = ()) -> list[str]:
     :raises ValueError: a name is unknown.
     """
     names = {*added, *(("engines",) if FIRST_ENGINE_SEED <= seed < FIRST_MIXED_SEED or "deletes" in added else ())}
-    names |= {"ports"} if "outsiders" in names else set()
     if unknown := names - FEATURES.keys():
         raise ValueError(f"unknown feature {min(unknown)!r}; expected some of {', '.join(FEATURES)}")
     if seed >= FIRST_MIXED_SEED:
         # A generator for each feature, so that a new feature does not change what a seed has drawn of the others.
         draws = {name: random.Random(f"raftkv {name} of {seed}").random() for name in FEATURES}
         names |= {name for name, draw in draws.items() if draw < FEATURES[name].SHARE}
+    names |= {"ports"} if names & {"outsiders", "shared-calls"} else set()
     return [name for name in FEATURES if name in names]

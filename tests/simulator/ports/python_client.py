@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import deque
 from collections.abc import Callable
 from random import Random
@@ -13,6 +14,7 @@ from raftkv.client.deferred.runtime import TwistedRuntime
 from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped
+from raftkv.common.shared_calls import CALLS_PATH
 from raftkv.testing.clock import NodeClock
 from raftkv.testing.cluster import SimulatedCluster
 from tests.simulator.ports.node_connections import NodeSocket
@@ -23,17 +25,22 @@ Accept = Callable[[str], tuple[Any, NodeClock] | None]  #: returns a new protoco
 class ClientMachine:
     """A client and its network.
 
+    :param port: in its addresses. With 8080, they are those that the nodes advertise.
     :param options: keywords of the client.
+    :ivar shared_calls: how many calls it has sent in shared requests.
     :ivar cut_until: the time before which no data passes in either direction.
     """
 
-    def __init__(self, cluster: SimulatedCluster, accept: Accept, random: Random, **options: Any) -> None:
+    def __init__(
+        self, cluster: SimulatedCluster, accept: Accept, random: Random, port: int = 80, **options: Any
+    ) -> None:
         self.cluster = cluster
         self.accept = accept
         self.cut_until = 0.0
+        self.shared_calls = 0
         runtime = type("SimulatedRuntime", (_SimulatedRuntime,), {"machine": self})
         self.client: KVClient = type("KVClient", (KVClient,), {"_runtime_class": runtime})(
-            [f"http://{name}" for name in random.sample(cluster.names, len(cluster.names))],
+            [f"http://{name}:{port}" for name in random.sample(cluster.names, len(cluster.names))],
             reactor=cluster.clock,
             follow_leader=False,
             random=random,
@@ -46,6 +53,8 @@ class _SimulatedRuntime(TwistedRuntime):
     machine: ClientMachine
 
     async def exchange(self, send: HTTPRequest, stop: Flag) -> Answer:
+        if send.url.endswith(CALLS_PATH):
+            self.machine.shared_calls += len(json.loads(send.body or b"")["calls"])
         link = _Link(self.machine, self, send.timeout_seconds, stop)
         return await Connections(link.dial, max_idle=0).exchange(send, Progress())
 

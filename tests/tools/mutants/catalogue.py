@@ -39,6 +39,7 @@ from tests.tools.mutants import (
     request_rules,
     scheduling,
     services,
+    shared_calls,
     snapshots,
     state_digests,
     state_machine,
@@ -115,6 +116,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Services": services.MUTANTS,
     "The Python clients": clients.MUTANTS,
     "Writes of the Python clients": client_writes.MUTANTS,
+    "Shared calls": shared_calls.MUTANTS,
     "Keys from a file": applied_files.MUTANTS,
 }
 

@@ -21,6 +21,7 @@ BODIES = {
     "SetKey": {"key": "k", "value": "v"},
     "Increment": {"key": "k"},
     "GetKeys": {"keys": ["k"]},
+    "Calls": {"calls": [{"request": "GET /v1/kv/k"}, {"request": "PUT /v1/kv/k"}]},
     "GrantLease": {"ttl": 5},
     "Proclaim": {"value": "v"},
 }
@@ -59,7 +60,10 @@ class RouteTableTests(ServedClusterTestCase):
             elif template not in PUBLIC:
                 for each in (line, line.replace(" ", " /ns/other"), line.replace(" ", " /ns/missing")):
                     self.expect(401, each, body=body)
-                    if template not in FOR_ANY_USER:
+                    if template == "/v1/calls":
+                        results = self.expect(200, each, nobody, body=body)["results"]
+                        self.assertEqual([result["status"] for result in results], [403, 403])
+                    elif template not in FOR_ANY_USER:
                         self.expect(403, each, nobody, body=body)
 
     @marks.long

@@ -197,7 +197,9 @@ class ShownTests(SynchronousTestCase):
 
     def test_page(self) -> None:
         """Ratios are the quotients of the printed figures, and favour raftkv above 1. Another machine is marked."""
-        rate = session({"raftkv": [1449.0, 9.0, 2000.0], "etcd": [1051.0], "baseline": [5.0]}, named("threads-50"))
+        rate = session(
+            {"raftkv": [1449.0, 9.0, 2000.0], "etcd": [1051.0], "baseline": [5.0]}, named("closed-threads-50")
+        )
         delay = session({"raftkv": [0.996], "etcd": [0.504]}, named("put-1"))
         rate.machine = {**rate.machine, "processor": "Q"}
         self.assertEqual(
@@ -205,7 +207,7 @@ class ShownTests(SynchronousTestCase):
             [
                 *("### Delay", "", HEAD),
                 "| one write on the RPC port, compared with gRPC | 1.0 ms | 0.50 ms | 0.50 | 1 | etcd |",
-                *("", "### Throughput", "", HEAD),
+                *("", "### Throughput with TLS and a login", "", HEAD),
                 "| reads and writes from 50 Python threads † | 1,400/s | 1,100/s | 1.3 | 1 | raftkv |",
                 "",
                 "Measured on 2 cores (P), Python 3 (O), raftkv 1, etcd 3.5.1. Rows with †: 2 cores (Q), Python 3 (O), "
@@ -245,7 +247,7 @@ class ShownTests(SynchronousTestCase):
                 for measured in work.measures:
                     rounds = {str(contestant): [1.0] * work.rounds(made.rounds)}
                     made.samples += session(rounds, work, measured.figure).samples
-        for text, count in ((report.page([made]), len(PAGE_ROWS)), (report.summary([made]), 3)):
+        for text, count in ((report.page([made]), len(PAGE_ROWS)), (report.summary([made]), 4)):
             rounds = [int(each) for each in re.findall(r"\) \| (\d+) \|", text)]
             self.assertEqual((len(rounds), min(rounds)), (count, 3))
 
@@ -287,7 +289,7 @@ class ShownTests(SynchronousTestCase):
             (1.06, 3.24, "| 0.34 (0.33\N{EN DASH}0.34) |"),
             (1.14, 3.16, "| 0.34 (0.34\N{EN DASH}0.36) |"),
         ):
-            made = session({"raftkv": [ours] * 3, "etcd": [theirs] * 3}, named("grpc-cas-64"))
+            made = session({"raftkv": [ours] * 3, "etcd": [theirs] * 3}, named("closed-grpc-cas-64"))
             self.assertIn(text, report.page([made]))
 
     def test_level(self) -> None:

@@ -24,7 +24,7 @@ from tests.unit.client.fakes import A, B, FakeTreq
 def is_idle(runner: CallRunner) -> bool:
     """Return whether a runner holds nothing for any call."""
     parts = runner._here()
-    return runner.core.is_idle and not parts.running and not parts.admission._inside
+    return runner.core.is_idle and not parts.running and not parts.admission.inside
 
 
 class Cancelling(Coroutine[Any, Any, Any]):

@@ -49,6 +49,7 @@ PATHS = (
     b"/v1/kv?continue=AAAA",
     b"/v1/txn",
     b"/v1/increment",
+    b"/v1/calls",
     b"/v1/compact",
     b"/v1/leases",
     b"/v1/leases/1",

@@ -1,0 +1,1 @@
+Concurrent calls of a Python client share requests, without any change in the program. A service that makes dozens of ``get``, ``set``, ``delete`` or ``increment`` calls at once gets a higher rate, and costs the nodes less. Each call keeps its own result, error, time limit and fence. With nodes of 0.11.0 or through a proxy, the calls go alone as before.

@@ -1,0 +1,70 @@
+"""Limits the concurrent requests of one client."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Protocol
+
+from raftkv.client.runtime import Flag
+
+
+class Applicant(Protocol):
+    """A call, or a group of calls that share a request."""
+
+    @property
+    def queues(self) -> bool: ...
+    def admit(self) -> bool: ...
+
+
+class Admission:
+    """Limits concurrent calls, in order of arrival. A write that waits for a sequence number does not hold up reads."""
+
+    def __init__(self, max_inside: int) -> None:
+        self._max_inside = max_inside
+        self.inside: set[Applicant] = set()
+        self._waiting: OrderedDict[Applicant, Flag] = OrderedDict()
+        self._waiting_for_number: OrderedDict[Applicant, Flag] = OrderedDict()
+        self._is_closed = False
+
+    def enter(self, call: Applicant) -> Flag | None:
+        """Admit a call and return ``None``; or queue it, and return a flag that is set when it is admitted."""
+        if not call.queues:
+            if call.admit():
+                return None
+        elif len(self.inside) < self._max_inside and not (self._waiting or self._waiting_for_number) and call.admit():
+            self.inside.add(call)
+            return None
+        turn = self._waiting[call] = Flag()
+        self.admit()
+        return turn
+
+    def leave(self, call: Applicant) -> None:
+        """Remove a call that is waiting or admitted."""
+        self.inside.discard(call)
+        if self._waiting or self._waiting_for_number:
+            self._waiting.pop(call, None)
+            self._waiting_for_number.pop(call, None)
+            self.admit()
+
+    def close(self) -> None:
+        """Wake all waiting calls, so that they notice that the client is closed."""
+        self._is_closed = True
+        for turn in [*self._waiting.values(), *self._waiting_for_number.values()]:
+            turn.set()
+
+    def admit(self) -> None:
+        """Admit waiting calls, up to the limit."""
+        while len(self.inside) < self._max_inside and not self._is_closed and (found := self._next()):
+            call, turn = found
+            self.inside.add(call)
+            turn.set()
+
+    def _next(self) -> tuple[Applicant, Flag] | None:
+        if self._waiting_for_number and next(iter(self._waiting_for_number)).admit():
+            return self._waiting_for_number.popitem(last=False)
+        while self._waiting:
+            call, turn = self._waiting.popitem(last=False)
+            if call.admit():
+                return call, turn
+            self._waiting_for_number[call] = turn
+        return None

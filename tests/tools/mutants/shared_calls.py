@@ -1,0 +1,76 @@
+"""Violations of the rules by which concurrent calls share a request."""
+
+from __future__ import annotations
+
+from tests.tools.mutants.mutant import Edit, Mutant
+
+CLIENT = "raftkv/client/programs/shared_calls.py"
+ROUTE = "raftkv/web/call_routes.py"
+HINTS = ("tests.unit.client.test_shared_calls",)
+
+MUTANTS = (
+    Mutant(
+        name="read-joins-sent-group",
+        rule="A read gets no result of a request that was sent before it began.",
+        reference="our design",
+        edits=(
+            Edit(CLIENT, "        self.pending = 0\n", "        self.pending = 0\n        self._last = {}\n"),
+            Edit(
+                CLIENT,
+                "        group = self._open.get(kind)\n",
+                """\
+        same = operation.description, tuple(operation.headers.items())
+        if not operation.is_write and (sent := self._last.get(same)) and sent.call.address and not sent.is_set:
+            await self._runtime.wait(sent, 1.0)
+            return sent.outcome if isinstance(sent.outcome, Answer) else None
+        self._last[same] = member
+        group = self._open.get(kind)
+""",
+            ),
+        ),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="shared-write-has-no-number",
+        rule="A write has its sequence number in a shared request too.",
+        reference="B63",
+        edits=(Edit(CLIENT, "call.session_headers() | value_fields", "value_fields"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="shared-write-loses-fence",
+        rule="Each call of a shared request has its own fence.",
+        reference="our design",
+        edits=(
+            Edit(
+                ROUTE,
+                "            if name in _HEADER_NAMES\n",
+                '            if name in _HEADER_NAMES and name != "X-Lock"\n',
+            ),
+        ),
+        hints=("tests.unit.web.test_call_routes",),
+    ),
+    Mutant(
+        name="cancelled-call-ends-group",
+        rule="A shared request continues while any of its calls waits.",
+        reference="our design",
+        edits=(Edit(CLIENT, "elif not group.members:", "else:"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="group-goes-to-proxy",
+        rule="Only an advertised address gets shared requests.",
+        reference="our design",
+        edits=(Edit(CLIENT, "leader = route.leader\n", "leader = route.preferred\n"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="declined-read-shows-size",
+        rule="A caller without the right to a key does not learn whether its value is large.",
+        reference="our design",
+        edits=(
+            Edit("raftkv/access/caller_access.py", ' and not self.rights.range_refusal(READ, key, key + b"\\0")', ""),
+        ),
+        hints=HINTS,
+    ),
+)
