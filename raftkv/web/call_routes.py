@@ -38,8 +38,7 @@ from raftkv.web.routes import Operation
 from raftkv.web.store_access import Render, StoreAccess
 
 MAX_REQUEST_BYTES: Final = 1024 * 1024
-MAX_READ_BYTES: Final = 32 * 1024  #: of one value; a larger one would delay the other calls
-MAX_TOTAL_READ_BYTES: Final = 512 * 1024  #: of all values in a response
+MAX_READ_BYTES: Final = 8 * 1024  #: of one value; a larger one would delay the other calls
 #: The headers that a call can have, as its fields.
 CALL_HEADERS: Final = ("Accept", "Content-Type", "If-Match", "If-None-Match", "X-Client-Id", "X-Lock", "X-Request-Seq")
 
@@ -123,7 +122,6 @@ class _SharedRequest:
         self._pending: dict[int, _Call] = {}  # by place
         self._results: list[dict[str, object] | None] = []
         self._reads: list[_Read] = []
-        self._room_bytes = MAX_TOTAL_READ_BYTES
         self._served = 0
 
     def parse(self) -> list[_Call]:
@@ -188,10 +186,9 @@ class _SharedRequest:
                 get = get or self._access.getter()
                 if (record := get(key)) is None:
                     raise KeyNotFound(key)
-                if len(record[0]) > min(MAX_READ_BYTES, self._room_bytes):
+                if len(record[0]) > MAX_READ_BYTES:  # it has grown during the barrier
                     self._end(call.place)
                 else:
-                    self._room_bytes -= len(record[0])
                     call.answer(render(call, key, record))
             except Exception as problem:
                 fail(call, problem)

@@ -61,7 +61,7 @@ Other writes and linearizable reads wait for it.
     "POST /v1/calls": """\
 At most 128 calls and 1 MiB. Each call has a `request` such as `PUT /v1/kv/a?ttl=5`, its `body`, and its headers as
 further fields. The calls are independent and have no order. Each result is the response that its call would get alone.
-It is null for a read of more than 32 KiB, or beyond 512 KiB in all; send that call alone.
+It is null for a read of more than 8 KiB; send that call alone.
 """,
     "POST /v1/get": "Reads at most 4 MiB of values, at one revision. `kvs` has null for a missing key.",
     "POST /v1/increment": """\

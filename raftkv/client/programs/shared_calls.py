@@ -33,6 +33,8 @@ CROWD: Final = 8  #: while fewer calls are pending, groups would be too small to
 _MAX_CALL_BYTES: Final = 4096  # of a call's path and body
 _MAX_GROUP_BYTES: Final = 128 * 1024  # likewise; JSON can take six times as much
 _MAX_LARGE_KEYS: Final = 1024
+_OPEN_TURNS: Final = 6  # a response takes so many turns of an event loop to reach its callers
+_OPEN_SECONDS: Final = 0.002  # ends these turns early if they are long
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=1.0, max_backoff_seconds=60.0)
 _FOR_EACH_CALL: Final = (NoLeader, Overloaded, RequestTimeout, Unauthenticated)  # a node's refusals of a whole request
 
@@ -117,7 +119,7 @@ class SharedCalls:
         return self._core.token is not None and (pause is None or self._runtime.now() >= pause.due)
 
     async def attempt(self, call: HTTPCall[Any], timeout_seconds: float | None) -> Outcome:
-        """Make the first attempt of a call, together with those that begin in the same turn of the event loop."""
+        """Make the first attempt of a call, together with those that begin at about the same time."""
         operation, member = call.operation, _Member()
         member.call, member.outcome = call, None
         kind = operation.is_write, timeout_seconds and round(math.log(timeout_seconds), 1)  # within a tenth
@@ -132,7 +134,7 @@ class SharedCalls:
         self.pending += 1
         try:
             if is_first:
-                await self._runtime.next_turn()
+                await self._let_others_join()
                 is_first = False
                 self._start(kind, group)
             await self._runtime.wait(member, math.inf)  # the group has the time limit
@@ -150,6 +152,14 @@ class SharedCalls:
             if call.address and (attempts := ATTEMPTS.get()):
                 attempts.add(call.address)
         return member.outcome
+
+    async def _let_others_join(self) -> None:
+        """Wait for the callers whose responses have arrived. In an idle event loop, that takes microseconds."""
+        end = self._runtime.now() + _OPEN_SECONDS
+        for _ in range(_OPEN_TURNS):
+            await self._runtime.next_turn()
+            if self._runtime.now() >= end:
+                return
 
     def _start(self, kind: tuple[bool, float | None], group: _Group) -> None:
         """Close a group, and send it in the background, where no caller's cancellation can end it."""

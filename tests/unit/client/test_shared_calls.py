@@ -571,7 +571,7 @@ class TaskTests(FlavouredTestCase):
         cancelled = []
         self.cluster.leader = self.cluster.addresses[0]
         self.run_call(lambda: self.client.get("k"))
-        for turns in range(1, 5):
+        for turns in range(1, 11):
             self.assertEqual(self.run_call(lambda: cancel_after(turns)), [*range(1, CROWD + 4)])  # noqa: B023
         self.assertIn(True, cancelled)
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.common.shared_calls import MAX_CALLS
-from raftkv.web.call_routes import CALL_HEADERS, MAX_READ_BYTES, MAX_REQUEST_BYTES, MAX_TOTAL_READ_BYTES
+from raftkv.web.call_routes import CALL_HEADERS, MAX_READ_BYTES, MAX_REQUEST_BYTES
 from tests import marks
 from tests.support.property_tests import seeded
 from tests.support.reference_cycles import forget_garbage, freeze, frozen_cycles
@@ -102,11 +102,10 @@ class CallRouteTests(ApiTestCase):
         self.assertEqual(fitting["status"], 200)
         self.assertIsNone(large)
 
-    def test_total_size(self):
-        """The values of a response have a limit, beyond which reads have no result."""
+    def test_largest_response(self):
+        """No read is declined for the size of the others, since a quota would count it again when it comes alone."""
         self.ask_json("PUT", "/v1/kv/a", body=b"v" * MAX_READ_BYTES)
-        served = MAX_CALLS - self.results(*[GET] * MAX_CALLS).count(None)
-        self.assertEqual(served * MAX_READ_BYTES, MAX_TOTAL_READ_BYTES)
+        self.assertNotIn(None, self.results(*[GET] * MAX_CALLS))
 
     def test_overload(self):
         """An overloaded node counts each call, and serves only the deletes."""
