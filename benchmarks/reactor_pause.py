@@ -45,9 +45,7 @@ from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo
-from raftkv.testing.clock import NodeClock, VirtualClock
-from raftkv.testing.network import NetworkSettings, SimulatedNetwork, Trace
-from raftkv.testing.transport import SimulatedForwarder, SimulatedTransport
+from raftkv.testing.no_peers import NoForwarder, NoTransport
 
 MIB: Final = 1024 * 1024
 PUTS_PER_SECOND: Final = 2000
@@ -74,11 +72,6 @@ def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica,
     )
     disk = LocalDisk(config.data_dir)
     disk.prepare()
-    idle = VirtualClock()  # a single node sends nothing, so the network needs no time
-    network = SimulatedNetwork(
-        clock=idle, random=random.Random(1), settings=NetworkSettings(), trace=Trace(idle.seconds)
-    )
-    connect = partial(network.join, clock=NodeClock(idle, name=config.node_id))
     world = Environment(
         clock=reactor,
         random=random.Random(1),
@@ -88,8 +81,8 @@ def build(reactor: Any, folder: Path, limits: Limits = LIMITS) -> tuple[Replica,
         log_worker=ThreadWorker(reactor, "raftkv-log"),
         log_reader=ThreadWorker(reactor, "raftkv-log-reader"),
         snapshot_worker=ThreadWorker(reactor, "raftkv-snapshot"),
-        transport=lambda identity, *_: SimulatedTransport(network, connect(identity)),
-        forwarder=lambda _: SimulatedForwarder(network, network.processes[config.node_id]),
+        transport=lambda *_: NoTransport(),
+        forwarder=lambda _: NoForwarder(reactor),
         make_id=lambda: secrets.token_hex(16),
         fatal=_fatal,
         progress=lambda _done, _all: None,

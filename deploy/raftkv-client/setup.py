@@ -25,7 +25,6 @@ MODULES = {
         "pytest_plugin",
         "pytest_redirection",
         "pytest_requests",
-        "pytest_variables",
         "real_time",
         "temporary_cluster",
     },

@@ -1,14 +1,13 @@
 """Tools for tests. :class:`LocalCluster`, :class:`ProcessCluster` and :class:`MemoryStore` are for applications.
 
-The other modules are deterministic stand-ins, in one process and on virtual time:
+``MemoryStore`` runs a node on deterministic stand-ins:
 
 * ``disk``: a disk in memory that loses unsynced data in a crash, fills up and fails
 * ``clock``: virtual time, with a clock for each process that can drift, pause and stop
 * ``worker``: blocking work on a virtual clock
-* ``network``, ``transport``: messages and requests, with delays, losses and partitions
-* ``cluster``: real nodes on top of all these
+* ``no_peers``: a network that reaches no other node
 
-The simulator in the repository's ``tests/simulator`` is built on them.
+The simulator in the repository's ``tests/simulator`` uses the first three too.
 """
 
 import sys

@@ -7,6 +7,7 @@ port, file or thread: it runs whenever one of its clients waits for it.
 from __future__ import annotations
 
 import math
+import random
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -24,16 +25,23 @@ from raftkv.client.http_call import HTTPRequest
 from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, monotonic_clock
 from raftkv.config import NodeConfig
+from raftkv.persistence.segmented_log import LogSettings
 from raftkv.server.client_ports import PortEnvironment, client_ports
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
-from raftkv.testing.network import NetworkSettings
+from raftkv.server.environment import Environment
+from raftkv.server.node import assemble
+from raftkv.testing.clock import NodeClock, VirtualClock
+from raftkv.testing.disk import MemoryDisk
+from raftkv.testing.no_peers import NoForwarder, NoTransport
 from raftkv.testing.real_time import real_wall_clock
 from raftkv.testing.temporary_cluster import MEMORY_ADDRESS
+from raftkv.testing.worker import ClockWorker
 
 Client = TypeVar("Client", bound=CallsHandle)
 
 _POLL_SECONDS: Final = 0.02  # how often a waiting client runs the node's timers
 _CATCH_UP_SECONDS: Final = 1.0  # timers run for the end of a leap in time; before that, the node is suspended
+_START_SECONDS: Final = 1.7e9  # the Unix time at which the node's virtual clock begins
+_SEGMENT_BYTES: Final = 1024 * 1024
 _LOOPBACK: Final = IPv4Address("TCP", "127.0.0.1", 0)
 
 
@@ -41,19 +49,15 @@ class MemoryStore:
     """An empty store. Any number of clients and threads can share it, and it need not be closed."""
 
     def __init__(self) -> None:
-        settings = ClusterSettings(nodes=1, disk_delay_seconds=0.0, segment_bytes=1024 * 1024)
-        self._cluster = SimulatedCluster(settings=settings, network_settings=NetworkSettings(), seed=0)
         config = NodeConfig(
             node_id="n1", data_dir="n1", disk_reserve_bytes=0, tls_mode="plaintext", auth_anonymous=True
         )
-        self._cluster.adapt = lambda _: config
-        self._cluster.start_all()
-        life = self._cluster.nodes["n1"].life
-        assert life is not None  # for mypy
-        assert life.replica is not None
-        self._clock, self._replica = life.clock, life.replica
-        environment = PortEnvironment(clock=life.clock, wall_seconds=real_wall_clock())
-        self._site = client_ports(life.replica, config, environment).site
+        self._clock = NodeClock(VirtualClock(), name=config.node_id)
+        self._failures: list[BaseException] = []
+        self._replica = assemble(config, _environment(self._clock, fatal=self._failures.append))
+        self._replica.startService()
+        environment = PortEnvironment(clock=self._clock, wall_seconds=real_wall_clock())
+        self._site = client_ports(self._replica, config, environment).site
         self._lock = threading.Lock()
         self._inbox: deque[Callable[[], object]] = deque()  # from clients; also the garbage collector can append
         self._outbox: list[_Link] = []  # whose clients have to be woken
@@ -81,7 +85,7 @@ class MemoryStore:
         """Let time pass at once. Keys, leases and locks expire as if all clients had been suspended for so long."""
         if not 0 <= seconds < math.inf:
             raise ValueError(f"seconds: found {seconds!r}, expected a number from 0")
-        world = self._cluster.clock
+        world = self._clock.world
         with self._lock:
             before, self._last_run = self._last_run, self._now()
             seconds += self._last_run - before
@@ -96,8 +100,33 @@ class MemoryStore:
             woken, self._outbox = self._outbox, []
         for link in woken:  # without the lock: Twisted's client continues at once
             link.news.set()
-        if self._cluster.failure is not None:
-            raise RuntimeError("the store has failed") from self._cluster.failure
+        if self._failures:
+            raise RuntimeError("the store has failed") from self._failures[0]
+
+
+def _environment(clock: NodeClock, *, fatal: Callable[[BaseException], None]) -> Environment:
+    """Return an empty disk without delays, and no network. The log is kept short, since it occupies memory."""
+    chance = random.Random(0)
+    worker = partial(ClockWorker, clock, lambda items: 0.0)
+    return Environment(
+        clock=clock,
+        random=chance,
+        steady_seconds=clock.seconds,
+        wall_seconds=lambda: _START_SECONDS + clock.seconds(),
+        disk=MemoryDisk(clock.name),
+        log_worker=worker(),
+        log_reader=worker(),
+        snapshot_worker=worker(),
+        transport=lambda *_: NoTransport(),
+        forwarder=lambda _: NoForwarder(clock),
+        make_id=lambda: chance.randbytes(16).hex(),
+        fatal=fatal,
+        progress=lambda done, total: None,
+        log_settings=LogSettings(segment_bytes=_SEGMENT_BYTES, max_batch_bytes=_SEGMENT_BYTES // 2, zero_ahead_bytes=0),
+        min_log_bytes=0,
+        trailing_entries=20,
+        unreadable=fatal,
+    )
 
 
 class _ServerEnd(StringTransport):

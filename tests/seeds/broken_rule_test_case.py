@@ -7,10 +7,10 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.server.node import assemble
-from raftkv.testing.cluster import Composition
 from tests.seeds.seed_search import assert_caught
 from tests.simulator import simulation
 from tests.simulator.churn import ChurnSettings
+from tests.simulator.cluster import Composition
 from tests.simulator.faults import FaultSettings
 from tests.simulator.simulation import run_seed
 from tests.simulator.watchers import WatcherSettings

@@ -31,10 +31,10 @@ from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.server.requests.proposals import Proposals
 from raftkv.server.state.state_machine import StateMachine
-from raftkv.testing.cluster import Composition
 from tests import marks
 from tests.seeds.broken_rule_test_case import BrokenRuleTestCase
 from tests.simulator import simulation
+from tests.simulator.cluster import Composition
 
 TIER = marks.planted_bug
 

@@ -21,16 +21,16 @@ from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.snapshot_transfers import SnapshotSink
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from raftkv.web.cluster_routes import fault_tolerance_of
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.corruption import put_stray_key
 from tests.simulator.faults import Faults, FaultSettings
 from tests.simulator.features.address_changes import with_real_transport
 from tests.simulator.features.link_faults import LinkFaults
 from tests.simulator.features.memory_limits import SimulatedMemory
+from tests.simulator.network import NetworkSettings
 from tests.simulator.program_changes import run_in
 
 _MEMORY_BYTES = 1 << 30

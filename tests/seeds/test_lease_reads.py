@@ -11,10 +11,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.raft import replication
 from raftkv.raft.leadership import LeaderState
 from raftkv.server.requests.read_barriers import Reads, StateAge
-from raftkv.testing.cluster import ClusterSettings
 from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator import simulation
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.faults import FaultSettings
 from tests.simulator.simulation import run_seed
 from tests.simulator.watchers import WatcherSettings

@@ -13,9 +13,9 @@ from raftkv.kvstore.commands import put
 from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
-from raftkv.testing.network import NetworkSettings
+from tests.simulator.cluster import ClusterSettings, SimulatedCluster
 from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.network import NetworkSettings
 from tests.simulator.streams import StreamNetwork
 
 SEEDS = range(4)

@@ -9,11 +9,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.election import ElectionState
 from raftkv.raft.reads import Promise
-from raftkv.testing.cluster import ClusterSettings
 from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator import simulation
 from tests.simulator.churn import ChurnSettings
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.faults import FaultSettings
 from tests.simulator.simulation import run_seed
 from tests.simulator.workload import WorkloadSettings

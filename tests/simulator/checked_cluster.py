@@ -19,13 +19,13 @@ from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Write
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterObserver, ClusterSettings, Composition, Life, SimulatedCluster
-from raftkv.testing.network import NetworkSettings
 from tests.simulator.allowed_failures import STOP_SECONDS, AllowedFailures, is_tolerable
 from tests.simulator.checkers import SafetyChecker, Violation
+from tests.simulator.cluster import ClusterObserver, ClusterSettings, Composition, Life, SimulatedCluster
 from tests.simulator.consistency_checks import KeyTimelines
 from tests.simulator.coverage import Coverage
 from tests.simulator.log_replay import AppliedWrites, LogReplay
+from tests.simulator.network import NetworkSettings
 from tests.simulator.streams import StreamNetwork
 
 

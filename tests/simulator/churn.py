@@ -18,10 +18,10 @@ from raftkv.interfaces import Joined
 from raftkv.membership import join_request, joined_from
 from raftkv.persistence.data_directory import load_joined, store_joined
 from raftkv.persistence.key_file import NO_KEY
-from raftkv.testing.network import ProcessConnections
-from raftkv.testing.transport import RemoteCall, call_process
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.fault_schedule import WeightedFaultSchedule, independent_rng
+from tests.simulator.network import ProcessConnections
+from tests.simulator.transport import RemoteCall, call_process
 
 _SUPPLY_SECONDS = 0.5
 

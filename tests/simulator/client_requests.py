@@ -17,11 +17,11 @@ from raftkv.kvstore.callers import Caller
 from raftkv.kvstore.command_table import leases_of
 from raftkv.kvstore.commands import ABSENT, OK, PRECONDITION_FAILED, REFUSALS, SEQUENCE_REUSED, SEQUENCE_TOO_OLD
 from raftkv.kvstore.overlay import BaseUnreadable
-from raftkv.testing.network import ProcessConnections, SimulatedNetwork
-from raftkv.testing.transport import RemoteCall
 from tests.simulator.checkers import Violation
 from tests.simulator.history import ClientOperation, OperationHistory
+from tests.simulator.network import ProcessConnections, SimulatedNetwork
 from tests.simulator.store_queries import Query, answer_of
+from tests.simulator.transport import RemoteCall
 
 SendToPort = Callable[[ProcessConnections, ClientOperation, Command, Callable[[Any], None]], bool]
 

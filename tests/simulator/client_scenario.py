@@ -17,9 +17,9 @@ from raftkv.raft.messages import Entry
 from raftkv.server.client_ports import ClientPorts, PortEnvironment, client_ports
 from raftkv.server.replica import Replica
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import ClusterObserver
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.faults import Faults, FaultSettings, draw_network
 from tests.simulator.final_checks import LoggedFailures, describe_event
 from tests.simulator.liveness import LIVENESS_SECONDS

@@ -26,16 +26,16 @@ from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun
 from raftkv.server.replica import Replica
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import ClusterSettings, Life, SimulatedNode
-from raftkv.testing.network import NetworkSettings, ProcessConnections
-from raftkv.testing.transport import SimulatedForwarder
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterSettings, Life, SimulatedNode
 from tests.simulator.fault_schedule import independent_rng
 from tests.simulator.features.address_changes import with_real_transport
 from tests.simulator.features.machine_replacements import simulated_finder, start_search
+from tests.simulator.network import NetworkSettings, ProcessConnections
 from tests.simulator.outcome import Outcome, outcome_of, paused_collector
 from tests.simulator.shrinking import COMPLETE, Reduction
+from tests.simulator.transport import SimulatedForwarder
 
 _FAULT_SECONDS: Final = 20.0
 _READY_SECONDS: Final = 8.0  # for a restart, if all running nodes can connect

@@ -17,9 +17,9 @@ from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.log_segment import log_identity
 from raftkv.persistence.log_survey import survey_log
 from raftkv.persistence.surveyed_log import LogSlot
-from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.disk import MemoryDisk
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.fault_schedule import WeightedFaultSchedule
 
 #: Number of trailing entries from which on no log is compacted during a run.

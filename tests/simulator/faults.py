@@ -14,11 +14,11 @@ from functools import partial
 from typing import Final
 
 from raftkv.raft.messages import Entry, Message, RequestVoteResponse
-from raftkv.testing.cluster import ClusterObserver
-from raftkv.testing.network import NetworkSettings
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.disk_faults import damage_entry, fail_operations, fill_up, flip_bits, keeps_all
 from tests.simulator.fault_schedule import WeightedFaultSchedule
+from tests.simulator.network import NetworkSettings
 
 _INTERRUPTIONS_FROM: Final = 900  # numbers of the faults in long entries
 

@@ -11,11 +11,11 @@ from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import grant
 from raftkv.raft.node import RaftNode
 from raftkv.raft.ready import Role
-from raftkv.testing.network import ProcessConnections
-from raftkv.testing.transport import RemoteCall
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
 from tests.simulator.liveness import Liveness
+from tests.simulator.network import ProcessConnections
+from tests.simulator.transport import RemoteCall
 from tests.simulator.workload import Client, Workload
 
 _ADAPT_SECONDS: Final = 4.0  #: from a persistent fault until there must be a stable leader

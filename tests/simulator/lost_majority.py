@@ -15,9 +15,9 @@ from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
 from raftkv.persistence.data_directory import REMOVED_FILE, SNAPSHOT_FOLDER, load_meta
 from raftkv.persistence.file_cipher import Keyring
 from raftkv.persistence.segmented_log import LogSettings
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk, PowerLoss
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 
 _ALL = 1 << 30
 

@@ -8,8 +8,8 @@ import dataclasses
 import random
 from typing import Any, Final
 
-from raftkv.testing.cluster import ClusterSettings
 from tests.simulator.client_operations import MIXES
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.workload import WorkloadSettings
 
 FAULT_SECONDS: Final = 30.0  #: for how long faults are injected and clients work

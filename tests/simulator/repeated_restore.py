@@ -25,13 +25,13 @@ from raftkv.offline.backup_restore import restore
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.server.replica import Replica
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
-from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.disk import MemoryDisk
-from raftkv.testing.network import NetworkSettings
 from raftkv.testing.worker import ClockWorker
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.faults import Faults, FaultSettings
+from tests.simulator.network import NetworkSettings
 
 _ALL: Final = 1 << 30
 _WALL_SECONDS: Final = (1.8e9, 1_830_297_570.0, 2.5e9)  # in 2027, half a minute before 2028, and in 2049

@@ -14,8 +14,8 @@ from typing import Final
 
 from raftkv.errors import RaftKVError
 from raftkv.raft.quorum import has_quorum
-from raftkv.testing.cluster import ClusterSettings
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.discovery_simulation import DiscoveringCluster
 from tests.simulator.fault_schedule import independent_rng
 from tests.simulator.final_checks import check_results

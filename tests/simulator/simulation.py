@@ -16,10 +16,10 @@ from twisted.logger import globalLogPublisher
 
 from raftkv.persistence.file_cipher import NO_KEYS
 from raftkv.server.node import assemble
-from raftkv.testing.cluster import ClusterSettings, Composition
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
 from tests.simulator.churn import Churn, draw_churn
+from tests.simulator.cluster import ClusterSettings, Composition
 from tests.simulator.corruption import Corruption, draw_corruption
 from tests.simulator.disk_faults import StorageFaults, StorageFaultSettings, draw_storage_faults, with_reserve
 from tests.simulator.disk_losses import DiskLosses, DiskLossSettings, draw_disk_losses

@@ -1,6 +1,6 @@
 """Simulated TCP connections between processes, over which the real protocols run.
 
-They have the delays, losses, rates and partitions of a :class:`~raftkv.testing.network.SimulatedNetwork`. Lost data is
+They have the delays, losses, rates and partitions of a :class:`~tests.simulator.network.SimulatedNetwork`. Lost data is
 retransmitted at growing intervals, so a connection stays stalled for a while after its link has healed. The connections
 of a link take turns with small pieces, and a sender that is faster than the link or the reader is paused.
 """
@@ -28,8 +28,8 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.network import SimulatedNetwork
 from raftkv.transport.sending import SILENCE_SECONDS
+from tests.simulator.network import SimulatedNetwork
 
 _DIAL_SECONDS: Final = 1.0
 _RETRANSMIT_SECONDS: Final = 0.2  #: until the first retransmission, as on Linux; it doubles with each further one

@@ -16,8 +16,8 @@ from raftkv.kvstore import Store
 from raftkv.kvstore.commands import Result
 from raftkv.kvstore.read_results import Change
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.testing.cluster import ClusterObserver
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.corruption import POISON
 
 _ALL = 2**40

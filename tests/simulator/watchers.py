@@ -15,8 +15,8 @@ from typing import Any
 from raftkv.errors import Compacted, NoLeader, Overflow, RaftKVError
 from raftkv.interfaces.watches import IWatch, WatchEvent, WatchReceiver, WatchRequest, by_revision
 from raftkv.kvstore import prefix_end
-from raftkv.testing.network import ProcessConnections, SimulatedNetwork
 from tests.simulator.checkers.violation import Violation
+from tests.simulator.network import ProcessConnections, SimulatedNetwork
 from tests.simulator.ports.http_watch import HttpWatch
 from tests.simulator.watch_checks import WatchHistory, WatchTranscript
 

@@ -14,11 +14,11 @@ from typing import Final
 from raftkv.interfaces import Command, Consistency
 from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, in_session
-from raftkv.testing.network import SimulatedNetwork
 from tests.simulator.client_operations import Operations, SharedKnowledge
 from tests.simulator.client_requests import SendToPort, SimulatedRead, SimulatedWrite
 from tests.simulator.history import ClientOperation, OperationHistory, OperationKind
 from tests.simulator.log_replay import command_of
+from tests.simulator.network import SimulatedNetwork
 from tests.simulator.store_queries import Query
 
 BURST_CLIENT: Final = "hasty"  #: the client that has several operations at a time

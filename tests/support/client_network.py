@@ -17,9 +17,9 @@ from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster.settings import ClusterSettings
-from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
-from raftkv.testing.network import NetworkSettings
+from tests.simulator.cluster.settings import ClusterSettings
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.network import NetworkSettings
 from tests.simulator.streams import StreamNetwork
 
 ADDRESSES = {f"n{number}": f"192.0.2.{number}:8080" for number in (1, 2, 3)}

@@ -23,10 +23,10 @@ from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster.settings import ClusterSettings
-from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
-from raftkv.testing.network import NetworkSettings
 from raftkv.transport.connection_facts import ConnectionFacts
+from tests.simulator.cluster.settings import ClusterSettings
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.network import NetworkSettings
 from tests.unit.web.api_test_case import Response, Transport, request
 
 CONTROL = ConnectionFacts(host="unix", is_control=True)

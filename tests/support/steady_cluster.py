@@ -5,10 +5,10 @@ from __future__ import annotations
 from math import floor
 
 from raftkv.kvstore.callers import ANONYMOUS
-from raftkv.testing.cluster.settings import ClusterSettings
-from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
-from raftkv.testing.network import NetworkSettings
+from tests.simulator.cluster.settings import ClusterSettings
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
 from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.network import NetworkSettings
 from tests.simulator.streams import StreamNetwork
 from tests.support.served_cluster import ServedClusterTestCase
 

@@ -23,9 +23,9 @@ from raftkv.kvstore.commands import FORBIDDEN, NAMESPACE_NOT_FOUND, OK, UNAUTHEN
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.testing.cluster import ClusterObserver
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.features.etcd_logins import LoginWorkload
 from tests.simulator.features.etcd_tenants import EtcdTenantWorkload
 from tests.simulator.features.feature import Feature, Run

@@ -20,11 +20,11 @@ from raftkv.raft.messages import Message
 from raftkv.server.environment import Environment
 from raftkv.server.node_identity import has_begun
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.network import SimulatedNetwork
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
 from tests.simulator.fault_schedule import WeightedFaultSchedule
 from tests.simulator.features.feature import Feature, Run
+from tests.simulator.network import SimulatedNetwork
 from tests.simulator.streams import StreamNetwork
 
 

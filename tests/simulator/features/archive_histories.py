@@ -20,10 +20,10 @@ from raftkv.raft.messages import Entry, EntryKind
 from raftkv.raft.node import RaftNode
 from raftkv.server.replica import Replica
 from raftkv.snapshot.log_archive import ArchiveFolder, ArchiveInfo
-from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.disk import MemoryDisk
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 
 _TRIAL_SHARE: Final = 0.4  # of the runs
 _HELLO_SECONDS: Final = 0.05  # mean time between two updates of any node's history

@@ -30,11 +30,11 @@ from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.snapshot.log_archive import is_archive_name, names_from
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import ClusterObserver
 from raftkv.testing.disk import MemoryDisk
 from raftkv.testing.worker import ClockWorker
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.fault_schedule import WeightedFaultSchedule
 from tests.simulator.features.archive_histories import ArchiveHistories
 from tests.simulator.features.feature import Feature, Run

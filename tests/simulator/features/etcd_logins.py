@@ -27,10 +27,10 @@ from raftkv.kvstore.callers import CONTROL_USER, Caller
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterObserver
 from raftkv.transport.connection_facts import ConnectionFacts
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.liveness import Liveness
 from tests.simulator.program_changes import run_in
 

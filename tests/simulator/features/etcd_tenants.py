@@ -25,9 +25,9 @@ from raftkv.kvstore.rights import ALL_ROLE, RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterObserver
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.ports.grpc_client import ClientCall, ClientConnection
 from tests.simulator.ports.node_connections import NodeConnections
 from tests.simulator.program_changes import run_in

@@ -6,9 +6,9 @@ from collections import Counter
 from typing import ClassVar, Protocol
 
 from raftkv.persistence.file_cipher import Keyring
-from raftkv.testing.cluster import Composition
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.churn import Churn
+from tests.simulator.cluster import Composition
 from tests.simulator.corruption import Corruption
 from tests.simulator.fault_schedule import FaultSchedule
 from tests.simulator.final_checks import LoggedFailures

@@ -16,7 +16,7 @@ from raftkv.interfaces import Command
 from raftkv.server.environment import Environment
 from raftkv.server.replica import Replica
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import Composition
+from tests.simulator.cluster import Composition
 from tests.simulator.fault_schedule import WeightedFaultSchedule
 from tests.simulator.features.feature import Feature, Run
 

@@ -20,9 +20,9 @@ from raftkv.kvstore.callers import CONTROL_USER, Caller
 from raftkv.kvstore.commands import FOREIGN_LEASE, GRANT, KEEPALIVE, OK, REVOKE
 from raftkv.kvstore.rights import RANGE_RIGHTS, Grant
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.testing.cluster import ClusterObserver
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.program_changes import run_in
 
 _OWNER, _ADMIN = "tenant", "boss"  # users

@@ -23,13 +23,13 @@ from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.kvstore.commands import GRANT, KEEPALIVE, OK, REVOKE
 from raftkv.raft.messages import Entry, EntryKind
-from raftkv.testing.cluster import ClusterObserver
-from raftkv.testing.network import ProcessConnections
-from raftkv.testing.transport import RemoteCall
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.features.feature import Feature, Run
 from tests.simulator.features.port_clients import Ports
+from tests.simulator.network import ProcessConnections
 from tests.simulator.program_changes import run_in
+from tests.simulator.transport import RemoteCall
 
 _CLIENTS: Final = 3
 _NAME: Final = b"held"

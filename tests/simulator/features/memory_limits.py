@@ -13,8 +13,8 @@ from raftkv.config import NodeConfig
 from raftkv.kvstore.revision_slots import RECORD_BYTES
 from raftkv.server.environment import Environment
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import Composition
 from raftkv.transport.memory_account import Share
+from tests.simulator.cluster import Composition
 from tests.simulator.features.feature import Feature, Run
 
 _LIMIT_BYTES: Final = 16 * 1024 * 1024

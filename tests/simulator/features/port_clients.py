@@ -24,12 +24,12 @@ from raftkv.server.environment import Environment
 from raftkv.server.replica import Replica
 from raftkv.server.unavailable_node import UnavailableNode
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import Composition
-from raftkv.testing.network import ProcessConnections
 from tests.simulator.checkers import Violation
 from tests.simulator.client_requests import Served
+from tests.simulator.cluster import Composition
 from tests.simulator.features.feature import Feature, Run
 from tests.simulator.history import ClientOperation
+from tests.simulator.network import ProcessConnections
 from tests.simulator.ports import etcd_requests, floods, http_requests, rpc_requests
 from tests.simulator.ports.http_watch import HttpWatch
 from tests.simulator.ports.node_connections import NodeConnections, NotExpressible, Request

@@ -27,8 +27,8 @@ from raftkv.kvstore import commands
 from raftkv.kvstore.commands import ABSENT, ANY, OK, PRECONDITION_FAILED
 from raftkv.raft.messages import Entry, EntryKind
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import ClusterObserver
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.features.feature import Feature, Run
 from tests.simulator.features.port_clients import Ports
 from tests.simulator.history import ClientOperation, OperationHistory, OperationOutcome

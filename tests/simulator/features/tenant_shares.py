@@ -23,9 +23,9 @@ from raftkv.kvstore.leases import OF_LOCK
 from raftkv.kvstore.namespaces import Namespace, stored_client_id
 from raftkv.raft.messages import Entry
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterObserver
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterObserver
 from tests.simulator.program_changes import run_in
 
 _LIMIT: Final = 20  # of leases and of locks, with a reserve of 2

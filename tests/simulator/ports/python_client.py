@@ -16,7 +16,7 @@ from raftkv.client.http_connections import Connections, Origin, Progress, WireSt
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped
 from raftkv.common.shared_calls import CALLS_PATH
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster import SimulatedCluster
+from tests.simulator.cluster import SimulatedCluster
 from tests.simulator.ports.node_connections import NodeSocket
 
 Accept = Callable[[str], tuple[Any, NodeClock] | None]  #: returns a new protocol of a node, unless the node is down

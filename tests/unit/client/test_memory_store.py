@@ -118,6 +118,17 @@ class StoreTests(MemoryTestCase):
         self.client.set("k", bytes(2**20))
         self.assertEqual(len(self.client.page().records[0].value), 2**20)
 
+    def test_added_member(self) -> None:
+        """An added learner never answers, and the store keeps serving."""
+        replica = self.store._replica
+        added = replica.change_members({"id": "n2", "raft_addr": "n2:8082", "rpc_addr": "n2:8081", "role": "learner"})
+        self.store.advance(1)
+        self.successResultOf(added)
+        statuses = replica.member_statuses()
+        self.store.advance(0)
+        self.assertIsNone(self.successResultOf(statuses)["n2"])
+        self.assertEqual(self.client.increment("n").value, 1)
+
 
 class ExampleTests(MemoryTestCase):
     """The example programs."""

@@ -18,9 +18,9 @@ from raftkv.etcd.etcd_calls import CallContext
 from raftkv.etcd.etcd_messages import METHODS
 from raftkv.kvstore import account_commands, commands
 from raftkv.kvstore.history import SEGMENT_BYTES
-from raftkv.testing.cluster.settings import ClusterSettings
-from raftkv.testing.cluster.simulated_cluster import SimulatedCluster
-from raftkv.testing.network import NetworkSettings
+from tests.simulator.cluster.settings import ClusterSettings
+from tests.simulator.cluster.simulated_cluster import SimulatedCluster
+from tests.simulator.network import NetworkSettings
 from tests.support.executed_lines import LineCounter
 from tests.support.served_cluster import CONTROL, REMOTE, ServedClusterTestCase
 from tests.unit.daemon.workers.memory_worker import ClientSocket

@@ -12,9 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import put
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
 from raftkv.testing.disk import MemoryDisk
-from raftkv.testing.network import NetworkSettings
+from tests.simulator.cluster import ClusterSettings, SimulatedCluster
+from tests.simulator.network import NetworkSettings
 
 
 class EngineTestCase(SynchronousTestCase):

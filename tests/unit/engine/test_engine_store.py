@@ -16,9 +16,9 @@ from raftkv.kvstore.commands import Result, compact, delete_range, expire, put
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
 from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.snapshot.snapshot_format import SnapshotHead
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
 from tests import marks
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore import (
     accounts_test_case,

@@ -19,9 +19,9 @@ from raftkv.kvstore.commands import Command, delete, delete_range, grant, put, r
 from raftkv.kvstore.commit_chunks import PAST, CommitView, OverlayRecords, chunk_kind, overlay_of
 from raftkv.kvstore.work_steps import complete
 from raftkv.snapshot.snapshot_file import SnapshotReader, SnapshotWriter, open_reader
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
 from tests import marks
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.unit.engine.engine_stores import Commits, head_of, real_engine
 from tests.unit.kvstore.helpers import apply, snapshot
 

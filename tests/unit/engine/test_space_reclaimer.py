@@ -13,8 +13,8 @@ from raftkv.errors import SnapshotFailed
 from raftkv.kvstore.commands import Command, compact, delete_range, put
 from raftkv.server.snapshots.engine_upkeep import EngineUpkeep
 from raftkv.server.state import state_machine
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from tests import marks
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.unit.engine.engine_test_case import EngineTestCase
 
 TIER = marks.long

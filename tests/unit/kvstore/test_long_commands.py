@@ -14,9 +14,9 @@ from raftkv.kvstore.command_checks import CommandLimits
 from raftkv.kvstore.commit_chunks import CommitView, OverlayRecords
 from raftkv.kvstore.namespaces import DEFAULT
 from raftkv.kvstore.work_steps import complete
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
 from tests import marks
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.unit.engine.engine_stores import Commits, head_of
 from tests.unit.kvstore.helpers import apply, snapshot
 from tests.unit.kvstore.long_entries import TEAM, fingerprint, key_of, payloads

@@ -10,9 +10,9 @@ from raftkv.kvstore import Store, history
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.commit_chunks import OverlayRecords
 from raftkv.kvstore.store_restorer import StartRestorer
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
 from tests import marks
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.support.executed_lines import executed_lines
 from tests.unit.engine.engine_stores import Commits
 from tests.unit.kvstore.helpers import apply, snapshot

@@ -14,10 +14,10 @@ from raftkv.membership import join_request, joined_from
 from raftkv.persistence.data_directory import REMOVED_FILE, refuse_removed, store_joined
 from raftkv.raft.messages import Message
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings, ProcessConnections
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings, ProcessConnections
 from tests.unit.persistence.sample_keys import keys
 
 

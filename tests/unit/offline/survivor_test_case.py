@@ -8,9 +8,9 @@ from collections.abc import Callable
 from raftkv.kvstore.commands import put
 from raftkv.offline.cluster_recovery import RecoveredCluster, create_cluster_of_one, read_survivor
 from raftkv.persistence.segmented_log import LogSettings
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.unit.server.trio import TrioTestCase
 
 SETTINGS = LogSettings(segment_bytes=4096)

@@ -25,11 +25,11 @@ from raftkv.raft.messages import Entry, EntryKind, SnapshotMeta
 from raftkv.server.node import assemble
 from raftkv.snapshot.log_archive import ArchiveFolder
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
-from raftkv.testing.cluster import ClusterSettings
 from raftkv.testing.disk import MemoryDisk, PowerLoss
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 from tests.unit.offline.archive_test_case import OLD, BackupTestCase, entry_at, quietly
 
 MARGIN = 1000

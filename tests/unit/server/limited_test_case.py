@@ -10,9 +10,9 @@ from raftkv.kvstore.callers import NODE
 from raftkv.kvstore.commands import in_session
 from raftkv.server.node import assemble
 from raftkv.server.state.leader_tasks import AnswerCleanup
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
-from raftkv.testing.network import NetworkSettings
+from tests.simulator.cluster import ClusterSettings, SimulatedCluster
 from tests.simulator.features.memory_limits import SimulatedMemory
+from tests.simulator.network import NetworkSettings
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 LIMIT_BYTES = 4 * 1024 * 1024

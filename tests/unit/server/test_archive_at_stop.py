@@ -7,10 +7,10 @@ from random import Random
 
 from twisted.logger import formatEvent
 
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.features.backup_faults import BackupFaultSchedule
+from tests.simulator.network import NetworkSettings
 from tests.unit.server.logging_test_case import LoggingTestCase
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
 

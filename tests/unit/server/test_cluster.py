@@ -8,8 +8,8 @@ from typing import Any
 
 from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import put
-from raftkv.testing.cluster import ClusterSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 

@@ -22,8 +22,8 @@ from raftkv.server.snapshots.snapshotter import Snapshotter
 from raftkv.server.state.clock_check import ClockCheck
 from raftkv.server.state.encryption_check import EncryptionCheck
 from raftkv.server.state.resync import Resync
-from raftkv.testing.cluster import ClusterSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 

@@ -15,11 +15,11 @@ from raftkv.offline.cluster_recovery import create_cluster_of_one, read_survivor
 from raftkv.persistence.data_directory import FENCED_FILE, load_fence, store_fence
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.server.state.resync import SEND_STATE
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.corruption import put_stray_key, put_stray_value
+from tests.simulator.network import NetworkSettings
 from tests.unit.server.trio import TrioTestCase
 
 #: Nothing is taken or compacted but what the tests ask for.

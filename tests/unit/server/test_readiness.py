@@ -18,10 +18,10 @@ from raftkv.raft.ready import Role, SoftState
 from raftkv.server.background_work import ProgressLog
 from raftkv.server.readiness import CatchUpCheck
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 from tests.unit.server.logging_test_case import LoggingTestCase
 from tests.unit.server.trio import NAMES, TrioTestCase
 

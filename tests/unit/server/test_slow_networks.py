@@ -17,10 +17,10 @@ from raftkv.server.client_ports import PortEnvironment, client_ports
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
-from raftkv.testing.network import NetworkSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings, SimulatedCluster
 from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.network import NetworkSettings
 from tests.simulator.streams import StreamNetwork
 
 TIER = marks.long

@@ -12,8 +12,8 @@ from raftkv.kvstore.commands import put
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.server.snapshots.snapshot_schedule import SnapshotSchedule
 from raftkv.server.snapshots.snapshotter import Snapshotter
-from raftkv.testing.cluster import ClusterSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 INTERVAL_SECONDS = 3.0

@@ -16,8 +16,8 @@ from raftkv.kvstore import account_commands as a
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.accounts import token_id
 from raftkv.kvstore.commit_chunks import OverlayRecords
-from raftkv.testing.cluster import ClusterSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings
 from tests.unit.server.limited_test_case import READING, LimitedTestCase
 
 HOUR_MS = 3_600_000

@@ -10,8 +10,8 @@ from raftkv.interfaces.watches import IWatch, WatchEvent, WatchRequest
 from raftkv.kvstore.commands import compact, put
 from raftkv.protocols.handshake import client_identity
 from raftkv.server.unavailable_node import NodeUnavailable, UnavailableNode
-from raftkv.testing.cluster import ClusterSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings
 from tests.unit.server.trio import NAMES, TrioTestCase
 
 

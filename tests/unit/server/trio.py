@@ -17,9 +17,9 @@ from raftkv.raft.ready import Write
 from raftkv.server.environment import Environment
 from raftkv.server.node import assemble
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 
 NAMES: Final = ("n1", "n2", "n3")
 

@@ -8,9 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore.commands import put
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 
 
 class ClusterTestCase(SynchronousTestCase):

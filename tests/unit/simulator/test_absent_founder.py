@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from raftkv.server.node import assemble
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.features.address_changes import with_real_transport
+from tests.simulator.network import NetworkSettings
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
 
 TIER = marks.long

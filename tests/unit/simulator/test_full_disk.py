@@ -10,10 +10,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import RaftKVError
 from raftkv.kvstore.commands import put
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 
 TIER = marks.long
 

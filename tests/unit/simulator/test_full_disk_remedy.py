@@ -14,10 +14,10 @@ from raftkv.kvstore.commands import compact, delete_range, put
 from raftkv.raft import node as raft_node
 from raftkv.raft.disk_condition import DiskRoom
 from raftkv.server import disk_space
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 
 SEGMENT_BYTES = 32 * 1024
 

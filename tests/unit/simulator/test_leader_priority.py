@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 from raftkv.kvstore.commands import put
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
 
 TIER = marks.long

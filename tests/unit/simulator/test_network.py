@@ -15,8 +15,8 @@ from raftkv.interfaces import Identity, IPeerReceiver, Position
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import HeartbeatResponse, Message
 from raftkv.testing.clock import NodeClock, VirtualClock
-from raftkv.testing.network import NetworkSettings, ProcessConnections, SimulatedNetwork, Trace
-from raftkv.testing.transport import SimulatedForwarder, SimulatedTransport
+from tests.simulator.network import NetworkSettings, ProcessConnections, SimulatedNetwork, Trace
+from tests.simulator.transport import SimulatedForwarder, SimulatedTransport
 
 
 @implementer(IPeerReceiver)

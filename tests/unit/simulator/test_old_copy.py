@@ -5,10 +5,10 @@ from __future__ import annotations
 from raftkv.errors import RaftKVError
 from raftkv.monitoring.alarms import ALARMS
 from raftkv.server import driver
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
 
 TIER = marks.long

@@ -7,11 +7,11 @@ from dataclasses import replace
 from random import Random
 from unittest import mock
 
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.features.archive_histories import ArchiveHistories
 from tests.simulator.features.backup_faults import BackupFaultSchedule
+from tests.simulator.network import NetworkSettings
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
 
 

@@ -14,14 +14,14 @@ from raftkv.raft.messages import Heartbeat, HeartbeatResponse, Message, ReadInde
 from raftkv.raft.quorum import has_quorum
 from raftkv.raft.reads import ForwardedReads, ReadRounds
 from raftkv.server.node import assemble
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
 from tests.simulator.checkers import Violation
+from tests.simulator.cluster import ClusterSettings
 from tests.simulator.consistency_checks import check_real_time
 from tests.simulator.features.address_changes import with_real_transport
 from tests.simulator.history import OperationHistory
+from tests.simulator.network import NetworkSettings
 from tests.unit.simulator.cluster_test_case import ClusterTestCase
 
 

@@ -6,9 +6,9 @@ import random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
-from raftkv.testing.network import NetworkSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings, SimulatedCluster
+from tests.simulator.network import NetworkSettings
 
 TIER = marks.long
 

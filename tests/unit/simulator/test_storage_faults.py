@@ -11,10 +11,10 @@ from raftkv.errors import DiskFull, RaftKVError, StateBehind
 from raftkv.interfaces import Command
 from raftkv.kvstore.commands import delete, put
 from raftkv.server.replica import Replica
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.network import NetworkSettings
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.network import NetworkSettings
 
 TIER = marks.long
 

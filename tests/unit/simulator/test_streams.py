@@ -9,9 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import NoLeader, OutcomeUnknown
 from raftkv.testing.clock import NodeClock, VirtualClock
-from raftkv.testing.network import NetworkSettings, SimulatedNetwork, Trace
-from raftkv.testing.transport import RemoteCall
+from tests.simulator.network import NetworkSettings, SimulatedNetwork, Trace
 from tests.simulator.streams import StreamNetwork
+from tests.simulator.transport import RemoteCall
 
 
 class Recorder(Protocol):

@@ -34,10 +34,10 @@ from raftkv.server.node import assemble
 from raftkv.server.node_identity import has_begun, identity_of_new_node
 from raftkv.server.peer_network import PeerNetwork
 from raftkv.testing.clock import NodeClock, VirtualClock
-from raftkv.testing.cluster.settings import ClusterSettings, make_config
 from raftkv.testing.disk import MemoryDisk
-from raftkv.testing.network import NetworkSettings, SimulatedNetwork, Trace
 from raftkv.testing.worker import ClockWorker
+from tests.simulator.cluster.settings import ClusterSettings, make_config
+from tests.simulator.network import NetworkSettings, SimulatedNetwork, Trace
 from tests.simulator.streams import StreamNetwork
 
 NAMES = ("n1", "n2", "n3")

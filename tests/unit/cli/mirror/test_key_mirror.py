@@ -26,9 +26,9 @@ from raftkv.etcd.etcd_errors import (
     UNAVAILABLE,
     EtcdError,
 )
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster
-from raftkv.testing.network import NetworkSettings
 from tests import marks
+from tests.simulator.cluster import ClusterSettings, SimulatedCluster
+from tests.simulator.network import NetworkSettings
 from tests.support.fake_node import ports_of
 from tests.unit.etcd.etcd_model import BY_NAME
 

@@ -27,9 +27,9 @@ from raftkv.kvstore.commands import (
 )
 from raftkv.server.memory import memory_monitor
 from raftkv.server.memory.delete_memory import DeleteMemory
-from raftkv.testing.cluster import ClusterSettings, SimulatedCluster, simulated_engine
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine, SimulatedTable
 from tests import marks
+from tests.simulator.cluster import ClusterSettings, SimulatedCluster, simulated_engine
+from tests.simulator.cluster.simulated_engine import SimulatedEngine, SimulatedTable
 from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.unit.server import trio
 from tests.unit.server.trio import NAMES, TrioTestCase

@@ -17,9 +17,9 @@ from raftkv.kvstore.store_restorer import StartRestorer
 from raftkv.raft.disk_condition import Memory
 from raftkv.server.memory.delete_memory import DeleteMemory
 from raftkv.server.state import leader_tasks
-from raftkv.testing.cluster import ClusterSettings
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from tests import marks
+from tests.simulator.cluster import ClusterSettings
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.simulator.features.memory_limits import SimulatedMemory
 from tests.unit.server.trio import NAMES, TrioTestCase
 

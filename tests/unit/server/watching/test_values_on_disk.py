@@ -8,8 +8,8 @@ from raftkv.kvstore.commands import delete_range, put
 from raftkv.kvstore.commit_chunks import OverlayRecords, overlay_of
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.server.watching import event_delivery, watch_hub
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
 from raftkv.testing.disk import MemoryDisk
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
 from tests.unit.engine.engine_stores import Commits
 from tests.unit.server.watching.watch_test_case import WatchTestCase
 

@@ -1,6 +1,6 @@
 """The network interfaces of a simulated process: Raft messages, requests with responses, and snapshot transfers.
 
-Faults are injected by :mod:`raftkv.testing.network`.
+Faults are injected by :mod:`tests.simulator.network`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile
 from raftkv.raft.configuration import Configuration, Member
 from raftkv.raft.messages import InstallSnapshot, Message, SnapshotMeta
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.network import ProcessConnections, SimulatedNetwork
+from tests.simulator.network import ProcessConnections, SimulatedNetwork
 
 _HEADER_BYTES: Final = 100  #: of each request and response
 _TIMEOUT_SECONDS: Final = 3.0  #: after which a caller or the sender of a snapshot gives up a silent connection

@@ -10,9 +10,9 @@
 The same seed always gives the same run. A :class:`ClusterObserver` sees everything that the nodes do.
 """
 
-from raftkv.testing.cluster.observer import ClusterObserver
-from raftkv.testing.cluster.settings import ClusterSettings
-from raftkv.testing.cluster.simulated_cluster import Composition, SimulatedCluster
-from raftkv.testing.cluster.simulated_node import Life, SimulatedNode
+from tests.simulator.cluster.observer import ClusterObserver
+from tests.simulator.cluster.settings import ClusterSettings
+from tests.simulator.cluster.simulated_cluster import Composition, SimulatedCluster
+from tests.simulator.cluster.simulated_node import Life, SimulatedNode
 
 __all__ = ["ClusterObserver", "ClusterSettings", "Composition", "Life", "SimulatedCluster", "SimulatedNode"]

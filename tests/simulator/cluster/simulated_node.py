@@ -15,11 +15,11 @@ from raftkv.persistence.node_keyring import NodeKeyring
 from raftkv.raft.node import RaftNode
 from raftkv.server.replica import Replica
 from raftkv.testing.clock import NodeClock
-from raftkv.testing.cluster.observer import ObservedStorage
-from raftkv.testing.cluster.settings import ClusterSettings
 from raftkv.testing.disk import MemoryDisk
-from raftkv.testing.network import ProcessConnections
 from raftkv.testing.worker import ClockWorker
+from tests.simulator.cluster.observer import ObservedStorage
+from tests.simulator.cluster.settings import ClusterSettings
+from tests.simulator.network import ProcessConnections
 
 
 @dataclass(slots=True, kw_only=True, eq=False)

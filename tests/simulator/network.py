@@ -1,7 +1,7 @@
 """A simulated network: it delays, loses, duplicates and reorders messages, and can be partitioned in any direction.
 
 Nodes are notified of broken connections. A blocked link loses everything silently, and nodes notice that only by their
-timeouts. What a node uses of the network is in :mod:`raftkv.testing.transport`.
+timeouts. What a node uses of the network is in :mod:`tests.simulator.transport`.
 
 Rates and silent connections apply to requests, and to the simulator's TCP connections. Raft's
 messages are subject to them if the nodes run their real protocols over such connections.

@@ -29,15 +29,15 @@ from raftkv.server.replica import Replica
 from raftkv.server.snapshots.engine_jobs import EngineEnvironment
 from raftkv.server.snapshots.log_archiver import ArchiveEnvironment
 from raftkv.testing.clock import NodeClock, VirtualClock
-from raftkv.testing.cluster.bootstrap import search_environment
-from raftkv.testing.cluster.observer import ClusterObserver, ObservedStorage
-from raftkv.testing.cluster.settings import ClusterSettings, make_config
-from raftkv.testing.cluster.simulated_engine import SimulatedEngine
-from raftkv.testing.cluster.simulated_node import Life, SimulatedNode
 from raftkv.testing.disk import MemoryDisk
-from raftkv.testing.network import NetworkSettings, ProcessConnections, SimulatedNetwork, Trace
-from raftkv.testing.transport import SimulatedForwarder, SimulatedTransport
 from raftkv.testing.worker import ClockWorker
+from tests.simulator.cluster.bootstrap import search_environment
+from tests.simulator.cluster.observer import ClusterObserver, ObservedStorage
+from tests.simulator.cluster.settings import ClusterSettings, make_config
+from tests.simulator.cluster.simulated_engine import SimulatedEngine
+from tests.simulator.cluster.simulated_node import Life, SimulatedNode
+from tests.simulator.network import NetworkSettings, ProcessConnections, SimulatedNetwork, Trace
+from tests.simulator.transport import SimulatedForwarder, SimulatedTransport
 
 _EXIT_SECONDS: Final = 0.03  #: from an error that stops a node to the end of its process; messages may still leave
 

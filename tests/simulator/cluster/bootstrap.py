@@ -11,9 +11,9 @@ from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS
 from raftkv.protocols.rpc_port.rpc_calls import node_calls
 from raftkv.server.bootstrap import SearchEnvironment, Services
 from raftkv.server.unavailable_node import UnavailableNode
-from raftkv.testing.cluster.simulated_node import SimulatedNode
-from raftkv.testing.network import ProcessConnections, SimulatedNetwork
-from raftkv.testing.transport import SimulatedForwarder
+from tests.simulator.cluster.simulated_node import SimulatedNode
+from tests.simulator.network import ProcessConnections, SimulatedNetwork
+from tests.simulator.transport import SimulatedForwarder
 
 
 def search_environment(
