@@ -57,6 +57,11 @@ class EndpointError(Exception):
         """Whether the call may succeed later or at another node. A write may have been applied."""
         return self.code in (UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED) or str(self).endswith(_TEMPORARY_TEXTS)
 
+    @property
+    def is_compacted(self) -> bool:
+        """Whether the requested revision is compacted. Only the text shows it: a future revision has the same code."""
+        return "compacted" in str(self)
+
 
 class WatchResponses(Protocol):
     """An open watch."""

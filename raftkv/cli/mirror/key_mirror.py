@@ -103,7 +103,7 @@ class Mirror:
             except SourceInDoubt as doubt:
                 self._refusal = str(doubt)
             except EndpointError as error:
-                if not error.is_temporary and error.code != UNAUTHENTICATED and "compacted" not in str(error):
+                if not error.is_temporary and error.code != UNAUTHENTICATED and not error.is_compacted:
                     raise
                 self._report.retrying(str(error))
                 self._sleep(_RETRY_SECONDS)
@@ -268,7 +268,7 @@ class Mirror:
                 self._counted = (copied, self._count_copied(copied))
             is_unchanged = copied == current or self._range.is_unchanged(*self._counted, current)
         except EndpointError as error:
-            if "compacted" not in str(error):
+            if not error.is_compacted:
                 raise
             is_unchanged = False
         if is_unchanged:
@@ -282,7 +282,7 @@ class Mirror:
             if revision >= self._exact_from:
                 return self._range.count(revision)
         except EndpointError as error:
-            if "compacted" not in str(error):
+            if not error.is_compacted:
                 raise
         return self._range.count_copies()
 

@@ -212,7 +212,7 @@ class MirroredRange:
             if checkpoint.is_exact:
                 return self._verify_at(checkpoint.revision, checkpoint.revision, progress)
         except EndpointError as error:
-            if "compacted" not in str(error):
+            if not error.is_compacted:
                 raise
         self._verify_at(0, checkpoint.revision, progress)
         return False
@@ -252,7 +252,7 @@ class MirroredRange:
             try:
                 result = self._compare_at(max(wanted, checkpoint.revision), header.revision, progress)
             except EndpointError as error:
-                if "compacted" not in str(error):
+                if not error.is_compacted:
                     raise
                 raise MirrorError(
                     f"the comparison has no result: {error}; pause the writes or the compactions of that cluster, or "
