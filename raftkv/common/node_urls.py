@@ -20,6 +20,7 @@ TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
 REAL_CLUSTER = "PYTEST_RAFTKV_REFUSED"
 COMPARISON_SECONDS = 0.5  #: how long a comparison of histories waits for a silent address
 _PROBE_SECONDS = 1.0
+_LOOPBACK_IP = r"127(?:\.(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)){3}|\[::1\]"  # 127.0.0.999 is the name of a host
 
 
 def members_id(http_addrs: Iterable[str]) -> str:
@@ -52,7 +53,7 @@ def split_addresses(texts: Iterable[str]) -> list[str]:
 
 def needs_tls(address: str) -> bool:
     """Return whether a secret for ``host[:port]`` needs TLS, since it may leave this machine."""
-    return not re.fullmatch(r"(?ai)(localhost|127(\.\d+){3}|\[::1\])(:\d+)?(/.*)?", address)
+    return not re.fullmatch(rf"(?ai)(localhost|{_LOOPBACK_IP})(:\d+)?(/.*)?", address)
 
 
 def node_url(address: str, *, has_tls: bool = False, has_secret: bool = False) -> str:
@@ -102,7 +103,7 @@ def variables_for_tests(variables: Mapping[str, str]) -> Mapping[str, str]:
 
 def _is_spare_port(url: str) -> bool:
     """Return whether an address is a loopback port other than the default ones."""
-    found = re.fullmatch(r"(?a)(?:127(?:\.\d+){3}|\[::1\]):(\d+)", endpoint(url))
+    found = re.fullmatch(rf"(?a)(?:{_LOOPBACK_IP}):(\d+)", endpoint(url))
     return found is not None and f"http://127.0.0.1:{found[1]}" not in DEFAULT_ADDRESSES
 
 
