@@ -1,4 +1,5 @@
-"""Tools that work on the data directory of a stopped node, or on backups and archives: no cluster is involved.
+"""Work on data directories, backups, archives and files of accounts: no cluster is involved.
 
-``raftkv recover``, ``raftkv wal`` and ``raftkv snapshot`` are their command line. Everything here blocks.
+``raftkv recover``, ``raftkv wal`` and ``raftkv snapshot`` are its command line. A node uses it too:
+to finish a recovery, to read its initial accounts, and to check a snapshot. Everything here blocks.
 """
