@@ -124,12 +124,9 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 client-acceptance: MODULES := $(CLIENT_MODULES)
 client-acceptance: acceptance ## Run only the modules of "make acceptance" that concern the Python clients
 
-systemd: $(VENV)/.tests ## Run the units under real systemd, in an emulated machine without a network (as root)
-	@install="$(APT_INSTALL) debootstrap e2fsprogs qemu-system-x86"; \
-		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
-	@test -d .components/debian-12-systemd || \
-		tests/bootstrap_debian.sh .components/debian-12-systemd linux-image-cloud-amd64,systemd-sysv,udev,dbus,sudo,curl,pipx,python3-pip
-	@$(BIN)/python tests/run.py -j 2 --verbose tests.tools.systemd.scenarios
+systemd: $(VENV)/.installed components ## Run the node's unit under MemoryMax, in an emulated machine (as root)
+	@apt-get update -qq && $(APT_INSTALL) e2fsprogs qemu-system-x86 >/dev/null
+	@$(BIN)/python tests/run.py -j 1 --verbose --require-components tests.tools.memory_max
 
 conformance: $(VENV)/.installed ## Run the tests of Kubernetes, etcd and aetcd against raftkv (FLAGS="etcd --only Watch")
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5

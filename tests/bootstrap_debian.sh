@@ -1,6 +1,6 @@
 #!/bin/sh
 # bootstrap_debian.sh FOLDER [PACKAGE,...]: make a root of Debian 12 with its Python 3.11.
-# It takes the place of the container's base image. With more packages, it is the root of a virtual machine.
+# It takes the place of the container's base image. With more packages, it is the root of a machine with systemd.
 set -eu
 
 mkdir -p "$(dirname "$1")"

@@ -83,6 +83,13 @@ class Container:
 
         wait_until(has_booted, "a boot")
 
+    def shut_down(self) -> None:
+        """Let systemd stop all units, and switch the machine off."""
+        os.kill(self._init, signal.SIGRTMIN + 4)
+        os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOWAIT)
+        self._init = 0
+        self.switch_off()
+
     def switch_off(self) -> None:
         """Kill all processes, as a loss of power does."""
         if self._process:
