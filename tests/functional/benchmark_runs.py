@@ -15,6 +15,7 @@ SHORT_RUNS = {
 #: ``make acceptance`` runs these: they take ten seconds or more.
 LONG_RUNS = {
     "__main__": ["--quick --brief --json results.json --chart results.svg"],
+    "concurrent_calls": ["tasks-50 threads-50 FastAPI-64 --rounds 1 --seconds 0.3"],
     "costs": ["--no-etcd keepalive idle"],
     "cpu_ratios": ["logins etcd --rounds 1 --seconds 0.3"],
     "crowds": [
