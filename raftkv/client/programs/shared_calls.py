@@ -6,6 +6,7 @@ alone. Any further attempt is sent alone. ``docs/decisions/shared-calls.md`` has
 - A group is closed before it is sent. A read that joined later could miss a write that has ended before it began.
 - A call that leaves before that is not sent. The request ends when its last call has left.
 - Reads and writes have separate groups, and so have calls with different time limits.
+- More calls than ``max_connections`` are under way only while groups get prompt responses.
 - Only the leader's advertised address gets groups, since the rules of a proxy would not see their paths.
 """
 
@@ -35,6 +36,7 @@ _MAX_GROUP_BYTES: Final = 128 * 1024  # likewise; JSON can take six times as muc
 _MAX_LARGE_KEYS: Final = 1024
 _OPEN_TURNS: Final = 6  # a response takes so many turns of an event loop to reach its callers
 _OPEN_SECONDS: Final = 0.002  # ends these turns early if they are long
+_PROMPT_SHARE: Final = 1 / 4  # of an attempt's time limit; twice as many calls would still end well within it
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=1.0, max_backoff_seconds=60.0)
 _FOR_EACH_CALL: Final = (NoLeader, Overloaded, RequestTimeout, Unauthenticated)  # a node's refusals of a whole request
 
@@ -53,14 +55,17 @@ class _Member(Flag):
 class _Group:
     """The calls of one request. It waits for admission like a single call.
 
+    :ivar joined: the further calls that the admission counts for it.
     :ivar members: those that still wait.
     :ivar stop: ends its request.
     """
 
     queues = True
 
-    def __init__(self, *, is_write: bool) -> None:
+    def __init__(self, admission: Admission, *, is_write: bool) -> None:
+        self._admission = admission
         self.is_write = is_write
+        self.joined = 0
         self.members: dict[_Member, None] = {}
         self.unnumbered: deque[_Member] = deque()
         self.size_bytes = 0
@@ -71,6 +76,9 @@ class _Group:
         waiting = self.unnumbered
         while waiting and (waiting[0] not in self.members or waiting[0].call.admit()):
             waiting.popleft()
+        if not waiting:
+            self.joined = max(0, len(self.members) - 1)
+            self._admission.count_joined(self.joined)
         return not waiting
 
 
@@ -126,10 +134,11 @@ class SharedCalls:
         group = self._open.get(kind)
         is_first = group is None
         if group is None:
-            group = self._open[kind] = _Group(is_write=operation.is_write)
+            group = self._open[kind] = _Group(self._admission, is_write=operation.is_write)
         group.members[member] = None
         group.size_bytes += len(operation.target) + len(operation.body or b"")
-        if len(group.members) == MAX_CALLS or group.size_bytes >= _MAX_GROUP_BYTES:
+        places = self._admission.max_inside + self._admission.credit
+        if len(group.members) >= min(places, MAX_CALLS) or group.size_bytes >= _MAX_GROUP_BYTES:
             del self._open[kind]
         self.pending += 1
         try:
@@ -194,6 +203,7 @@ class SharedCalls:
         finally:
             forget()
             del self._unsettled[settled]
+            self._admission.count_joined(-group.joined)
             self._admission.leave(group)
             settled.set()
 
@@ -209,7 +219,8 @@ class SharedCalls:
             prefer_leader=True,
         )
         seconds = min(call.deadline for call in calls) - now
-        shared = HTTPCall(core, operation, seconds, min(call.attempt_timeout_seconds for call in calls), now)
+        attempt_seconds = min(call.attempt_timeout_seconds for call in calls)
+        shared = HTTPCall(core, operation, seconds, attempt_seconds, now)
         if isinstance(request := shared.send(now), GiveUp):
             return
         lost = ExchangeFailed("the request was cancelled", maybe_received=True)  # as by the end of the event loop
@@ -231,6 +242,10 @@ class SharedCalls:
                 self._large.add(member.call.operation.key)
         if len(self._large) > _MAX_LARGE_KEYS:
             self._large.clear()
+        # As in TCP's slow start, the calls under way can double with each round trip. The credit ends with the crowd.
+        is_prompt = outcomes and self._runtime.now() - now < _PROMPT_SHARE * attempt_seconds
+        credit = min(self._admission.credit + len(members), self.pending - len(members))
+        self._admission.credit = max(0, credit) if is_prompt else 0
         if not stop.is_set and (not outcomes or 2 * outcomes.count(None) > len(outcomes)):
             pause, now = self._pauses[shared.address, is_write], self._runtime.now()
             if now >= pause.due:  # groups that fail together count once

@@ -136,6 +136,7 @@ class GroupTests(SharingTestCase):
 
     def test_many_calls(self):
         """Further calls share requests, up to the node's limit."""
+        self.client = self.make(max_connections=2 * MAX_CALLS)
         self.assert_written(self.sets(CROWD + MAX_CALLS + 2))
         self.assertEqual(self.groups(), [MAX_CALLS, 2])
 
@@ -249,6 +250,7 @@ class GroupTests(SharingTestCase):
     @marks.long
     def test_beyond_window(self):
         """Writes beyond the window of sequence numbers wait for a number, and then share too."""
+        self.client = self.make(max_connections=2 * SESSION_WINDOW)
         self.crowd()
         self.assert_written(self.sets(SESSION_WINDOW + 2 * MAX_CALLS))
         self.assertEqual(self.groups(), [MAX_CALLS] * 10)
@@ -261,6 +263,34 @@ class GroupTests(SharingTestCase):
         self.assert_written(self.sets(CROWD + 5))
         self.assertEqual(self.groups(), [5])
         self.assertEqual(self.most_under_way, CROWD)
+
+    def calls_under_way(self, seconds, count):
+        """Return the most calls that are in shared requests at once, if each response takes a time."""
+        counts = [0]
+
+        async def count_calls(exchange, send, stop):
+            size = len(json.loads(send.body)["calls"])
+            counts.append(counts[-1] + size)
+            await self.runtime.wait(stop, seconds)
+            counts.append(counts[-1] - size)
+            return await exchange()
+
+        self.interfere = count_calls
+        self.crowd()
+        self.assertEqual(self.results(self.gets(count)), [None] * count)
+        self.assertEqual(self.alone(), [])
+        return max(counts)
+
+    def test_slow_responses(self):
+        """A slow link gets no more calls at once than without groups, even after a burst with prompt responses."""
+        self.client = self.make(max_connections=CROWD)
+        self.calls_under_way(0.1, 8 * CROWD)
+        self.assertEqual(self.calls_under_way(1.1, 4 * CROWD), CROWD)
+
+    def test_prompt_responses(self):
+        """While the responses are prompt, the calls under way double with each round trip."""
+        self.client = self.make(max_connections=CROWD)
+        self.assertEqual(self.calls_under_way(0.9, 15 * CROWD), 8 * CROWD)
 
     def test_one_connection(self):
         """With one connection, calls keep their order."""
@@ -373,6 +403,21 @@ class FailureTests(SharingTestCase):
         self.advance(0.1)
         self.revoke("app")
         self.assertEqual([each.outcome for each in self.results(writes)], ["unknown", "unknown"])
+
+    def test_burst_into_outage(self):
+        """Of a burst of writes to a silent node, most are never sent, and so are not in doubt."""
+        self.client = self.make(max_connections=2 * CROWD, timeout=2)
+        self.node.clock.pause()
+        outcomes = [each.outcome for each in self.results(self.sets(10 * CROWD))]
+        self.node.clock.resume()
+        self.assertEqual(outcomes.count("unknown"), 3 * CROWD)
+
+    @marks.long
+    def test_many_waiting_groups(self):
+        """Hundreds of groups that wait for admission continue alone after a refusal."""
+        self.client = self.make(max_connections=CROWD)
+        self.respond(404)
+        self.assertEqual(self.results(self.gets(200 * CROWD)), [None] * 200 * CROWD)
 
     def test_route_refused(self):
         """After the refusal of an older node or a proxy, the calls go alone, with their own errors."""
