@@ -25,7 +25,7 @@ from raftkv.cli.failures import Failure
 from raftkv.cli.init_command import folder_option
 from raftkv.cli.precautions import AFTER_START
 from raftkv.cli.printing import json_line, one_line, print_table
-from raftkv.cli.snapshot_command import restore_, verified_facts
+from raftkv.cli.snapshot_command import replay_target, restore_, verified_facts
 from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS
 
 _FILE: Final = GivenPath(exists=True, dir_okay=False, path_type=Path)
@@ -121,7 +121,9 @@ def _plan(
     if unknown := set(emptied).difference(folder.record.hosts):
         raise click.UsageError(f"--empty: expected one of {', '.join(folder.record.hosts)}, got {unknown.pop()}")
     if options:  # a mistyped one would show only after the old cluster has stopped
-        restore_.make_context("raftkv snapshot restore", ["-", "--config", str(folder.path / RECORD_FILE), *options])
+        arguments = ["-", "--config", str(folder.path / RECORD_FILE), *options]
+        given = restore_.make_context("raftkv snapshot restore", arguments).params
+        replay_target(given["archives"], given["to_revision"], given["to_time"])
     deployment.connect()
     if adopt:
         deployment.adopt_editions()

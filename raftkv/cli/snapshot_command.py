@@ -253,13 +253,9 @@ def restore_(
     - is standard input. Without FILE, a snapshot in the archive is used. Encrypted files need encryption.keyFile in the
     configuration. FILE can be a snapshot of etcd, or the file member/snap/db of a stopped etcd.
     """
-    if to_revision is not None and to_time is not None:
-        raise click.UsageError("--to-revision and --to-time cannot be combined")
-    if (to_revision is not None or to_time is not None) and not archives:
-        raise click.UsageError("--to-revision and --to-time require --archive")
+    target = replay_target(archives, to_revision, to_time)
     if file is None and not archives:
         raise click.UsageError("expected a FILE, or an --archive with a snapshot")
-    target = ReplayTarget(revision=to_revision, time_ms=None if to_time is None else _milliseconds(to_time))
     with _plain_errors(), ExitStack() as stack:
         progress = stack.enter_context(progress_stages(in_bytes=False))
         config = load_config(config_path)
@@ -411,6 +407,15 @@ def _input(file: str, keyring: Keyring) -> Iterator[StoredFile]:
 def _is_stream(file: str) -> bool:
     """Return whether a path names a pipe, a device or a file descriptor."""
     return file.startswith(("/dev/std", "/dev/fd/")) or (os.path.exists(file) and not os.path.isfile(file))
+
+
+def replay_target(archives: tuple[str, ...], to_revision: int | None, to_time: str | None) -> ReplayTarget:
+    """Return the end of a replay, from the options of ``restore``."""
+    if to_revision is not None and to_time is not None:
+        raise click.UsageError("--to-revision and --to-time cannot be combined")
+    if (to_revision is not None or to_time is not None) and not archives:
+        raise click.UsageError("--to-revision and --to-time require --archive")
+    return ReplayTarget(revision=to_revision, time_ms=None if to_time is None else _milliseconds(to_time))
 
 
 def _milliseconds(text: str) -> int:

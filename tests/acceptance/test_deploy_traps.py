@@ -321,6 +321,24 @@ class MachineTests(TrapTestCase):
         self.shell("raftkv deploy --restore backup.snapshot --yes")
         self.assert_one_cluster()
 
+    def test_restore_beside_a_running_node(self) -> None:
+        """A mistyped password does not leave the old cluster running. A login script does not expose the key."""
+        self.set_up(A)
+        self.stop_writing()
+        self.back_up()
+        self.on(A, "/opt/raftkv/bin/raftkv keys create /etc/raftkv/k", "sed -i '1i printf hello' /home/ops/.bashrc")
+        self.set_settings("encryption.keyFile: /etc/raftkv/k")
+        self.assertNotIn(self.on(A, "cat /etc/raftkv/k").split()[1], self.shell("raftkv deploy --dry-run"))
+        self.set_settings("")
+        self.on(A, "echo 'ops ALL=(ALL) ALL' > /etc/sudoers.d/stricter")
+        self.boot(B)
+        self.shell(f"raftkv init {B} --retire {A}")
+        restore = "echo mistyped | raftkv deploy --restore backup.snapshot --yes"
+        self.assert_refused(f"cannot be stopped on {A}", restore)
+        self.on(A, "systemctl disable --now raftkv")
+        self.shell(restore)
+        self.assert_one_cluster()
+
     def test_edits_on_the_machine(self) -> None:
         """A renewed ``http.key`` stays. A value that the node has not loaded is in the plan, though no file differs."""
         self.set_up(A)

@@ -84,6 +84,7 @@ class Deployment:
         self.skipped: dict[str, str] = {}
         self.warnings: list[str] = []
         self._holders: list[str] = []  # present hosts with the cluster's data
+        self._broken: list[str] = []  # hosts that answer, but do not run the installer
         self._leader = ""
 
     def connect(self) -> None:
@@ -98,7 +99,7 @@ class Deployment:
             except Failure as error:
                 if host in self._record.hosts and not isinstance(error, Unreachable):
                     raise  # probably a mistyped password
-                self._skip(host, error.message)
+                self._skip_failed(host, error)
         self.survey(reached)
         for host in self._record.leaving:
             if host in self.machines and self.machines[host].is_foreign:
@@ -116,7 +117,7 @@ class Deployment:
                 self.machines[host] = Machine(**{**found, "difference": Difference(**found["difference"])})
             except Failure as error:  # a broken machine must not prevent its retirement, or a restore
                 self.machines.pop(host, None)
-                self._skip(host, error.message)
+                self._skip_failed(host, error)
 
         _side_by_side(ask, hosts)
 
@@ -129,6 +130,12 @@ class Deployment:
     def plan_new_cluster(self, request: NewCluster) -> list[Step]:
         """Return the steps that replace the cluster."""
         hosts = self._checked_hosts()
+        if running := ", ".join(filter(self._ssh.may_run_node, self._broken)):
+            raise Failure(
+                f"the old node cannot be stopped on {running}, and would run beside the new cluster",
+                "failed",
+                advice="remove the cause, run 'systemctl disable --now raftkv' there, or switch the machine off",
+            )
         # An empty cluster needs all its peers, and a restored one a majority; the others join later.
         if self.skipped and (not request.backup or 2 * len(hosts) <= len(self._record.hosts)):
             raise Failure("too few machines answer for a new cluster", "unreachable")
@@ -275,6 +282,11 @@ class Deployment:
             raise Failure(f"encryption.keyFile needs {path}, and {problem}", "failed", advice=advice)
         self._folder.keys = found.pop().encode("latin-1")
         self.survey(list(self.machines))
+
+    def _skip_failed(self, host: str, error: Failure) -> None:
+        if not isinstance(error, Unreachable):
+            self._broken.append(host)
+        self._skip(host, error.message)
 
     def _skip(self, host: str, reason: str) -> None:
         if host in self._record.hosts:

@@ -1,6 +1,6 @@
 """Runs ``install.sh`` on machines, through the user's ssh and sudo.
 
-The remote command is a constant. The folder and the request travel as a tar file on standard input, into a temporary
+The remote commands are constants. The folder and the request travel as a tar file on standard input, into a temporary
 folder of root that is removed afterwards.
 """
 
@@ -86,6 +86,10 @@ class SshMachines:
         if not answer and ssh.returncode == _SSH_FAILED:
             raise Unreachable(host, "".join(lines[-1:]))
         raise Failure(f"{host}: {answer.get('error') or ''.join(lines[-1:]).removeprefix('Error: ')}", "failed")
+
+    def may_run_node(self, host: str) -> bool:
+        """Return whether a machine does not confirm that its node is stopped. This needs neither sudo nor a file."""
+        return bool(self._try(host, "systemctl is-active raftkv | grep -qx -e inactive -e failed", b""))
 
     def close(self) -> None:
         """End the connections."""

@@ -14,6 +14,7 @@ from tests.tools.mutants import (
     command_table,
     damaged_logs,
     default_access,
+    deployment,
     disaster_recovery,
     disk_space,
     durability,
@@ -118,6 +119,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Writes of the Python clients": client_writes.MUTANTS,
     "Shared calls": shared_calls.MUTANTS,
     "Keys from a file": applied_files.MUTANTS,
+    "Deployment": deployment.MUTANTS,
 }
 
 MUTANTS: tuple[Mutant, ...] = tuple(mutant for chapter in CHAPTERS.values() for mutant in chapter)

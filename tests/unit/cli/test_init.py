@@ -283,8 +283,14 @@ class LaterRunTests(InitTestCase):
 
     def test_mistyped_restore_option(self) -> None:
         """It is refused before any machine is contacted."""
-        done = self.raftkv("deploy", "--restore=raftkv-cluster/ca.crt", "--restore-option=--archiv=/x", status=2)
-        self.assertIn("--archiv", done.stderr)
+        for message, options in {
+            "--archiv": ["--archiv=/x"],
+            "has no offset": ["--archive=/x", "--to-time=2026-11-23T05:00"],
+            "require --archive": ["--to-revision=5"],
+        }.items():
+            arguments = (f"--restore-option={each}" for each in options)
+            done = self.raftkv("deploy", "--restore=raftkv-cluster/ca.crt", *arguments, status=2)
+            self.assertIn(message, done.stderr)
 
     def test_renewal(self) -> None:
         """``certs renew`` finds the folder, also beside that of a trial, and renews all certificates but no key."""

@@ -421,7 +421,8 @@ def main() -> None:
             installer = Installer(folder)
             if arguments == ["--request"]:
                 name, keywords = json.loads((folder / "request.json").read_bytes())
-                say(json.dumps({"result": getattr(installer, name)(**keywords)}))
+                # A login script may have begun a line, which would be shown with the keys in the result.
+                say("\n" + json.dumps({"result": getattr(installer, name)(**keywords)}))
             else:
                 say("changed" if installer.run_alone(arguments) else "unchanged")
         except (InstallError, OSError) as error:
