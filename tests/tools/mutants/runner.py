@@ -20,7 +20,7 @@ from tests.tools.mutants.checks import BrokenCopy, Catch, Copy, Running, first_c
 from tests.tools.mutants.mutant import Mutant
 
 ROOT = Path(__file__).resolve().parents[3]
-COPIED = ("raftkv", "tests", "twisted", "docs", "conf", "benchmarks")  # some tests read these files
+COPIED = ("raftkv", "tests", "twisted", "docs", "conf", "deploy", "benchmarks")  # some tests read these files
 _LEFT_OUT = shutil.ignore_patterns("__pycache__", "_trial_temp*", "mutants", "test_mutants.py", "_build")
 
 
