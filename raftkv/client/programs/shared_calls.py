@@ -158,6 +158,8 @@ class SharedCalls:
             raise
         finally:
             self.pending -= 1
+            if not self.pending:  # the next burst may have larger values
+                self._admission.credit = 0
             if call.address and (attempts := ATTEMPTS.get()):
                 attempts.add(call.address)
         return member.outcome
@@ -242,10 +244,9 @@ class SharedCalls:
                 self._large.add(member.call.operation.key)
         if len(self._large) > _MAX_LARGE_KEYS:
             self._large.clear()
-        # As in TCP's slow start, the calls under way can double with each round trip. The credit ends with the crowd.
+        # As in TCP's slow start, the calls under way can double with each round trip.
         is_prompt = outcomes and self._runtime.now() - now < _PROMPT_SHARE * attempt_seconds
-        credit = min(self._admission.credit + len(members), self.pending - len(members))
-        self._admission.credit = max(0, credit) if is_prompt else 0
+        self._admission.credit = min(self._admission.credit + len(members), self.pending) if is_prompt else 0
         if not stop.is_set and (not outcomes or 2 * outcomes.count(None) > len(outcomes)):
             pause, now = self._pauses[shared.address, is_write], self._runtime.now()
             if now >= pause.due:  # groups that fail together count once
