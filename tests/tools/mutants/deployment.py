@@ -1,16 +1,15 @@
-"""Violations of the rules of ``raftkv init`` and ``raftkv deploy``."""
+"""Violations of the rules of ``raftkv deploy``."""
 
 from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
 PLAN = "tests.unit.cli.test_deploy_plan"
-FOLDER = "tests.unit.cli.test_init"
 
 
-def _mutant(name: str, rule: str, file: str, old: str, new: str, hint: str) -> Mutant:
+def _mutant(name: str, rule: str, file: str, old: str, new: str) -> Mutant:
     edits = (Edit(f"raftkv/cli/deploy/{file}", old, new),)
-    return Mutant(name=name, rule=rule, reference="our design", edits=edits, hints=(hint,))
+    return Mutant(name=name, rule=rule, reference="our design", edits=edits, hints=(PLAN,))
 
 
 MUTANTS = (
@@ -20,7 +19,6 @@ MUTANTS = (
         "cluster_folder.py",
         "not (self.record.has_started or self.record.retired)",
         "not self.record.retired",
-        PLAN,
     ),
     _mutant(
         "deploy-accepts-any-cluster",
@@ -28,7 +26,6 @@ MUTANTS = (
         "machine_survey.py",
         "if record.cluster_id and not origin(groups[0]) and not adopts:",
         "if False:",
-        PLAN,
     ),
     _mutant(
         "deploy-chooses-between-clusters",
@@ -36,7 +33,6 @@ MUTANTS = (
         "machine_survey.py",
         "if len(groups) > 1:",
         "if False:",
-        PLAN,
     ),
     _mutant(
         "restore-beside-a-running-node",
@@ -44,22 +40,5 @@ MUTANTS = (
         "deployment.py",
         "self._broken.append(host)",
         "pass",
-        PLAN,
-    ),
-    _mutant(
-        "settings-move-the-data",
-        "No setting points a node away from its data.",
-        "folder_settings.py",
-        '"raft.nodeID", "raft.dataDir", "tls.dir"',
-        '"raft.nodeID", "tls.dir"',
-        FOLDER,
-    ),
-    _mutant(
-        "takeover-drops-the-key-file",
-        "The key file in a host's folder of 0.11.0 becomes the cluster's.",
-        "cluster_folder.py",
-        "if (path / KEY_FILE).exists() else copies:",
-        "if (path / KEY_FILE).exists() else []:",
-        FOLDER,
     ),
 )
