@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
 import re
 import sys
 import tempfile
@@ -17,7 +15,7 @@ import click
 
 from raftkv.cli.argument_parsing import Duration, GivenPath
 from raftkv.cli.client_calls import json_option
-from raftkv.cli.deploy.cluster_folder import ClusterFolder
+from raftkv.cli.deploy.cluster_folder import ClusterFolder, locked
 from raftkv.cli.deploy.deployment import Deployment, NewCluster, Step
 from raftkv.cli.deploy.folder_record import RECORD_FILE, checked_host
 from raftkv.cli.deploy.ssh_machines import SshMachines
@@ -63,12 +61,7 @@ def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bo
     repeated at any point. Its exit status is 1 if it fails, or skips a machine.
     """
     with ExitStack() as cleanups:
-        if path.is_dir():
-            cleanups.callback(os.close, descriptor := os.open(path, os.O_RDONLY))
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise Failure(f"another raftkv deploy is using {path}", "conflict") from None
+        cleanups.enter_context(locked(path))
         folder = ClusterFolder(path)
         if wheel:
             folder.wheel = _checked_wheel(wheel)

@@ -10,7 +10,7 @@ import click
 
 from raftkv.cli.argument_parsing import GivenPath
 from raftkv.cli.client_calls import json_option
-from raftkv.cli.deploy.cluster_folder import ClusterFolder
+from raftkv.cli.deploy.cluster_folder import ClusterFolder, locked
 from raftkv.cli.deploy.folder_record import INIT_FOLDER, checked_host, node_id_of
 from raftkv.cli.printing import json_line, print_table
 
@@ -44,10 +44,11 @@ def init(hosts: Sequence[str], retire: Sequence[str], proxies: Sequence[str], pa
     No machine is contacted.
     """
     added, retired, names = ([checked_host(text) for text in texts] for texts in (hosts, retire, proxies))
-    folder = ClusterFolder(path, added=added, retired=retired, proxies=names)
-    record = folder.record
-    new = [host for host in record.hosts if not folder.certificates.node_path(node_id_of(host)).exists()]
-    warnings = folder.issue_certificates() + folder.save()
+    with locked(path):
+        folder = ClusterFolder(path, added=added, retired=retired, proxies=names)
+        record = folder.record
+        new = [host for host in record.hosts if not folder.certificates.node_path(node_id_of(host)).exists()]
+        warnings = folder.issue_certificates() + folder.save()
     if (added or retired) and (count := len(record.hosts)) % 2 == 0:
         warnings.append(f"{count} nodes tolerate no more failures than {count - 1}; expected an odd number")
     rows = [

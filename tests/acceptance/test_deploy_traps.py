@@ -223,7 +223,9 @@ class TakeoverTests(TrapTestCase):
         self.assertIn("auth.sessionTTL: 2h", output)
         self.assertIn("+Nice=1", output)
         self.assertNotIn("maxLeases", output)
-        self.on(B, "rm /etc/systemd/system/raftkv-backup.service")
+        self.assertIn("undo it in the file", output)
+        self.assertIn("run: raftkv init", output)
+        self.on(B, "sed -i /Nice=1/d /etc/systemd/system/raftkv-backup.service")
         self.shell("raftkv init")
         edits = "auth.sessionTTL: 7200\nencryption.keyFile: /etc/raftkv/my.keys\n"
         self.set_settings((self.folder / "settings.yaml").read_text() + edits)
@@ -350,8 +352,12 @@ class MachineTests(TrapTestCase):
         self.shell(f"rm raftkv-cluster/{A}/http.*", "raftkv init")
         self.on(A, f"cat > {CONFIG} <<'END'\n{(self.folder / A / 'node.yaml').read_text()}END")
         self.assertIn("restart if the node does not use these values yet", self.shell("raftkv deploy"))
-        self.on(A, "test ! -e /etc/raftkv/tls/http.key")
+        self.on(
+            A, "test ! -e /etc/raftkv/tls/http.key", "cmp /etc/raftkv/tls/http.key.before-* /etc/raftkv/tls/tls.key"
+        )
         self.assert_one_cluster()
+        self.on(A, f"sed -i s,/var/lib/raftkv,/var/lib/raftkv/, {CONFIG}")
+        self.shell("raftkv deploy")
         self.on(A, f"sed -i s,/var/lib/raftkv,/data, {CONFIG}")
         self.assert_refused("move or mount its data")
 

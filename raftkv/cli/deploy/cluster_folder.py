@@ -6,13 +6,16 @@ checks it and writes nothing. ``init_files`` has the files that are copied; some
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
+import os
 import re
 import secrets
 import shlex
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
@@ -29,6 +32,7 @@ from raftkv.cli.deploy.folder_settings import (
 )
 from raftkv.cli.deploy.machine.installer import DROP_IN, KEY_FILE, MANIFEST, SECRETS, UNITS, Manifest
 from raftkv.cli.deploy.machine.programs import wheel_id
+from raftkv.cli.failures import Failure
 from raftkv.common.file_kinds import read_yaml_file
 from raftkv.common.private_files import private_file
 from raftkv.config import Address, NodeConfig
@@ -56,6 +60,19 @@ _SCRAPING: Final = f"""\
     scheme: https
     tls_config: {{ca_file: ca.crt, cert_file: users/prometheus.crt, key_file: users/prometheus.key}}
 """
+
+
+@contextmanager
+def locked(path: Path) -> Iterator[None]:
+    """Keep other runs from a folder that exists, since each would overwrite the other's record."""
+    with ExitStack() as cleanups:
+        if path.is_dir():
+            cleanups.callback(os.close, descriptor := os.open(path, os.O_RDONLY))
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise Failure(f"another raftkv deploy or init is using {path}", "conflict") from None
+        yield
 
 
 class ClusterFolder:

@@ -22,7 +22,7 @@ import yaml
 
 from raftkv.cli.deploy.cluster_folder import ClusterFolder
 from raftkv.cli.deploy.folder_record import node_id_of
-from raftkv.cli.deploy.folder_settings import config_text, settings_in
+from raftkv.cli.deploy.folder_settings import SETTINGS_FILE, config_text, settings_in
 from raftkv.cli.deploy.machine.installer import KEY_FILE, Difference
 from raftkv.cli.deploy.machine.node_service import StoredCluster
 from raftkv.cli.deploy.machine_survey import (
@@ -265,6 +265,8 @@ class Deployment:
         """Return the present hosts that answer, unless one of them must not be changed."""
         hosts = self._present()
         if problems := [f"{host}: {text}" for host in hosts for text in self.machines[host].difference.problems]:
+            if not (path := self._folder.path / SETTINGS_FILE).exists():
+                problems.append(f"To create {path} and the folder's accounts.yaml, run: raftkv init")
             raise Failure("\n".join(problems), "failed")
         if not self._folder.wheel and (bare := [host for host in hosts if not self.machines[host].wheel_id]):
             raise Failure(f"{bare[0]} has no raftkv, and the folder no wheel", "failed", advice="give the WHEEL")

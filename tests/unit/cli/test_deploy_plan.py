@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from raftkv.cli.deploy.cluster_folder import ClusterFolder
+from raftkv.cli.deploy.cluster_folder import ClusterFolder, locked
 from raftkv.cli.deploy.deployment import Deployment, NewCluster
 from raftkv.cli.deploy.machine.installer import Difference
 from raftkv.cli.deploy.ssh_machines import Unreachable
@@ -63,6 +63,12 @@ class PlanTests(InitTestCase):
 
     def assert_no_plan(self, message: str, deployment: Deployment) -> None:
         self.assertIn(message, self.assertRaises(Failure, deployment.plan, (), adopts=False).message)
+
+    def test_folder_in_use(self) -> None:
+        """No command changes a folder that another run uses."""
+        with locked(self.folder):
+            self.assert_refused("is using", "c")
+            self.assert_refused("is using", command="deploy")
 
     def test_empty_machines(self) -> None:
         """They start a cluster only if the folder has never had one."""

@@ -7,6 +7,7 @@ has too. It reads a request in JSON, and prints its findings in JSON.
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,6 +28,8 @@ def _values(text: str, name: str) -> dict[str, str]:
     """Return the settings of a file in one spelling, without the members."""
     document = YamlDocument.compose(text, name)
     found = document.values(paths=PATH_KEYS, created=PATH_KEYS)
+    if "raft.dataDir" in found:
+        found["raft.dataDir"] = os.path.normpath(str(found["raft.dataDir"]))
     values = {key: value_text(_SETTINGS[key], value) for key, value in found.items()}
     values |= {each.key: f"({each.found})" for each in document.mistakes}
     return {key: value for key, value in values.items() if key not in ("raft.peers", "raft.join")}

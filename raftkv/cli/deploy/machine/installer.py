@@ -302,7 +302,9 @@ class Installer:
             wanted = (content(self._folder / name) or b"").decode().splitlines()
             lines = difflib.unified_diff(wanted, present.decode(errors="replace").splitlines(), n=0)
             shown = "".join(f"\n  {line}" for line in list(lines)[2:] if not line.startswith("@"))
-            return f"{path} was edited on the machine. Move this to 'systemctl edit', and delete the file:{shown}"
+            # If the file of a running unit is missing at a reload of systemd, its watchdog kills the node.
+            undo = "delete the file" if name == DROP_IN else "undo it in the file"
+            return f"{path} was edited on the machine. Move this to 'systemctl edit', and {undo}:{shown}"
         if name in ("accounts.yaml", *_HTTP_FILES) or (name == "ca.crt" and self._record.edition):
             return f"{path} was edited on the machine. Make the same change in the folder's {name}, or delete the file"
         return ""
@@ -334,8 +336,11 @@ class Installer:
         ).save()
         is_stopped = False
         try:
-            if KEY_FILE in names and self._findings.get("keys_only_here"):
-                put(Path(f"{self._targets[KEY_FILE]}.before-{int(time.time())}"), old[KEY_FILE], is_secret=True)
+            for name in names:  # the folder may have lost its copy of a key
+                if (name == KEY_FILE and self._findings.get("keys_only_here")) or (
+                    name == "http.key" and not new[name]
+                ):
+                    put(Path(f"{self._targets[name]}.before-{int(time.time())}"), old[name], is_secret=True)
             self._write({name: new[name] for name in names})
             if was_running and not restarts and (late := _reload(is_required=scope == "all")):
                 if scope == "all":
