@@ -245,7 +245,8 @@ class SharedCalls:
         if len(self._large) > _MAX_LARGE_KEYS:
             self._large.clear()
         # As in TCP's slow start, the calls under way can double with each round trip.
-        is_prompt = outcomes and self._runtime.now() - now < _PROMPT_SHARE * attempt_seconds
+        is_served = outcomes and not any(isinstance(each, Answer) and each.status == 429 for each in outcomes)
+        is_prompt = is_served and self._runtime.now() - now < _PROMPT_SHARE * attempt_seconds
         self._admission.credit = min(self._admission.credit + len(members), self.pending) if is_prompt else 0
         if not stop.is_set and (not outcomes or 2 * outcomes.count(None) > len(outcomes)):
             pause, now = self._pauses[shared.address, is_write], self._runtime.now()

@@ -468,6 +468,17 @@ class FailureTests(SharingTestCase):
         overload.restore()
         self.assert_written(writes)
 
+    def test_prompt_refusals(self):
+        """The refusals of an overloaded node add no places, although they are prompt."""
+        self.client = self.make(max_connections=CROWD)
+        self.patch(self.node.api.overload, "refuses", lambda _, count, *more: count > 1)
+        self.delay_responses(0.1)
+        self.crowd()
+        reads = self.gets(8 * CROWD)
+        self.advance(0.75)
+        self.assertEqual(self.most_under_way, 1)
+        self.assertEqual(self.results(reads), [None] * 8 * CROWD)
+
     def test_ended_login(self):
         """If the token has ended, the calls share one new login, and succeed."""
         for token in self.control("GET /v1/auth/tokens")["tokens"]:
