@@ -43,9 +43,16 @@ class Admission:
         elif len(self.inside) < self._limit and not (self._waiting or self._waiting_for_number) and call.admit():
             self.inside.add(call)
             return None
+        if call in self.inside:  # see put_first
+            return None
         turn = self._waiting[call] = Flag()
         self.admit()
         return turn
+
+    def put_first(self, call: Applicant) -> None:
+        """Give the next free place to a call that continues without its group, even before it calls :meth:`enter`."""
+        self._waiting[call] = Flag()
+        self._waiting.move_to_end(call, last=False)
 
     def leave(self, call: Applicant) -> None:
         """Remove a call that is waiting or admitted."""

@@ -202,6 +202,10 @@ class SharedCalls:
             is_admitted = (turn is None or turn.is_set) and not stop.is_set
             if is_admitted and group.members and self._may_send(group.is_write):
                 await self._send(list(group.members), stop)
+            # A call keeps its place for a repeat, as it does alone. That holds back the others from a node in trouble.
+            for member in reversed(group.members if is_admitted else {}):
+                if not isinstance(answer := member.outcome, Answer) or answer.status == 429 or answer.status >= 500:
+                    self._admission.put_first(member.call)
         finally:
             forget()
             del self._unsettled[settled]

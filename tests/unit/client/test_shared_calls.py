@@ -468,6 +468,19 @@ class FailureTests(SharingTestCase):
         overload.restore()
         self.assert_written(writes)
 
+    def test_refused_calls_keep_their_places(self):
+        """Calls that wait for an overloaded node hold up the later ones, and are repeated before them."""
+        self.client = self.make(max_connections=CROWD)
+        self.crowd()
+        self.advance(0)
+        overload = self.patch(self.node.api.overload, "refuses", lambda _, count, *more: count > 1)
+        writes = self.sets(4 * CROWD)
+        self.advance(0.9)
+        self.assertEqual(self.groups(), [CROWD])
+        overload.restore()
+        revisions = [written.revision for written in self.results(writes)]
+        self.assertEqual(min(revisions), min(revisions[:CROWD]))
+
     def test_prompt_refusals(self):
         """The refusals of an overloaded node add no places, although they are prompt."""
         self.client = self.make(max_connections=CROWD)
