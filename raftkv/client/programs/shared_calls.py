@@ -36,6 +36,7 @@ _MAX_GROUP_BYTES: Final = 128 * 1024  # likewise; JSON can take six times as muc
 _MAX_LARGE_KEYS: Final = 1024
 _OPEN_TURNS: Final = 6  # a response takes so many turns of an event loop to reach its callers
 _OPEN_SECONDS: Final = 0.002  # ends these turns early if they are long
+_PROMPT_SECONDS: Final = 0.1  # after a later response, more calls would only lengthen the node's queue
 _PROMPT_SHARE: Final = 1 / 4  # of an attempt's time limit; twice as many calls would still end well within it
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=1.0, max_backoff_seconds=60.0)
 _FOR_EACH_CALL: Final = (NoLeader, Overloaded, RequestTimeout, Unauthenticated)  # a node's refusals of a whole request
@@ -250,7 +251,7 @@ class SharedCalls:
             self._large.clear()
         # As in TCP's slow start, the calls under way can double with each round trip.
         is_served = outcomes and not any(isinstance(each, Answer) and each.status == 429 for each in outcomes)
-        is_prompt = is_served and self._runtime.now() - now < _PROMPT_SHARE * attempt_seconds
+        is_prompt = is_served and self._runtime.now() - now < min(_PROMPT_SECONDS, _PROMPT_SHARE * attempt_seconds)
         self._admission.credit = min(self._admission.credit + len(members), self.pending) if is_prompt else 0
         if not stop.is_set and (not outcomes or 2 * outcomes.count(None) > len(outcomes)):
             pause, now = self._pauses[shared.address, is_write], self._runtime.now()
