@@ -371,6 +371,7 @@ class MachineTests(TrapTestCase):
         self.shell(f"raftkv init {address}", f"scp {self.new} {A}:")
         folder = f"raftkv-cluster/{address}"
         self.assertIn("expected the path of its wheel", self.install(A, folder, status=1))
+        self.assertIn("set raft.engine", self.install(A, folder, "'raftkv.whl[lmdb]'", status=1))
         self.assertEqual(self.install(A, folder, "'*.whl'").splitlines()[-1], "changed")
         self.assertEqual(self.install(A, folder, "'*.whl'"), "unchanged")
         self.shell("raftkv set k v")

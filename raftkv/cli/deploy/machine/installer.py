@@ -232,6 +232,8 @@ class Installer:
                 raise InstallError(f"{self._folder / name} is missing or empty; copy the whole folder")
         starts = "--no-start" not in arguments[:1]
         wheel, *pip_options = arguments[not starts :] or [""]
+        if wheel.endswith("]"):
+            raise InstallError(f"expected the path of a wheel, got {wheel}; set raft.engine in settings.yaml")
         manifest = self._manifest
         is_empty = not node_service.stored_cluster()
         if starts and is_empty and not manifest.may_bootstrap and not any(map(_listens, manifest.peers)):
@@ -421,7 +423,11 @@ def main() -> None:
     folder, arguments = Path(sys.argv[1]).absolute(), sys.argv[2:]
     os.umask(0o022)
     with open("/run/raftkv-install.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # the script of an interrupted ssh may still run
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:  # the script of an interrupted ssh may still run
+            say("waiting for the end of an earlier run")
+            fcntl.flock(lock, fcntl.LOCK_EX)
         try:
             installer = Installer(folder)
             if arguments == ["--request"]:

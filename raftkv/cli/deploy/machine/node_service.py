@@ -124,7 +124,8 @@ def wait_for(obstacle: Callable[[], str]) -> None:
             raise InstallError(f"the node has ended; its log says:\n{log.strip()}")
         # A snapshot that is being received shows only in the times of the files.
         received = run("find", DATA, "-ignore_readdir_race", "-path", f"{DATA}/snapshots/*", "-printf", "%T@")
-        if (progress := (status.get("applied_index"), received)) != last_progress:
+        progress = (status.get("applied_index"), received)
+        if progress != last_progress and "snapshot_wrong" not in status.get("alarms", ()):  # it would fetch for ever
             last_progress, since = progress, time.monotonic()
         waited = time.monotonic() - since
         if waited > (_LOADING_SECONDS if "error" in status and is_running() else _PATIENCE_SECONDS):
