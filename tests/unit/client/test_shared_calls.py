@@ -284,13 +284,13 @@ class GroupTests(SharingTestCase):
     def test_slow_responses(self):
         """A slow link gets no more calls at once than without groups, even after a burst with prompt responses."""
         self.client = self.make(max_connections=CROWD)
-        self.calls_under_way(0.1, 8 * CROWD)
-        self.assertEqual(self.calls_under_way(1.1, 4 * CROWD), CROWD)
+        self.calls_under_way(0.01, 8 * CROWD)
+        self.assertEqual(self.calls_under_way(0.11, 4 * CROWD), CROWD)
 
     def test_prompt_responses(self):
         """While the responses are prompt, the calls under way double with each round trip."""
         self.client = self.make(max_connections=CROWD)
-        self.assertEqual(self.calls_under_way(0.9, 15 * CROWD), 8 * CROWD)
+        self.assertEqual(self.calls_under_way(0.05, 15 * CROWD), 8 * CROWD)
 
     def test_one_connection(self):
         """With one connection, calls keep their order."""
