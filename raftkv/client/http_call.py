@@ -237,11 +237,6 @@ class HTTPCall(Generic[T]):
         self.deadline = self._retries.deadline
 
     @property
-    def operation(self) -> Operation[T]:
-        """What it asks for."""
-        return self._operation
-
-    @property
     def attempt_timeout_seconds(self) -> float:
         """The limit of one attempt."""
         return self._retries.attempt_timeout_seconds
@@ -305,15 +300,18 @@ class HTTPCall(Generic[T]):
             timeout_seconds=attempt.timeout_seconds,
         )
 
-    def session_headers(self) -> dict[str, str]:
-        """Return the headers with its sequence number, for a request that it shares."""
-        return {} if self._sequence is None else {"X-Client-Id": self._client_id, "X-Request-Seq": str(self._sequence)}
+    def continue_after(self, shared: HTTPCall[Any] | None, number: tuple[str, int] | None) -> None:
+        """Take over from a group of calls, in place of :meth:`admit` and the first :meth:`send`.
 
-    def sent_in(self, shared: HTTPCall[Any]) -> None:
-        """Note an attempt that is a part of another call's request, in place of :meth:`send`."""
-        self.address, self._token, self._sent = shared.address, shared._token, shared._sent
-        self._is_under_way = True
-        self._retries.attempted(self.address, self._sent)
+        :param shared: the request that had this call in it; ``None`` if it was not sent.
+        :param number: the client ID and the sequence number that the group has taken for it, if any.
+        """
+        if number:
+            self._client_id, self._sequence = number
+        if shared:
+            self.address, self._token, self._sent = shared.address, shared._token, shared._sent
+            self._is_under_way = True
+            self._retries.attempted(self.address, self._sent)
 
     def declined(self) -> None:
         """Handle such an attempt that has had no effect, and is no failure."""

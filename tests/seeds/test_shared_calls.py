@@ -7,7 +7,6 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.answers import Answer
 from raftkv.client.http_call import HTTPCall
 from raftkv.client.programs import shared_calls
 from tests import marks
@@ -35,35 +34,34 @@ class SharedCallTests(SynchronousTestCase):
 class PlantedBugTests(SynchronousTestCase):
     def test_read_joins_sent_group(self) -> None:
         """A read that takes the result of a request which is already under way is detected."""
-        attempt, earlier = shared_calls.SharedCalls.attempt, {}
+        attempt, document_of, sent = shared_calls.SharedCalls.attempt, shared_calls._document_of, {}
 
-        async def join(shared, call, timeout_seconds):
-            key = shared, call.operation.description
-            if not call.operation.is_write and key in earlier and earlier[key][0].address:
-                _, ended, outcomes = earlier[key]
-                await shared._runtime.wait(ended, 1.0)
-                return next((each for each in outcomes if isinstance(each, Answer)), None)
-            _, ended, outcomes = earlier[key] = call, shared_calls.Flag(), []
-            try:
-                outcomes.append(await attempt(shared, call, timeout_seconds))
-                return outcomes[0]
-            finally:
-                earlier.pop(key, None)
-                ended.set()
+        def note(member):
+            sent[member.operation.description, tuple(member.operation.headers.items())] = member
+            return document_of(member)
 
+        async def join(shared, operation, timeout_seconds):
+            member = sent.get((operation.description, tuple(operation.headers.items())))
+            if not operation.is_write and member and not member.is_set:
+                await shared._runtime.wait(member, 1.0)
+                if member.has_result:
+                    return member
+            return await attempt(shared, operation, timeout_seconds)
+
+        self.patch(shared_calls, "_document_of", note)
         self.patch(shared_calls.SharedCalls, "attempt", join)
-        assert_caught(self, run, "linearizability")
+        assert_caught(self, run, "linearizability", start=6)
 
     def test_repeat_with_new_number(self) -> None:
         """A write whose repeat has another sequence number than its shared attempt is detected."""
-        headers = HTTPCall.session_headers
-        self.patch(HTTPCall, "session_headers", lambda call: headers(call) | {"X-Client-Id": call._client_id + "0"})
+        continue_after = HTTPCall.continue_after
+        self.patch(HTTPCall, "continue_after", lambda call, shared, number: continue_after(call, shared, None))
         assert_caught(self, run, "applied twice", start=6)
 
     def test_fence_lost(self) -> None:
         """A shared write without its fence is detected."""
         document_of = shared_calls._document_of
         self.patch(
-            shared_calls, "_document_of", lambda call: {k: v for k, v in document_of(call).items() if k != "X-Lock"}
+            shared_calls, "_document_of", lambda each: {k: v for k, v in document_of(each).items() if k != "X-Lock"}
         )
         assert_caught(self, run, "wrong fence")

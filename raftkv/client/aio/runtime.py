@@ -64,14 +64,8 @@ class AsyncioRuntime:
     async def wait(self, signal: Flag, timeout_seconds: float) -> bool:
         if signal.is_set:
             return True
-        loop = _need_loop()
-        woken: asyncio.Future[None] = loop.create_future()
-
-        def wake() -> None:
-            if not woken.done():
-                woken.set_result(None)
-
-        forget = signal.on_set(partial(_call_in, loop, wake))
+        woken: asyncio.Future[None] = _need_loop().create_future()
+        forget = signal.on_set(partial(_wake, woken))
         try:
             if timeout_seconds == math.inf:
                 await woken
@@ -284,6 +278,14 @@ async def _bounded(work: Coroutine[Any, Any, T], timeout_seconds: float, stop: F
 def _expire(scope: asyncio.Timeout) -> None:
     with suppress(RuntimeError):  # it has expired, or its block has ended since another thread set the stop
         scope.reschedule(asyncio.get_running_loop().time())
+
+
+def _wake(woken: asyncio.Future[None]) -> None:
+    """End a wait, from any thread."""
+    if woken.get_loop() is not _running_loop():
+        _call_in(woken.get_loop(), partial(_wake, woken))
+    elif not woken.done():
+        woken.set_result(None)
 
 
 def _call_in(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:

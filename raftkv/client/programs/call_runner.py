@@ -27,7 +27,7 @@ from raftkv.client.programs.admission import Admission
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.long_waits import LongWait, NodeChecks
 from raftkv.client.programs.semaphore_waiters import SemaphoreWaiters
-from raftkv.client.programs.shared_calls import CROWD, SharedCalls
+from raftkv.client.programs.shared_calls import CROWD, Outcome, SharedCalls
 from raftkv.client.programs.update_queues import UpdateQueues
 from raftkv.client.reporting import Reporter, WriteLine, write_to_logging
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
@@ -125,13 +125,16 @@ class CallRunner:
         :param timeout_seconds: for the whole call; ``None``: the client's.
         :param stop: cancels the call when it is set.
         """
-        call, parts = self.begin(operation, timeout_seconds=timeout_seconds), self._parts
+        parts = self._parts
         is_crowded = len(parts.admission.inside) + parts.shared.pending >= CROWD
         try:
-            if is_crowded and stop is None and parts.shared.accepts(operation):
-                result: T = await self._share(call, timeout_seconds)
+            if is_crowded and stop is None and (shared := self._here().shared).accepts(operation):
+                if timeout_seconds is not None:
+                    check_timeout(timeout_seconds)
+                member = await shared.attempt(operation, timeout_seconds)
+                result: T = await self._continue(member.call, member.outcome) if member.call else member.result
             else:
-                result = await self._carry_out(call, stop=stop)
+                result = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
             return result
         except LockNotHeld as refusal:
             if not isinstance(fence := operation.fence, InheritedFence):
@@ -339,13 +342,12 @@ class CallRunner:
                 call.end()
             parts.admission.leave(call)
 
-    async def _share(self, call: HTTPCall[Any], timeout_seconds: float | None) -> Any:
-        """Carry out a call whose first attempt shares a request with others."""
+    async def _continue(self, call: HTTPCall[Any], outcome: Outcome) -> Any:
+        """Carry out a call whose shared attempt has given it no result."""
         parts = self._parts
         runtime = parts.runtime
         verdict: Finished[Any] | RetryAfter | GiveUp
         try:
-            outcome = await parts.shared.attempt(call, timeout_seconds)
             if isinstance(outcome, Answer):
                 verdict = call.answered(runtime.now(), outcome)
             elif isinstance(outcome, ExchangeFailed):
@@ -566,7 +568,9 @@ class _Parts:
         self.semaphore_waiters: WeakValueDictionary[tuple[str, int], SemaphoreWaiters] = WeakValueDictionary()
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
-        self.shared = SharedCalls(core, runtime, self.admission, self.leader_checks, closing, self.unsettled)
+        self.shared = SharedCalls(
+            core, runtime, self.admission, self.leader_checks, self.address_checks, reporter, closing, self.unsettled
+        )
         self.tenures: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()
         self.recent_tenures: deque[Tenure] = deque(maxlen=_RECENT_TENURES)
         self.over = Flag()

@@ -20,21 +20,27 @@ MUTANTS = (
                 "        group = self._open.get(kind)\n",
                 """\
         same = operation.description, tuple(operation.headers.items())
-        if not operation.is_write and (sent := self._last.get(same)) and sent.call.address and not sent.is_set:
-            await self._runtime.wait(sent, 1.0)
-            return sent.outcome if isinstance(sent.outcome, Answer) else None
-        self._last[same] = member
+        sent, its_group = self._last.get(same, (None, None))
+        if not operation.is_write and sent and its_group.request and not sent.is_set:
+            await runtime.wait(sent, 1.0)
+            if sent.has_result:
+                return sent
         group = self._open.get(kind)
 """,
+            ),
+            Edit(
+                CLIENT,
+                "        self.pending += 1\n",
+                "        self.pending += 1\n        self._last[same] = member, group\n",
             ),
         ),
         hints=HINTS,
     ),
     Mutant(
         name="shared-write-has-no-number",
-        rule="A write has its sequence number in a shared request too.",
+        rule="A write that is repeated alone has the sequence number of its shared attempt.",
         reference="B63",
-        edits=(Edit(CLIENT, "call.session_headers() | value_fields", "value_fields"),),
+        edits=(Edit(CLIENT, "continue_after(group.request, member.number)", "continue_after(group.request, None)"),),
         hints=HINTS,
     ),
     Mutant(
