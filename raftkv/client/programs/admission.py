@@ -43,7 +43,7 @@ class Admission:
         elif len(self.inside) < self._limit and not (self._waiting or self._waiting_for_number) and call.admit():
             self.inside.add(call)
             return None
-        if call in self.inside:  # see put_first
+        if call in self.inside or self._is_closed:  # see put_first; after the end, nothing would wake it
             return None
         turn = self._waiting[call] = Flag()
         self.admit()

@@ -644,5 +644,25 @@ class TaskTests(FlavouredTestCase):
             self.assertEqual(self.run_call(lambda: cancel_after(turns)), [*range(1, CROWD + 4)])  # noqa: B023
         self.assertIn(True, cancelled)
 
+    def test_close_with_queue(self):
+        """The calls of groups that wait for a place end with the client, and not at their time limit."""
+
+        async def close_in_burst():
+            calls = [asyncio.create_task(client.set("a", "v")) for _ in range(20 * CROWD)]
+            for _ in range(10):
+                await asyncio.sleep(0)
+            await client.close()
+            for _ in range(100):
+                await asyncio.sleep(0)
+            waiting = sum(call.cancel() for call in calls)
+            await asyncio.gather(*calls, return_exceptions=True)
+            return waiting
+
+        client = self.make(max_connections=2 * CROWD)
+        self.cluster.leader = self.cluster.addresses[0]
+        self.run_call(lambda: client.get("k"))
+        self.cluster.plan("hang", "POST /v1/calls")
+        self.assertEqual(self.run_call(close_in_burst), 0)
+
 
 in_all_flavours(globals(), FlavourTests)
