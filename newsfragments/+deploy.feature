@@ -1,1 +1,0 @@
-``raftkv deploy`` makes the machines equal to the folder of ``raftkv init``, through ssh and sudo. It installs, upgrades, applies ``settings.yaml``, replaces, adds and retires hosts, and restores backups. See ``docs/deployment.md``.

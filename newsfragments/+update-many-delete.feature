@@ -1,1 +1,0 @@
-``update_many`` deletes a key if its function returns ``raftkv.client.DELETE`` for it. So a key can move atomically.
