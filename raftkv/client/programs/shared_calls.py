@@ -39,7 +39,7 @@ _MAX_CALL_BYTES: Final = 4096  # of a call's path and body
 _MAX_GROUP_BYTES: Final = 128 * 1024  # likewise; JSON can take six times as much
 _MAX_LARGE_KEYS: Final = 1024
 _OPEN_TURNS: Final = 6  # a response takes so many turns of an event loop to reach its callers
-_OPEN_SECONDS: Final = 0.002  # ends these turns early if they are long
+_OPEN_SECONDS: Final = 0.006  # ends these turns early if they are long
 _PROMPT_SECONDS: Final = 0.1  # after a later response, more calls would only lengthen the node's queue
 _PROMPT_SHARE: Final = 1 / 4  # of an attempt's time limit; twice as many calls would still end well within it
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=1.0, max_backoff_seconds=60.0)
@@ -110,6 +110,7 @@ class SharedCalls:
 
     :param unsettled: the flags that the end of the client waits for.
     :ivar pending: the number of calls in groups.
+    :ivar is_busy: whether the last group was part of a crowd. Callers that get their results together return together.
     """
 
     def __init__(
@@ -124,6 +125,7 @@ class SharedCalls:
         unsettled: dict[Flag, None],
     ) -> None:
         self.pending = 0
+        self.is_busy = False
         self._core = core
         self._runtime = runtime
         self._admission = admission
@@ -233,6 +235,7 @@ class SharedCalls:
             for member in list(group.members):
                 member.set()
 
+        self.is_busy = self.pending >= CROWD
         if len(group.members) < 2 or self._closing.is_set:
             release()
             return

@@ -134,6 +134,14 @@ class GroupTests(SharingTestCase):
         self.assert_written(self.sets(CROWD + 1))
         self.assertEqual(self.groups(), [])
 
+    def test_waves(self):
+        """After a crowd, the first calls of the next one share too. A single call ends that."""
+        self.assert_written(self.sets(2 * CROWD))
+        self.assert_written(self.sets(2 * CROWD))
+        self.assert_written(self.sets(1))
+        self.assert_written(self.sets(CROWD))
+        self.assertEqual(self.groups(), [CROWD, 2 * CROWD])
+
     def test_many_calls(self):
         """Further calls share requests, up to the node's limit."""
         self.client = self.make(max_connections=2 * MAX_CALLS)
@@ -534,7 +542,7 @@ class CountTests(SharingTestCase):
             self.requests.clear()
             self.crowd()
             self.results(calls(30))
-            self.assertEqual(self.groups(), [30])
+            self.assertEqual(self.groups()[-1], 30)
             self.assertGreaterEqual(len(self.alone()), 5)
 
     def test_metrics(self):
