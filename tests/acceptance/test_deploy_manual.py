@@ -8,12 +8,7 @@ import shutil
 
 from tests.functional.manual_commands import blocks
 from tests.support.machines.containers import HOSTS, wait_until
-from tests.support.machines.deployed_cluster import DeployedClusterTestCase
-
-
-def commands(heading: str, page: str = "deployment.md") -> list[list[str]]:
-    """Return the commands of each block in a section."""
-    return [re.findall(r"(?m)^\$ (.*)", each) for each in blocks(page, heading, "console")]
+from tests.support.machines.deployed_cluster import DeployedClusterTestCase, commands
 
 
 class ManualTests(DeployedClusterTestCase):

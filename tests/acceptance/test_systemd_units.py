@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from tests.acceptance.test_deploy_manual import commands
 from tests.support.machines.containers import HOSTS, MachinesTestCase, wait_until
-from tests.support.machines.deployed_cluster import CURL
+from tests.support.machines.deployed_cluster import CURL, commands
 from tests.support.machines.machine_image import program_layer, wheel
 
 NODE, *OTHERS = HOSTS[:3]

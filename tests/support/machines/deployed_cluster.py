@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.functional.manual_commands import blocks
 from tests.support.machines.containers import MachinesTestCase
 from tests.support.machines.machine_image import program_layer, wheel
 from tests.support.released.catalogue import NEWEST_RELEASE
 
 CURL = "curl -sS --unix-socket /var/lib/raftkv/control.sock"
 _EMPTY_DISK = "systemctl stop raftkv; find /var/lib/raftkv -mindepth 1 -delete; chown root: /var/lib/raftkv"
+
+
+def commands(heading: str, page: str = "deployment.md") -> list[list[str]]:
+    """Return the commands of each block in a section of the manual."""
+    return [re.findall(r"(?m)^\$ (.*)", each) for each in blocks(page, heading, "console")]
 
 
 class DeployedClusterTestCase(MachinesTestCase):

@@ -9,7 +9,7 @@ from raftkv.cli.deploy.deployment import Deployment, NewCluster
 from raftkv.cli.deploy.machine.installer import Difference
 from raftkv.cli.deploy.ssh_machines import Unreachable
 from raftkv.cli.failures import Failure
-from tests.unit.cli.test_init import InitTestCase
+from tests.unit.cli.init_folder import InitTestCase
 
 EMPTY = NewCluster(backup=None, options=(), wait_seconds=0)
 

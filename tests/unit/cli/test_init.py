@@ -7,16 +7,11 @@ import os
 import re
 import shutil
 import subprocess
-from contextlib import chdir
 from datetime import UTC, datetime
 from pathlib import Path
 
 import yaml
-from click.testing import CliRunner, Result
-from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli import main
-from raftkv.config import NodeConfig, load_config
 from raftkv.offline.accounts_file import initial_commands
 from raftkv.transport.certificate_authority import CertificateFolder
 from raftkv.transport.certificate_files import names_of, read_certificates, read_key
@@ -24,50 +19,11 @@ from tests import marks
 from tests.functional.manual_commands import blocks
 from tests.functional.processes import RAFTKV
 from tests.support.released.programs import released_program
+from tests.unit.cli.init_folder import InitTestCase
 
 ROOT = Path(__file__).resolve().parents[3]
 HOSTS = ("a.example", "b.example", "c.example")
 LISTS = {"admin.env", "prometheus.yml", "cluster.json", "issued.pem"}
-
-
-class InitTestCase(SynchronousTestCase):
-    """Commands in an empty folder."""
-
-    def setUp(self) -> None:
-        self.home = Path(self.mktemp()).resolve() / "my files"
-        self.home.mkdir(parents=True)
-        self.folder = self.home / "raftkv-cluster"
-
-    def raftkv(self, *arguments: str, status: int = 0) -> Result:
-        with chdir(self.home):
-            done = CliRunner(env={"PATH": ""}).invoke(main, arguments, catch_exceptions=False)  # without ssh
-        self.assertEqual(done.exit_code, status, done.output)
-        return done
-
-    def files(self) -> dict[str, bytes]:
-        return {
-            str(each.relative_to(self.folder)): each.read_bytes() for each in self.folder.rglob("*") if each.is_file()
-        }
-
-    def config(self, node_id: str) -> NodeConfig:
-        return load_config(str(self.folder / node_id / "node.yaml"))
-
-    def targets(self) -> list[str]:
-        (job,) = yaml.safe_load((self.folder / "prometheus.yml").read_text())["scrape_configs"]
-        return job["static_configs"][0]["targets"]
-
-    def variable(self, name: str) -> str:
-        script = f". ./admin.env; printenv RAFTKV_{name}"
-        return subprocess.check_output(["sh", "-c", script], cwd=self.folder, text=True).strip()
-
-    def set_settings(self, text: str) -> None:
-        (self.folder / "settings.yaml").write_text(text)
-
-    def assert_refused(self, message: str, *arguments: str, command: str = "init") -> None:
-        """Check that a run fails with a message, and changes nothing."""
-        before = (self.files(), self.folder.exists())
-        self.assertIn(message, self.raftkv(command, *arguments, status=1).stderr)
-        self.assertEqual((self.files(), self.folder.exists()), before)
 
 
 class FirstRunTests(InitTestCase):
