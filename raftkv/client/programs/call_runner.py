@@ -126,7 +126,8 @@ class CallRunner:
         :param stop: cancels the call when it is set.
         """
         parts = self._parts
-        is_crowded = len(parts.admission.inside) + parts.shared.pending >= CROWD or parts.shared.is_busy
+        others = len(parts.admission.inside) + parts.shared.pending
+        is_crowded = others >= CROWD or (others > 0 and parts.shared.is_busy)
         try:
             if is_crowded and stop is None and (shared := self._here().shared).accepts(operation):
                 if timeout_seconds is not None:

@@ -40,6 +40,7 @@ _MAX_GROUP_BYTES: Final = 128 * 1024  # likewise; JSON can take six times as muc
 _MAX_LARGE_KEYS: Final = 1024
 _OPEN_TURNS: Final = 6  # a response takes so many turns of an event loop to reach its callers
 _OPEN_SECONDS: Final = 0.006  # ends these turns early if they are long
+_BUSY_SECONDS: Final = 0.1  # calls that begin later are not the next wave of a crowd
 _PROMPT_SECONDS: Final = 0.1  # after a later response, more calls would only lengthen the node's queue
 _PROMPT_SHARE: Final = 1 / 4  # of an attempt's time limit; twice as many calls would still end well within it
 _PAUSES: Final = RetryPolicy(first_backoff_seconds=1.0, max_backoff_seconds=60.0)
@@ -110,7 +111,6 @@ class SharedCalls:
 
     :param unsettled: the flags that the end of the client waits for.
     :ivar pending: the number of calls in groups.
-    :ivar is_busy: whether the last group was part of a crowd. Callers that get their results together return together.
     """
 
     def __init__(
@@ -125,7 +125,8 @@ class SharedCalls:
         unsettled: dict[Flag, None],
     ) -> None:
         self.pending = 0
-        self.is_busy = False
+        self._had_crowd = False  # when the last group was closed
+        self._last_return = -math.inf  # of a call in a group
         self._core = core
         self._runtime = runtime
         self._admission = admission
@@ -137,6 +138,11 @@ class SharedCalls:
         self._open: dict[tuple[bool, float | None], _Group] = {}
         self._pauses: dict[tuple[str, bool], Backoff] = defaultdict(partial(Backoff, _PAUSES))  # by address and kind
         self._large: set[bytes] = set()  # keys whose reads were declined
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a crowd has just had results. Callers that get their results together return together."""
+        return self._had_crowd and self._runtime.now() - self._last_return < _BUSY_SECONDS
 
     def accepts(self, operation: Operation[Any]) -> bool:
         """Return whether a call can join a group now."""
@@ -194,6 +200,7 @@ class SharedCalls:
             raise
         finally:
             self.pending -= 1
+            self._last_return = runtime.now()
             if not self.pending:  # the next burst may have larger values
                 admission.credit = 0
             if (attempts := ATTEMPTS.get()) and group.request:
@@ -235,7 +242,7 @@ class SharedCalls:
             for member in list(group.members):
                 member.set()
 
-        self.is_busy = self.pending >= CROWD
+        self._had_crowd = self.pending >= CROWD
         if len(group.members) < 2 or self._closing.is_set:
             release()
             return

@@ -135,12 +135,20 @@ class GroupTests(SharingTestCase):
         self.assertEqual(self.groups(), [])
 
     def test_waves(self):
-        """After a crowd, the first calls of the next one share too. A single call ends that."""
-        self.assert_written(self.sets(2 * CROWD))
-        self.assert_written(self.sets(2 * CROWD))
-        self.assert_written(self.sets(1))
-        self.assert_written(self.sets(CROWD))
-        self.assertEqual(self.groups(), [CROWD, 2 * CROWD])
+        """Just after a crowd, only the first call of the next one goes alone. A small group ends that."""
+        for count in (2 * CROWD, 2 * CROWD, 3, CROWD):
+            self.assert_written(self.sets(count))
+        self.assertEqual(self.groups(), [CROWD, 2 * CROWD - 1, 2])
+
+    def test_after_a_crowd(self):
+        """A lone call is sent at once, so that no later call overtakes it. After a pause, so are a few."""
+        for count, pause_seconds in ((1, 0), (CROWD, 0.2)):
+            self.assert_written(self.sets(2 * CROWD))
+            self.advance(pause_seconds)
+            self.requests.clear()
+            calls = self.sets(count)
+            self.assertEqual(len(self.alone()), count)
+            self.assert_written(calls)
 
     def test_many_calls(self):
         """Further calls share requests, up to the node's limit."""
