@@ -208,6 +208,7 @@ class GroupTests(SharingTestCase):
 
     def test_late_read(self):
         """A read that begins after a write sees it, although an earlier group with its key is still under way."""
+        self.assert_written([self.client.set("app/a", "old")])
         self.delay_responses(0.5)
         self.crowd()
         early = [self.client.get("app/a") for _ in range(CROWD)]
@@ -215,7 +216,7 @@ class GroupTests(SharingTestCase):
         self.assert_written([self.client.set("app/a", "new")])
         late = [self.client.get("app/a") for _ in range(2)]
         self.assertEqual(self.results(late), ["new", "new"])
-        self.assertEqual(self.results(early), [None] * CROWD)
+        self.assertEqual(self.results(early), ["old"] * CROWD)
 
     def test_reads_beside_writes(self):
         """Reads do not wait for the writes that began with them."""
