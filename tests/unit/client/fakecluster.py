@@ -278,6 +278,7 @@ class FakeCluster:
     def _passed_on(self, head: Any, framing: tuple[str, str]) -> h11.Response:
         """Return the head of a response for the client."""
         own = (b"x-raft-leader", b"x-raft-history", b"content-length", b"transfer-encoding", b"connection")
+        own += (b"x-raft-members",)  # a client would ask for their list at a random time
         own += (b"x-raft-term",) if self.term else ()
         named = (("X-Raft-Leader", self.leader.removeprefix("http://")), ("X-Raft-History", self.history))
         named += (("X-Raft-Term", self.term),)
