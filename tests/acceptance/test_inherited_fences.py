@@ -126,7 +126,7 @@ _API = """
 from fastapi import Depends, FastAPI
 from raftkv.client import aio, sync
 
-app, client, blocking = FastAPI(), aio.KVClient.from_env(), sync.KVClient.from_env()
+app, aio_client, blocking = FastAPI(), aio.KVClient.from_env(), sync.KVClient.from_env()
 
 def plain():
     with blocking.lock("stock"):
@@ -140,8 +140,8 @@ def order():
 
 @app.get("/late", dependencies=[Depends(locked)])
 async def late():
-    await client.unlock("stock")
-    await client.set("stock", "late")
+    await aio_client.unlock("stock")
+    await aio_client.set("stock", "late")
 """
 _REPORTS = """
 import os, sys
@@ -227,7 +227,7 @@ class InheritedFenceTests(CommandTestCase):
 
     def test_fastapi(self) -> None:
         """A plain dependency is logged once, and the guide's dependency fences its endpoint."""
-        (guide,) = re.findall(r"(?s)```python\n(async def locked.*?)```", (ROOT / "docs/locks.md").read_text())
+        (guide,) = re.findall(r"(?s)(async def locked.*?)```", (ROOT / "docs/locks.md").read_text())
         (self.folder / "api.py").write_text(_API.format(guide=guide))
         server = self.spawn("-m", "uvicorn", "api:app", f"--port={self.port}", command=[sys.executable])
         self.wait_until(lambda: self.page("/late"), "the server", 120)
