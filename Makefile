@@ -1,13 +1,13 @@
-# Requires make and Python 3.11 to 3.14 with venv. Everything else is installed into .venv.
+# Requires make and Python 3.14 or 3.15 with venv. Everything else is installed into .venv.
 
-PYTHONS := 3.11 3.12 3.13 3.14
+PYTHONS := 3.14 3.15
 SUPPORTED := import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(PYTHONS)".split())
-# The system's Python comes first: it is an optimised build, and those of pyenv take a quarter longer for the tests.
-CANDIDATES := $(addsuffix /python3,$(firstword $(filter /usr/bin,$(subst :, ,$(PATH))))) python3 $(addprefix python,$(PYTHONS))
+# The first is that of .python-version. For the other, orjson must be compiled, and rocksdict does not exist.
+CANDIDATES := $(addprefix python,$(PYTHONS)) python3
 PYTHON ?= $(shell for python in $(CANDIDATES); do \
 	$$python -c 'import ensurepip; $(SUPPORTED)' >/dev/null 2>&1 && { echo $$python; exit; }; done; echo python3)
-OTHER_PYTHON := Install Python $(firstword $(PYTHONS)) to $(lastword $(PYTHONS)) from your system or with \
-	'uv python install $(lastword $(PYTHONS))', and run make again; PYTHON=PATH selects it.
+OTHER_PYTHON := Install Python $(firstword $(PYTHONS)) from your system or with \
+	'uv python install $(firstword $(PYTHONS))', and run make again; PYTHON=PATH selects it.
 VENV := .venv
 BIN := $(VENV)/bin
 JOBS ?= $(shell getconf _NPROCESSORS_ONLN | awk '{ print ($$1 < 8 ? $$1 : 8) }')
@@ -43,7 +43,7 @@ help: ## List the targets
 # Reinstalled only if the requirements have changed. A stamp is written last, so a failed installation is repeated.
 $(VENV)/.created: setup.cfg pyproject.toml constraints.txt
 	@python='$(PYTHON)'; test -x $(BIN)/python -a -x $(BIN)/pip || { \
-		$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || \
+		$$python -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null || \
 			{ echo "$$python is missing or too old."; echo "$(OTHER_PYTHON)"; exit 1; }; \
 		$$python -c 'import ensurepip' 2>/dev/null || \
 			{ echo "$$python lacks the module venv. On Debian and Ubuntu: sudo apt install python3-venv"; exit 1; }; \
@@ -88,13 +88,14 @@ long: $(VENV)/.installed ## Run the tests that "make test" leaves out, except th
 components: ## Install programs that some tests need (as root)
 	@install="$(APT_INSTALL) $$(cat tests/components.txt)"; \
 		$$install >/dev/null 2>&1 || { apt-get update -qq && $$install >/dev/null; }
-	@command -v npm >/dev/null || $(APT_INSTALL) npm >/dev/null
+	@test "$$(node -p "parseInt(process.versions.node) >= $$(cat .node-version)")" = true || \
+		{ echo "Install Node.js $$(cat .node-version) with npm, and run make again."; exit 1; }
 	@# Debian has no Consul.
 	@command -v consul >/dev/null || test -x .components/consul/bin/consul || \
 		micromamba create -qy -p "$(CURDIR)/.components/consul" --override-channels -c conda-forge consul
 	@test -d .components/etcd-3.5 || tests/unpack_etcd.sh .components/etcd-3.5
-	@test -d .components/debian-12-machines || \
-		tests/bootstrap_debian.sh .components/debian-12-machines systemd-sysv,dbus,sudo,curl,iproute2,openssh-server
+	@test -d .components/machine-root || \
+		tests/bootstrap_debian.sh .components/machine-root python3-venv,systemd-sysv,dbus,sudo,curl,iproute2,openssh-server
 	@test -x .components/kubernetes/bin/kube-apiserver || micromamba create -qy -p "$(CURDIR)/.components/kubernetes" \
 		--override-channels -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34
 
@@ -103,10 +104,10 @@ components: ## Install programs that some tests need (as root)
 
 # One process more than cores, since most modules wait for much of their time.
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites that are due: upgrades, other programs, browsers (FLAGS="test_way_back", FLAGS=--all)
-	@$(APT_INSTALL) e2fsprogs gcc libc6-dev postgresql python3-dev qemu-system-common uwsgi-plugin-python3 wine wine64 xfsprogs >/dev/null
-	@test -d .components/debian-12 || tests/bootstrap_debian.sh .components/debian-12
+	@$(APT_INSTALL) e2fsprogs gcc libc6-dev postgresql qemu-system-common wine wine64 xfsprogs >/dev/null
+	@test -d .components/image-root || tests/bootstrap_debian.sh .components/image-root
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
-		--platform win-64 --override-channels -c conda-forge python=3.11
+		--platform win-64 --override-channels -c conda-forge python=$(firstword $(PYTHONS))
 	@for version in $(PYTHONS); do tests/find_python.sh $$version >/dev/null || exit 1; done
 	@test -x .components/etcd-clients/bin/vault || micromamba create -qy -p "$(CURDIR)/.components/etcd-clients" \
 		--override-channels -c conda-forge traefik=3.7 coredns=1.8 vault=2.0
@@ -174,7 +175,7 @@ format: $(VENV)/.installed ## Format the source
 	@$(BIN)/ruff format .
 
 upgrade: $(VENV)/.installed ## Write constraints.txt again, with the newest versions that setup.cfg allows
-	@echo setuptools | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --no-annotate \
+	@echo setuptools | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version $(firstword $(PYTHONS)) --no-annotate \
 		--custom-compile-command "make upgrade" --all-extras --output-file constraints.txt setup.cfg -
 
 clean: ## Remove files of tests and builds; keeps the nodes' data

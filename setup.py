@@ -16,7 +16,7 @@ RELATIVE_LINK = re.compile(r"(!?)\[([^]]*)\]\((?!https?:)([^)]*)\)")
 #: The sections of the README that ``START`` and ``END`` replace.
 CLONE_SECTIONS = ("## Run a node", "## Three daemons", "## Documentation")
 START = """
-It needs Linux and Python 3.11 to 3.14. After the installation, this starts three nodes in any folder, until Ctrl-C:
+It needs Linux and Python 3.14. After the installation, this starts three nodes in any folder, until Ctrl-C:
 
 ```console
 $ raftkv cluster

@@ -17,7 +17,7 @@ jobs:
       - run: .ci/packages version "$GITHUB_REF_NAME"
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: .ci/packages build
       - run: .ci/packages start
       - run: .ci/packages image raftkv:local

@@ -1,5 +1,5 @@
 # In the root of the repository: docker build -t raftkv:local -f deploy/container/Dockerfile .
-FROM docker.io/library/python:3.11-slim AS build
+FROM docker.io/library/python:3.14-slim AS build
 COPY LICENSE README.md constraints.txt pyproject.toml setup.cfg setup.py /usr/src/raftkv/
 COPY raftkv /usr/src/raftkv/raftkv
 COPY twisted /usr/src/raftkv/twisted
@@ -11,7 +11,7 @@ RUN python3 -m venv /opt/raftkv \
     && PIP_CONSTRAINT=/usr/src/raftkv/constraints.txt PIP_BUILD_CONSTRAINT=/usr/src/raftkv/constraints.txt \
     /opt/raftkv/bin/pip install --no-cache-dir '/usr/src/raftkv[lmdb,rocksdb]'
 
-FROM docker.io/library/python:3.11-slim
+FROM docker.io/library/python:3.14-slim
 RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --user-group --home-dir /var/lib/raftkv raftkv
 # The base image has no bytecode of the standard library, and the user cannot write it, so each start would compile it.

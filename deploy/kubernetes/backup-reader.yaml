@@ -12,7 +12,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: reader
-      image: docker.io/library/python:3.11-slim # the base of raftkv's image
+      image: docker.io/library/python:3.14-slim # the base of raftkv's image
       command: [sleep, infinity]
       securityContext:
         allowPrivilegeEscalation: false

@@ -14,5 +14,5 @@ def is_enabled(flags, name, user):
     """Return whether a user gets a feature."""
     try:
         return crc32(f"{name}/{user}".encode()) % 100 < int(flags.get(name, "0"))
-    except (StaleCache, ValueError):  # a mistyped percentage must not fail every request
+    except StaleCache, ValueError:  # a mistyped percentage must not fail every request
         return False

@@ -104,15 +104,6 @@ def refuse_if_uwsgi_will_fork() -> None:
         )
 
 
-def refuse_if_uwsgi_has_no_threads() -> None:
-    """Prevent work in the background, which would stand still between requests.
-
-    :raises RuntimeError: this is such a process.
-    """
-    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):  # several options turn them on
-        raise RuntimeError("raftkv: uWSGI runs no background work between requests; set the option enable-threads")
-
-
 def is_importing() -> bool:
     """Return whether the caller runs as part of an import."""
     return any(frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in walk_stack(sys._getframe()))

@@ -222,5 +222,4 @@ def _valid_certificate(path: Path, now: datetime) -> x509.Certificate:
 
 
 def _verified_chain(session: ssl.SSLObject) -> Chain:
-    chain = session._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # public only since Python 3.13
-    return tuple(x509.load_pem_x509_certificate(each.public_bytes().encode()) for each in chain)
+    return tuple(map(x509.load_der_x509_certificate, session.get_verified_chain()))

@@ -24,7 +24,7 @@ from tests.acceptance.container_processes import (
 )
 from tests.functional.processes import ROOT
 
-_BASE = ROOT / ".components" / "debian-12"
+_BASE = ROOT / ".components" / "image-root"
 # With these, apt and pip reach the same sources as on this machine.
 _NETWORK_FILES = ("/etc/hosts", "/etc/resolv.conf", "/etc/ssl/certs/ca-certificates.crt")
 _NETWORK_VARIABLES = re.compile(r"(?i)(https?|no)_proxy|PIP_(INDEX_URL|DEFAULT_TIMEOUT)")
@@ -76,7 +76,8 @@ class ImageTestCase(ContainerTestCase):
             if kind == "FROM":
                 stage = self.root / (text.partition(" AS ")[2] or "image")
                 _copy(_BASE, stage)
-                self.assertIn(f"/python:{(stage / 'usr/bin/python3').readlink().name.removeprefix('python')}-", text)
+                version = (stage / "usr/local/bin/python3").readlink().name.removeprefix("python")
+                self.assertIn(f"/python:{version}-", text)
             elif kind == "RUN":
                 run_in_root(stage, text)
             elif kind == "COPY":

@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -21,7 +22,7 @@ from tests.functional.processes import ROOT, FunctionalTestCase
 
 HOST = "host"  #: the namespace with the bridge; it has no route to this machine's network
 DOCKERFILE = (ROOT / "deploy" / "container" / "Dockerfile").read_text().replace("\\\n", "")
-SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+SYSTEM_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def instructions(name: str) -> list[str]:
@@ -71,7 +72,7 @@ class ContainerTestCase(FunctionalTestCase):
                 self.assertIn(f"!{source}", context)
                 self.copy("image", ROOT / source, target + source * target.endswith("/"))
         command = self.moved("image", instructions("RUN")[0])
-        variables = {**os.environ, "PATH": SYSTEM_PATH, "PYTHONPATH": ""}
+        variables = {**os.environ, "PATH": f"{sys.base_prefix}/bin:{SYSTEM_PATH}", "PYTHONPATH": ""}
         done = subprocess.run(["sh", "-c", command], env=variables, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 

@@ -33,7 +33,7 @@ APPLICATION = """
 [project]
 name = "application"
 version = "1"
-requires-python = ">=3.11"
+requires-python = ">=3.14"
 dependencies = ["raftkv-client"]
 [dependency-groups]
 dev = ["pytest"]

@@ -51,7 +51,7 @@ def status_of(server: Node, path: str) -> int | None:
     """Return the status of a GET request; ``None`` without a response."""
     try:
         return server.request("GET", path).status
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
 
 

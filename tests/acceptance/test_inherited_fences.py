@@ -9,10 +9,7 @@ import signal
 import subprocess
 import sys
 import urllib.request
-from pathlib import Path
 from urllib.error import HTTPError
-
-from twisted.trial.unittest import SkipTest
 
 from raftkv.client.sync import KVClient
 from tests.functional.commands import CommandTestCase
@@ -159,14 +156,6 @@ sys.stdin.readline()
 client.election("daily").every(86400, lambda _: client.set("report", str(settings.current.batch_size))).start()
 sys.stdin.readline()
 """
-_WSGI = """
-from raftkv.client.sync import KVClient
-
-client = KVClient.from_env()
-client.election("e").every(1, lambda _: client.increment("runs")).start()
-
-def application(request, start): ...
-"""
 
 
 class InheritedFenceTests(CommandTestCase):
@@ -253,15 +242,3 @@ class InheritedFenceTests(CommandTestCase):
         self.wait_until(lambda: "StaleCache" in (self.client.get("daily.last-run") or ""), "the failure", 120)
         print(file=old.stdin, flush=True)
         self.wait_until(lambda: self.client.get("report") == "10", "the run", 120)
-
-    def test_uwsgi_without_threads(self) -> None:
-        """Debian's uWSGI has no threads by default, so the import fails. With the option, the job runs."""
-        if not Path(f"/usr/lib/uwsgi/plugins/python3{sys.version_info.minor}_plugin.so").exists():
-            raise SkipTest("uwsgi-plugin-python3 is not installed")
-        (self.folder / "site.wsgi").write_text(_WSGI)
-        paths = [f"--pythonpath={each}" for each in (*sys.path, ROOT) if each]
-        uwsgi = ["uwsgi", "--plugin=python3", f"--http-socket=127.0.0.1:{self.port}", "--lazy-apps", "--need-app"]
-        uwsgi += [*paths, "--wsgi-file=site.wsgi"]
-        self.assertRegex(self.raftkv(command=uwsgi).stderr, "RuntimeError: raftkv: .*enable-threads")
-        self.spawn("--enable-threads", command=uwsgi)
-        self.wait_until(lambda: int(self.client.get("runs") or 0) >= 2, "two runs", 120)

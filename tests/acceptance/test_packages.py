@@ -202,7 +202,7 @@ class PublicationTests(FunctionalTestCase):
             (path,) = self.source.glob(f"dist/{name}/*.whl")
             with zipfile.ZipFile(path) as wheel:
                 metadata = wheel.read(next(each for each in wheel.namelist() if each.endswith("METADATA"))).decode()
-            self.assertIn("Classifier: Programming Language :: Python :: 3.11\n", metadata)
+            self.assertIn("Classifier: Programming Language :: Python :: 3.14\n", metadata)
             self.assertIn("Home-page: https://example.com/kv\n", metadata)
             self.assertIn(f"\n\n# {name}\n", metadata)
             self.assertEqual(LINK.findall(metadata), [])

@@ -19,7 +19,7 @@ from tests.functional.processes import ROOT, environment
 from tests.functional.test_client_programs import ClientProgramTests
 from tests.tiers import cases_in, marked
 
-VERSIONS = ("3.11", "3.12", "3.13", "3.14")
+VERSIONS = ("3.14", "3.15")
 
 
 def pythons() -> dict[str, str]:
@@ -97,9 +97,7 @@ def test_suite() -> TestSuite:
     suite = TestSuite()
     for case in _CASES:
         for name in TestLoader().getTestCaseNames(case):
-            # From 3.13 on, Python itself may crash if a child that was forked without its hooks starts a thread.
-            if name != "_fork_without_hooks" or case.version <= "3.12":
-                suite.addTest(case(f"test{name}"))
+            suite.addTest(case(f"test{name}"))
     return suite
 
 

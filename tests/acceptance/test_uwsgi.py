@@ -106,7 +106,7 @@ class UwsgiTests(FunctionalTestCase):
             (["--master", "--py-call-uwsgi-fork-hooks"], False),
         ):
             (self.folder / "site/output.out").write_text("")
-            self.serve("--enable-threads", *options)
+            self.serve(*options)
             self.wait_until(lambda: re.search("WSGI app 0|spawned uWSGI", self.output()), "uWSGI", 120)
             if not is_refused:
                 self.wait_until(self.page, "a page", 120)
@@ -115,7 +115,7 @@ class UwsgiTests(FunctionalTestCase):
 
     def test_reload(self) -> None:
         """A reload, before which the master closes the client's descriptors, logs no error."""
-        server = self.serve("--master", "--enable-threads", "--py-call-uwsgi-fork-hooks")
+        server = self.serve("--master", "--py-call-uwsgi-fork-hooks")
         for starts in range(1, 5):
             self.wait_until(lambda starts=starts: self.output().count("spawned uWSGI worker") == starts, "uWSGI", 120)
             self.assertEqual(self.page()[1], "light")

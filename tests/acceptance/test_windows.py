@@ -17,7 +17,7 @@ from raftkv.client.sync import KVClient
 from tests.functional.processes import PATIENCE_SECONDS, ROOT, FunctionalTestCase, free_port
 from tests.support.tlsproxy import Authority, Proxy
 
-PYTHON = ROOT / ".components" / "windows" / "python.exe"  # 3.11: later versions make a call that Wine 8 lacks
+PYTHON = ROOT / ".components" / "windows" / "python.exe"
 PROGRAMS = str(Path(__file__).with_name("windows_programs.py"))
 FLAVOURS = ("blocking", "asyncio", "twisted")
 
@@ -26,7 +26,7 @@ FLAVOURS = ("blocking", "asyncio", "twisted")
 def wine_variables() -> dict[str, str]:
     """Prepare Wine and the libraries for Windows, once; return the environment that uses them."""
     libraries = PYTHON.with_name("libraries")
-    target = ("--python-platform=windows", "--python-version=3.11", f"--target={libraries}")
+    target = ("--python-platform=windows", "--python-version=3.14", f"--target={libraries}")
     wanted = ("-c", "constraints.txt", "-r", "setup.cfg", "pytest")
     subprocess.run([sys.executable, "-m", "uv", "pip", "install", "--quiet", *target, *wanted], cwd=ROOT, check=True)
     wine = {"WINEPREFIX": str(PYTHON.with_name("wine")), "WINEDEBUG": "-all"}

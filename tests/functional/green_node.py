@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 
@@ -30,6 +31,6 @@ class GreenTestCase(FunctionalTestCase):
             )
         except subprocess.TimeoutExpired as frozen:
             self.fail(f"{library}, patched {when}: frozen after {frozen.stdout!r}")
-        self.assertEqual(
-            (done.stderr, done.stdout.split(), done.returncode), ("", CHECKS, 0), f"{library}, patched {when}"
-        )
+        # eventlet misses one lock of the module threading, in any program. A lock of ours would raise the number.
+        errors = re.sub(r"^1 RLock\(s\) were not greened.*\n", "", done.stderr)
+        self.assertEqual((errors, done.stdout.split(), done.returncode), ("", CHECKS, 0), f"{library}, patched {when}")

@@ -36,7 +36,7 @@ class OpenApiTests(ClosedNodeTestCase):
                 *(sys.executable, "-m", "schemathesis.cli"),
                 *("--config-file", Path(__file__).with_name("schemathesis.toml")),
                 *("run", f"{node.url}/openapi.json", "--phases", self.phases, "--max-examples", "10"),
-                # With more threads, the order of the requests varies, and ast.parse of Python 3.11 can fail.
+                # With more threads, the order of the requests varies.
                 *("--seed", "1", "--workers", "1", "--no-shrink", "--request-timeout", "20"),
                 *("--exclude-path-regex", _EXCLUDED, "--warnings", "off", "--continue-on-failure"),
                 *("--tls-verify", self.certs.authority_path, "--request-cert", certificate),

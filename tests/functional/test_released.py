@@ -25,7 +25,6 @@ from tests.support.released.stored_nodes import StoredNodesTestCase, login
 def unpack(archive: Path, folder: Path) -> None:
     """Extract the files of a release."""
     with tarfile.open(archive) as stored:
-        stored.extraction_filter = getattr(tarfile, "data_filter", None)  # which Python 3.11.2 lacks
         stored.extractall(folder)
 
 

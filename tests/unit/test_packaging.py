@@ -65,22 +65,22 @@ class PackagingTests(SynchronousTestCase):
 
     def test_supported_python_first(self) -> None:
         """``make`` passes over a Python that is too new or lacks ``venv``, if another one is on the path."""
-        self.fake_python("python3", (3, 15))
-        self.fake_python("python3.12", (3, 12), has_venv=False)
-        self.fake_python("python3.13", (3, 13))
-        self.assertIn("python='python3.13'", " ".join(self.make("--dry-run", "cluster")))
+        self.fake_python("python3", (3, 16))
+        self.fake_python("python3.14", (3, 14), has_venv=False)
+        self.fake_python("python3.15", (3, 15))
+        self.assertIn("python='python3.15'", " ".join(self.make("--dry-run", "cluster")))
 
     def test_advice(self) -> None:
         """Without a usable Python, the last lines of ``make`` say what to install."""
-        self.assertIn("Install Python 3.11 to 3.14", self.make("cluster")[-1])
-        self.fake_python("python3", (3, 10))
-        self.assertIn("Install Python 3.11 to 3.14", self.make("cluster")[-1])
-        self.fake_python("python3", (3, 12), has_venv=False)
+        self.assertIn("Install Python 3.14", self.make("cluster")[-1])
+        self.fake_python("python3", (3, 13))
+        self.assertIn("Install Python 3.14", self.make("cluster")[-1])
+        self.fake_python("python3", (3, 14), has_venv=False)
         self.assertIn("apt install python3-venv", self.make("cluster")[-1])
 
     def test_failed_installation(self) -> None:
         """If pip fails, its error is followed by advice that depends on the version of Python."""
-        for version, advice in (((3, 15), "Install Python 3.11 to 3.14"), ((3, 14), "install a C compiler")):
+        for version, advice in (((3, 16), "Install Python 3.14"), ((3, 14), "install a C compiler")):
             self.fake_python("python", version)
             self.fake_python("pip", version)
             lines = self.make("cluster", f"BIN={self.programs}")

@@ -17,11 +17,11 @@ fail() {
 [ -d /run/systemd/system ] || fail "this machine does not run systemd"
 
 PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
-suits='import sys, importlib.util; sys.exit(sys.version_info < (3, 11) or not importlib.util.find_spec("ensurepip"))'
+suits='import sys, importlib.util; sys.exit(sys.version_info < (3, 14) or not importlib.util.find_spec("ensurepip"))'
 installs='import sys; sys.path.insert(0, sys.argv[1]); from raftkv.cli.deploy.machine.installer import main; main()'
-for python in python3 python3.14 python3.13 python3.12 python3.11; do
+for python in python3.14 python3 python3.15; do # some dependencies have wheels only for the first
     if "$python" -I -S -c "$suits" 2>/dev/null; then
         exec "$python" -I -S -B -c "$installs" "$(dirname "$0")" "$@"
     fi
 done
-fail "expected Python 3.11 or newer with the module venv; on Debian and Ubuntu, that is the package python3-venv"
+fail "expected Python 3.14 or newer with the module venv, as python3.14 or python3 in $PATH"

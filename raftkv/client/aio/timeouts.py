@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 import threading
 import time
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Any, Final
-
-# In the cleanup of a cancelled task, its asyncio.timeout() raises CancelledError in place of TimeoutError.
-_IS_EARLY_PYTHON: Final = sys.version_info < (3, 11, 3)
 
 
 def is_under_freezegun() -> bool:
@@ -21,25 +16,7 @@ def is_under_freezegun() -> bool:
 
 def timeout(seconds: float | None) -> AbstractAsyncContextManager[asyncio.Timeout]:
     """Return :func:`asyncio.timeout`, or under freezegun an equivalent that needs no timer of the loop."""
-    limit: AbstractAsyncContextManager[asyncio.Timeout]
-    limit = _timeout_by_thread(seconds) if seconds and is_under_freezegun() else asyncio.timeout(seconds)
-    if _IS_EARLY_PYTHON and (task := asyncio.current_task()) and task.cancelling():
-        return _timeout_in_cleanup(limit, task)
-    return limit
-
-
-@asynccontextmanager
-async def _timeout_in_cleanup(
-    limit: AbstractAsyncContextManager[asyncio.Timeout], task: asyncio.Task[Any]
-) -> AsyncIterator[asyncio.Timeout]:
-    cancellations = task.cancelling()
-    try:
-        async with limit as scope:
-            yield scope
-    except asyncio.CancelledError:
-        if scope.expired() and task.cancelling() <= cancellations:
-            raise TimeoutError from None
-        raise
+    return _timeout_by_thread(seconds) if seconds and is_under_freezegun() else asyncio.timeout(seconds)
 
 
 @asynccontextmanager

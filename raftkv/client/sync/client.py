@@ -7,9 +7,9 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from datetime import time, timedelta
-from functools import partial, wraps
+from functools import partial
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from raftkv.client.call_hook import hooked
 from raftkv.client.calls import Calls
@@ -29,7 +29,6 @@ from raftkv.client.handles import (
     returns,
 )
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
-from raftkv.client.process import refuse_if_uwsgi_has_no_threads
 from raftkv.client.programs.cache_program import CacheProgram
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
@@ -40,17 +39,13 @@ from raftkv.client.results import Record
 from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
 from raftkv.client.sync.runtime import BlockingRuntime, leave, run, take
 
-P = ParamSpec("P")
-S = TypeVar("S", bound=Handle[Any])
-T = TypeVar("T")
 
-
-def _hooked(handle: Any, name: str, make: Callable[[], Awaitable[T]]) -> Callable[[], Coroutine[Any, Any, T]]:
+def _hooked[T](handle: Any, name: str, make: Callable[[], Awaitable[T]]) -> Callable[[], Coroutine[Any, Any, T]]:
     # The hook runs before the caller has the result, so that a lock is released if a signal interrupts the hook.
     return hooked(handle, name, make, BlockingRuntime.call_in_caller)
 
 
-def blocking(
+def blocking[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """Make a method that runs a coroutine of the object's program to its end."""
@@ -68,7 +63,7 @@ def blocking(
     return documented(call, method, "{}")
 
 
-def blocking_self(
+def blocking_self[**P, S: Handle[Any]](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
 ) -> Callable[Concatenate[S, P], S]:
     """Likewise, but the method returns its object."""
@@ -81,7 +76,7 @@ def blocking_self(
     return documented(call, method, "Self")
 
 
-def blocking_end(
+def blocking_end[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """Likewise, for the end of a ``with`` block: the coroutine runs even if its caller is interrupted before that."""
@@ -96,16 +91,7 @@ def blocking_end(
     return documented(call, method, "{}")
 
 
-def _needs_threads(start: Callable[P, Awaitable[None]]) -> Callable[P, Coroutine[Any, Any, None]]:
-    @wraps(start)
-    async def checked(*args: P.args, **kwargs: P.kwargs) -> None:  # editors find the docstring through P
-        refuse_if_uwsgi_has_no_threads()
-        await start(*args, **kwargs)
-
-    return checked
-
-
-class _Iterator(Generic[T]):
+class _Iterator[T]:
     _runner: Any
     _use: Callable[[], Any]
 
@@ -118,7 +104,7 @@ class _Iterator(Generic[T]):
         return take(self._runner, program.at_hand, fill)
 
 
-class Items(Handle[Iteration[T]], _Iterator[T]):
+class Items[T](Handle[Iteration[T]], _Iterator[T]):
     """An iterator whose items arrive in pages; each page is requested when it is needed."""
 
 
@@ -150,14 +136,14 @@ class Cache(CacheHandle):
         super().__init__(runner, program)
         program.run_blocking = partial(run, runner)
 
-    start = blocking_self(_needs_threads(CacheProgram.start))
+    start = blocking_self(CacheProgram.start)
     close = blocking(CacheProgram.close)
     wait_for = blocking(CacheProgram.wait_for)
-    __enter__ = blocking_self(_needs_threads(CacheProgram.start))
+    __enter__ = blocking_self(CacheProgram.start)
     __exit__ = blocking_end(CacheProgram.leave)
 
 
-class LiveSettings(SettingsHandle[T]):
+class LiveSettings[T](SettingsHandle[T]):
     """Typed settings, which are kept current during a ``with`` block, or after :meth:`start`.
 
     They end like a :class:`Cache`, and behave like one in the child of a fork.
@@ -167,10 +153,10 @@ class LiveSettings(SettingsHandle[T]):
         super().__init__(runner, program)
         program.run_blocking = partial(run, runner)
 
-    start = blocking_self(_needs_threads(SettingsProgram.start))
+    start = blocking_self(SettingsProgram.start)
     close = blocking(SettingsProgram.close)
     wait_for = blocking(SettingsProgram.wait_for)
-    __enter__ = blocking_self(_needs_threads(SettingsProgram.start))
+    __enter__ = blocking_self(SettingsProgram.start)
     __exit__ = blocking_end(SettingsProgram.leave)
 
 
@@ -190,10 +176,10 @@ class Lease(LeaseHandle):
 class Registration(Handle[RegistrationProgram]):
     """A key that exists during a ``with`` block, or from :meth:`start` to :meth:`stop`."""
 
-    start = blocking_self(_needs_threads(RegistrationProgram.start))
+    start = blocking_self(RegistrationProgram.start)
     set = blocking(RegistrationProgram.set)
     stop = blocking(RegistrationProgram.stop)
-    __enter__ = blocking_self(_needs_threads(RegistrationProgram.enter))
+    __enter__ = blocking_self(RegistrationProgram.enter)
     __exit__ = blocking_end(RegistrationProgram.leave)
 
 
@@ -254,7 +240,6 @@ class Candidate(CandidateHandle):
         :raises raftkv.errors.Conflict: it runs in this process already.
         """
         program = self._use()
-        refuse_if_uwsgi_has_no_threads()
         atexit.register(self.stop)
         run(self._runner, program.start)
         return self
@@ -286,7 +271,7 @@ class Election(ElectionHandle):
     observe = returns(Leaders, ElectionProgram.observe)
 
     @with_doc(LEAD)
-    def lead(
+    def lead[T](
         self,
         work: Callable[[Leadership], T],
         value: str | bytes | None = None,
@@ -394,7 +379,7 @@ class KVClient(ClientHandle):
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
 
-    def settings(
+    def settings[T](
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> LiveSettings[T]:
         program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)

@@ -57,7 +57,7 @@ def sleep_natively(seconds: float) -> None:
 
 
 def _held_native_lock() -> _thread.LockType:
-    """Make a lock for a short wait. In Python 3.11, ``SimpleQueue.get`` can miss a short limit, and never end."""
+    """Make a lock for a short wait, which is a native one also under gevent and eventlet."""
     allocate = _thread.allocate_lock
     if is_green(allocate):
         if allocate.__module__.startswith("gevent"):

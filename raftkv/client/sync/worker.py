@@ -27,7 +27,7 @@ from contextlib import suppress
 from functools import partial
 from queue import Empty
 from types import BuiltinFunctionType, coroutine
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from weakref import WeakSet
 
 from raftkv.client.call_hook import ATTEMPTS
@@ -44,8 +44,6 @@ from raftkv.client.sync.waiting import (
     wake_callers,
 )
 from raftkv.errors import OutcomeUnknown
-
-T = TypeVar("T")
 
 # How long an interrupted caller waits until its call has ended. Only last requests, such as the release of a lock, take
 # that long.
@@ -119,16 +117,10 @@ class Worker:
             return False
         if not self._running.locked():
             self._host = _thread.get_native_id() if is_green(_thread.start_new_thread) else None
-            begun = _thread.allocate_lock()
-            begun.acquire()
             try:
-                _thread.start_new_thread(self._run, (begun,))  # if two callers do this, one thread ends at once
+                _thread.start_new_thread(self._run, ())  # if two callers do this, one thread ends at once
             except RuntimeError:  # the interpreter is shutting down, or there are too many threads
                 return False
-            if self._host is None:
-                # The previous thread may have finished the job, and the program may end next. Python before 3.11.6
-                # crashes if a thread begins during its shutdown.
-                begun.acquire(timeout=SECONDS_TO_END)
         return not self._is_in_caller
 
     def mailbox(self) -> Mailbox:
@@ -203,8 +195,7 @@ class Worker:
             job.wake()
         connected.close()
 
-    def _run(self, begun: _thread.LockType) -> None:
-        begun.release()
+    def _run(self) -> None:
         while self._running.acquire(False):
             try:
                 self._take_over()
@@ -309,7 +300,7 @@ on_fork(before=_end_idle_threads)
 atexit.register(_end_idle_threads)
 
 
-class Job(Generic[T]):
+class Job[T]:
     """A coroutine that a worker runs, for a caller or in the background. It awaits nothing but :func:`pause`.
 
     :param make: makes the coroutine, in the worker: Python warns of a coroutine that is never started.
@@ -508,7 +499,7 @@ class Timer:
 
 
 @coroutine
-def pause(until: float) -> Generator[float, None, None]:
+def pause(until: float) -> Generator[float]:
     """Suspend the current job until it is woken, or until a time. It may continue earlier, and has to check."""
     yield until
 

@@ -17,8 +17,9 @@ from raftkv.cli.deploy.machine.programs import wheel_id
 from tests.functional.processes import ROOT
 from tests.support.released.programs import released_program
 
-BASE = ROOT / ".components" / "debian-12-machines"
+BASE = ROOT / ".components" / "machine-root"
 PASSWORD = "it's a $ecret"  #: of the login ``asked``; sudo does not ask ``ops`` for one
+_PYTHON = (ROOT / ".python-version").read_text().strip()
 _PACKAGING = ("setup.py", "setup.cfg", "pyproject.toml", "MANIFEST.in", "README.md", "LICENSE")
 _PIP = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
 
@@ -56,15 +57,18 @@ def first_layer() -> Path:
     """Return the files that a new machine has above Debian's: two logins, and raftkv's dependencies for pip."""
     layer = workspace() / "first"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", workspace() / "id"], check=True)
-    download = ["download", "--constraint", ROOT / "constraints.txt", "--dest", layer / "srv/wheels"]
-    subprocess.run([*_PIP, *download, "--python-version=3.11", "--only-binary=:all:", f"{wheel()}[lmdb]"], check=True)
+    download = [*_PIP, "download", "--only-binary=:all:", "--dest", layer / "srv/wheels"]
+    ours = ["--python-version", _PYTHON, "--constraint", ROOT / "constraints.txt"]
+    subprocess.run([*download, *ours, f"{wheel()}[lmdb]"], check=True)
+    # The script of this release takes Debian's Python.
+    subprocess.run([*download, "--python-version=3.11", wheel("0.11.0")], check=True)
     for each in layer.glob("srv/wheels/raftkv-*"):
         each.unlink()
     shutil.copy(workspace() / "id.pub", layer / "srv")
     _build(
         layer,
         [BASE],
-        "python3 -m compileall -q /usr/lib/python3.11",
+        f"python{_PYTHON} -m compileall -q -x '/(test|tests|site-packages)/' /opt/python/lib/python{_PYTHON}",
         r"printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' > /etc/pip.conf",
         "for user in ops asked; do useradd --create-home --shell /bin/bash $user",
         "install -D -m 644 /srv/id.pub /home/$user/.ssh/authorized_keys; done",
@@ -85,8 +89,8 @@ def program_layer(path: Path) -> Path:
     (layer / "tmp").mkdir(parents=True)
     (layer / "tmp").chmod(0o1777)
     shutil.copy(path, layer / "tmp")
-    installation = f"python3 -m venv {environment}; {environment}/bin/pip install --quiet /tmp/*.whl; rm /tmp/*.whl"
-    _build(layer, [first_layer(), BASE], installation)
+    installation = f"{environment}/bin/pip install --quiet /tmp/*.whl; rm /tmp/*.whl"
+    _build(layer, [first_layer(), BASE], f"python{_PYTHON} -m venv {environment}", installation)
     return layer
 
 
@@ -101,5 +105,5 @@ def overlay(top: Path, below: list[Path], root: Path) -> str:
 def _build(layer: Path, below: list[Path], *lines: str) -> None:
     root = workspace() / "root"
     script = f'{overlay(layer, below, root)}; mount --bind /dev {root}/dev; exec chroot {root} sh -ec "$0"'
-    variables = {"PATH": os.defpath + ":/usr/sbin", "PASSWORD": PASSWORD}
+    variables = {"PATH": os.defpath + ":/usr/sbin:/usr/local/bin", "PASSWORD": PASSWORD}
     subprocess.run(["unshare", "--mount", "sh", "-ec", script, "\n".join(lines)], env=variables, check=True)

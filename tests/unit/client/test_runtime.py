@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import threading
 from functools import partial
@@ -70,20 +69,6 @@ class RuntimeTests(SynchronousTestCase):
 
         with self.assertRaises(RuntimeError):
             self.blocking().run(program)
-
-    def test_thread_begins_before_the_call_ends(self) -> None:
-        """A thread that has not begun when the program ends crashes Python before 3.11.6."""
-        timers, worker = [], worker_module.Worker()
-        self.patch(worker_module, "SECONDS_TO_END", 60)
-
-        def start_late(function, arguments):
-            timers.append(threading.Timer(0.02, lambda: (timers.clear(), function(*arguments))))
-            timers[0].start()
-
-        self.patch(worker_module, "_thread", SimpleNamespace(**{**vars(_thread), "start_new_thread": start_late}))
-        self.patch(worker_module, "is_green", lambda function: False)
-        self.addCleanup(worker.end)
-        self.assertEqual((worker.start(), timers), (True, []))
 
     def test_one_program_at_a_time(self) -> None:
         """Between two waits, no other coroutine of the same client runs, in any thread."""
@@ -176,7 +161,7 @@ class RuntimeTests(SynchronousTestCase):
         waiting.wake_callers([first, last], may_block=True)
         self.assertIsNone(last.get_nowait())
 
-    @marks.long  # it can fail only on Python 3.11, with which .ci/run runs "make long"
+    @marks.long
     def test_missed_limits(self) -> None:
         """A wait ends also if its time is over before it begins, as when the thread loses its processor."""
         self.patch(waiting, "_MAX_WAIT_FOR_CALLERS_SECONDS", 1e-9)

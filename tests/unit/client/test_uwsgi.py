@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from dataclasses import make_dataclass
 from types import SimpleNamespace
 from unittest import mock
 
@@ -44,44 +43,3 @@ class BeforeForkTests(FlavouredTestCase):
         """A worker may use it."""
         self.uwsgi.worker_id = lambda: 1
         self.assertIsNone(self.get())
-
-
-class WithoutThreadsTests(FlavouredTestCase):
-    """A worker whose threads run only during requests."""
-
-    driver_class = BlockingDriver
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.uwsgi = SimpleNamespace(has_threads=0)
-        self.enterContext(mock.patch.dict(sys.modules, uwsgi=self.uwsgi))
-        election = self.client.election("e")
-        self.background = [
-            lambda: self.client.cache("flags/"),
-            lambda: self.client.settings("settings/", make_dataclass("Settings", [("size", int, 1)])),
-            lambda: self.client.register("member", "v"),
-            lambda: self.client.register_service("shop", address="web:1"),
-            lambda: election.run(lambda leadership: leadership.wait_for_stop()),
-            lambda: election.every(3600, lambda leadership: None),
-        ]
-
-    def test_refused(self) -> None:
-        """Background work fails at its start, sends nothing, and names the option."""
-        for make in self.background:
-            for start in (make().start, make().__enter__):
-                self.assertIn("enable-threads", str(self.assertRaises(RuntimeError, start)))
-        self.assertEqual(list(self.cluster.seen), [])
-
-    def test_within_a_request(self) -> None:
-        """Calls and locks work."""
-        with self.client.lock("a"):
-            self.client.set("k", "v")
-        self.assertEqual(self.client.get("k"), "v")
-
-    def test_with_threads(self) -> None:
-        """With threads, background work starts."""
-        self.uwsgi.has_threads = 1
-        for make in self.background:
-            with make():
-                pass
-        self.assertIn("PUT /v1/kv/member", [each.line for each in self.cluster.seen])

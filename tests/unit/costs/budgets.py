@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.unit.costs import batched_requests, client_calls, ordinary_requests
 from tests.unit.costs.ordinary_requests import TOTALS
 
-PYTHON = (3, 11)  #: other versions compile the same code to other instructions
+PYTHON = (3, 14)  #: other versions compile the same code to other instructions
 _TOLERANCE = 1.03
 _FILES = {
     Path(__file__).with_name("budgets.csv"): ordinary_requests.measure,

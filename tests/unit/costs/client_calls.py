@@ -167,7 +167,6 @@ class _Asyncio(_ClientCalls):
         self.stack.callback(loop.close)
         self.finish = loop.run_until_complete
         self.replace("aio.runtime.monotonic_clock", lambda: _stopped_clock)
-        self.replace("aio.timeouts._IS_EARLY_PYTHON", False)
         return aio.KVClient(_URL, entropy=Random(0).randbytes)
 
 

@@ -185,7 +185,7 @@ class TlsTestCase(SynchronousTestCase):
         return tls
 
     def context(self, certificate: Path | None = None) -> ssl.SSLContext:
-        """Return a client's context, as strict as the default of Python 3.13."""
+        """Return a client's context, as strict as Python's default."""
         context = ssl.create_default_context(cafile=self.certs.authority_path)
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         if certificate is not None:
