@@ -118,7 +118,7 @@ class Server:
         try:
             stat = Path(f"/proc/{self.pid}/stat").read_text()
             own = time.clock_gettime(~self.pid << 3 | 2)  # the id from clock_getcpuclockid(3); /proc has steps of 10 ms
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             return 0.0
         return own + sum(map(int, stat.rpartition(")")[2].split()[13:15])) / _TICKS_PER_SECOND
 
@@ -130,7 +130,7 @@ class Server:
         """Return its resident memory, by default with that of mapped files; 0 if it is not running."""
         try:
             status = Path(f"/proc/{self.pid}/status").read_text()
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             return 0
         for line in status.splitlines():
             if line.startswith("VmRSS:" if with_files else "RssAnon:"):
@@ -183,6 +183,6 @@ def http_get(
     try:
         with urllib.request.urlopen(url, data, timeout=timeout_seconds, context=tls) as answer:
             body: bytes = answer.read()
-    except (urllib.error.URLError, OSError):
+    except urllib.error.URLError, OSError:
         return None
     return body

@@ -12,12 +12,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from benchmarks.runs import Contestant, Sample
 from benchmarks.workloads import WORKLOADS, Better, Measure, Workload, shortened
-
-T = TypeVar("T")
 
 HOME: Final = "raftkv"
 
@@ -220,7 +218,7 @@ def spread(values: Sequence[float]) -> float:
     return (max(values) - min(values)) / middle if values and middle else float("nan")
 
 
-def shuffled(rounds: int, contestants: Sequence[T], chance: Random) -> Iterator[tuple[int, T]]:
+def shuffled[T](rounds: int, contestants: Sequence[T], chance: Random) -> Iterator[tuple[int, T]]:
     """Yield the round, from 1, and the contestant of each run: A B C, C A B, …
 
     So variations of the machine over time affect all contestants equally, and none always follows the same one.
@@ -230,7 +228,7 @@ def shuffled(rounds: int, contestants: Sequence[T], chance: Random) -> Iterator[
             yield number + 1, contestant
 
 
-def best(figures: Mapping[T, float], better: Better) -> T | None:
+def best[T](figures: Mapping[T, float], better: Better) -> T | None:
     """Return the key of the best figure; ``None`` if there is none."""
     known = {name: figure for name, figure in figures.items() if figure == figure}
     if not known:

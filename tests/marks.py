@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
-
-_Marked = TypeVar("_Marked")
+from typing import Any
 
 
 @dataclass(frozen=True)
@@ -20,7 +18,7 @@ class Mark:
     name: str
     classes: tuple[str, ...] = field(default=("",), compare=False)
 
-    def __call__(self, marked: _Marked) -> _Marked:
+    def __call__[Marked](self, marked: Marked) -> Marked:
         marked.TIER = self
         return marked
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from raftkv.access.caller_rights import CallerRights, command_fields, error_of_refusal
 from raftkv.access.guarded_requests import GuardedWait, GuardedWatch
@@ -24,17 +24,16 @@ from raftkv.kvstore.lock_reports import is_recent_grant
 from raftkv.kvstore.rights import MONITOR, READ, WRITE
 from raftkv.kvstore.store import Store
 
-_Request = TypeVar("_Request")
 _Written = Callable[[Sequence[Result] | RaftKVError], None]
-_EachWritten = Callable[[Sequence[_Request], Sequence[Result] | RaftKVError], None]
+type _EachWritten[_Request] = Callable[[Sequence[_Request], Sequence[Result] | RaftKVError], None]
 
 
-def write_each(
+def write_each[Request](
     write: Callable[[Sequence[Command], _Written], None],
-    requests: Sequence[_Request],
+    requests: Sequence[Request],
     commands: Sequence[Command],
-    done: _EachWritten[_Request],
-    count_of: Callable[[_Request], int] = lambda request: 1,
+    done: _EachWritten[Request],
+    count_of: Callable[[Request], int] = lambda request: 1,
     *,
     is_alone: bool = False,
 ) -> None:
@@ -66,9 +65,9 @@ def write_each(
         write(commands, written)
 
 
-def _parts_to_forward(
-    requests: Sequence[_Request], commands: Sequence[Command], count_of: Callable[[_Request], int]
-) -> Iterator[tuple[Sequence[_Request], Sequence[Command]]]:
+def _parts_to_forward[Request](
+    requests: Sequence[Request], commands: Sequence[Command], count_of: Callable[[Request], int]
+) -> Iterator[tuple[Sequence[Request], Sequence[Command]]]:
     """End a part after each request that returns records, since the leader sends the results of a write in one message.
 
     The requests before it stay in its part. Their results are short, and they save a request to the leader.
@@ -164,12 +163,12 @@ class Access:
             written = partial(self._written, commands, done, self._overload.begin(len(commands)))
             self._key_value.write(commands, written, caller=self.rights.caller)
 
-    def write_each(
+    def write_each[Request](
         self,
-        requests: Sequence[_Request],
+        requests: Sequence[Request],
         commands: Sequence[Command],
-        done: _EachWritten[_Request],
-        count_of: Callable[[_Request], int] = lambda request: 1,
+        done: _EachWritten[Request],
+        count_of: Callable[[Request], int] = lambda request: 1,
     ) -> None:
         """Write several requests, of which each gets the outcome that it would get alone; see :func:`write_each`."""
         # During a long command, a write of keepalives is answered early only if all its leases exist.
@@ -256,11 +255,11 @@ class Access:
             done = partial(self._passed, done, self._overload.begin(1), 1)
         self.barrier(consistency, done, max_stale_seconds=max_stale_seconds)
 
-    def read_each(
+    def read_each[Request](
         self,
-        requests: Sequence[_Request],
+        requests: Sequence[Request],
         consistency: Consistency,
-        done: Callable[[Sequence[_Request], RaftKVError | None], None],
+        done: Callable[[Sequence[Request], RaftKVError | None], None],
         *,
         max_stale_seconds: float | None = None,
     ) -> None:
@@ -287,10 +286,10 @@ class Access:
         else:
             done(error)
 
-    def _each_in_turn(
+    def _each_in_turn[Request](
         self,
-        done: Callable[[Sequence[_Request], RaftKVError | None], None],
-        requests: Sequence[_Request],
+        done: Callable[[Sequence[Request], RaftKVError | None], None],
+        requests: Sequence[Request],
         error: RaftKVError | None,
     ) -> None:
         for request in requests:

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from argon2 import PasswordHasher
 from argon2.exceptions import InvalidHashError, VerificationError
@@ -32,9 +32,6 @@ _FREE_FAILURES: Final = 5
 _MINUTE: Final = 60.0
 _MAX_REMEMBERED: Final = 10_000  # to displace an entry takes so many hashes, which is longer than any penalty
 
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
-
 
 def hash_password(password: str, min_characters: int = MIN_PASSWORD_CHARACTERS) -> str:
     """Return the argon2id hash of a new password; blocks for some 40 ms.
@@ -57,7 +54,7 @@ def _matches(password_hash: str, password: str) -> bool:
         return False
 
 
-def remember(table: dict[_Key, _Value], key: _Key, value: _Value) -> _Value:
+def remember[Key, Value](table: dict[Key, Value], key: Key, value: Value) -> Value:
     """Make an entry the newest one of a table that clients can fill, and discard the oldest one if it is full."""
     table.pop(key, None)
     if len(table) >= _MAX_REMEMBERED:
@@ -159,7 +156,7 @@ class PasswordChecks:
             self._queue(lambda: self._verify(attempt)).addBoth(self._report, attempt)
         return result
 
-    def _queue(self, work: Callable[[], Deferred[_Value]]) -> Deferred[_Value]:
+    def _queue[Value](self, work: Callable[[], Deferred[Value]]) -> Deferred[Value]:
         if len(self._turn.waiting) >= MAX_QUEUED:
             return fail(Overloaded(f"{MAX_QUEUED} passwords are waiting to be checked; retry later"))
         return self._turn.run(work)

@@ -134,7 +134,7 @@ def _yaml_events(text: str) -> Iterator[Any]:
         advice = "check the indentation, and quote a value that has special characters"
         advice = "use spaces instead of a tab" if text[position : position + 1] == "\t" else advice
         raise _Mistake(position, f"invalid YAML: {error.problem}{context}; {advice}") from None
-    except (ValueError, OverflowError):  # without libyaml, the number of an escape reaches chr() unchecked
+    except ValueError, OverflowError:  # without libyaml, the number of an escape reaches chr() unchecked
         raise _Mistake(position, "the next value has an escape beyond Unicode") from None
 
 

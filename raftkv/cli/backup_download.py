@@ -215,7 +215,7 @@ class _Transfer:
             answer = node.request("GET", "/v1/snapshots/progress", {}, timeout_seconds=self._patience_seconds)
             figures = json.loads(answer[1]) if answer else {}
             return int(figures["index"]), int(figures["written_bytes"]), int(figures["previous_bytes"] or 0)
-        except (NoNodeAnswers, OSError, ValueError, KeyError, TypeError):
+        except NoNodeAnswers, OSError, ValueError, KeyError, TypeError:
             return None  # the node may be busy; the download's own connection reports what is wrong
 
     def fetched(self) -> DownloadedBackup:
@@ -250,5 +250,5 @@ def _refusal(status: int, body: bytes) -> Failure:
     try:
         error: Any = json.loads(body)["error"]
         return Failure(error["message"], error["code"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return Failure(f"HTTP status {status}", "failed")

@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, update_wrapper
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
+from typing import TYPE_CHECKING, Any, Concatenate
 
 import click
 
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from raftkv.client.discovered_route import ClientSource
     from raftkv.client.sync import KVClient
 
-P = ParamSpec("P")
 
 PATIENCE_SECONDS = 0.3  #: how long to try again if no node accepts a connection, unless ``--timeout`` is given
 LOCK_VARIABLE = "RAFTKV_LOCK"  #: set for the programs that ``raftkv lock`` and ``raftkv elect`` run
@@ -405,7 +404,7 @@ def _discover(
         time.sleep(1)
 
 
-def cluster_command(
+def cluster_command[**P](
     function: Callable[Concatenate[ClusterCalls, P], None], *, sends_password: bool = False
 ) -> Callable[..., None]:
     """Add the options for the address, credentials and ``--json`` to a command, and pass it a :class:`ClusterCalls`."""

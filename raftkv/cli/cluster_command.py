@@ -355,7 +355,7 @@ def ask_status(config: NodeConfig) -> dict[str, Any] | None:
         if status == 200:
             return dict(json.loads(body))
         return {} if status == 401 and get("/health/ready")[0] == 200 else None
-    except (NoNodeAnswers, OSError, ValueError):
+    except NoNodeAnswers, OSError, ValueError:
         return None
 
 

@@ -191,5 +191,5 @@ def _read_logins() -> dict[str, str]:
     try:
         with open(path, "rb") as file:
             return {_login_name(url): token.strip() for url, token in json.load(file).items()}
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         raise Failure(f"{path} is damaged; delete it, and log in again", "failed") from None

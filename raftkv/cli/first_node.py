@@ -110,7 +110,7 @@ class Node:
             request = h11.Request(method=method, target=target.encode(), headers=encoded)
             self._connected.settimeout(timeout_seconds)
             head, data = exchange(self._connected, request, body, time.monotonic() + timeout_seconds)
-        except (OSError, h11.ProtocolError):
+        except OSError, h11.ProtocolError:
             self.close()
             return None
         received = dict(head.headers)

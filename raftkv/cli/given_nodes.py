@@ -108,5 +108,5 @@ def _ask(calls: ClusterCalls, url: str) -> GivenNode | None:
                 connection.request("GET", "/v1/cluster", headers=dict(calls.settings.headers))
                 is_alone = len(json.load(connection.getresponse()).get("members", ())) == 1
             return GivenNode(url=url, status=status, reason=reason, is_alone=is_alone)
-    except (NoNodeAnswers, OSError, HTTPException, ValueError):
+    except NoNodeAnswers, OSError, HTTPException, ValueError:
         return None

@@ -184,7 +184,7 @@ class _Document:
             self._reader.end()
         except MalformedJson as error:
             raise BadRequest(f"{error}; {_EXPECTED}, whole") from None
-        except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
+        except ValueError, LookupError, TypeError, AttributeError, OverflowError:
             raise BadRequest(f"the input has JSON records of another format; {_EXPECTED}") from None
 
     def verify(self, *, allow_empty: bool, allow_partial: bool) -> list[str]:

@@ -49,7 +49,7 @@ class JsonReader:
                 may_be_cut = error.pos > len(self._text) - _MARGIN or error.msg.startswith("Unterminated string")
                 if not (may_be_cut and self._read_more()):
                     raise self._error(error.msg.lower().removesuffix(" at"), error.pos) from None
-            except (RecursionError, ValueError):
+            except RecursionError, ValueError:
                 raise self._error("too many nested values or digits", self._position) from None
             else:
                 if end < len(self._text) - _MARGIN or not self._read_more():

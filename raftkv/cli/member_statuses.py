@@ -50,7 +50,7 @@ def _status_at(calls: ClusterCalls, name: str, advertised: str) -> NodeStatus | 
     try:
         try:
             return read(advertised, token=None)
-        except (Unauthenticated, Forbidden):
+        except Unauthenticated, Forbidden:
             return read(calls.verified_url(name, advertised))
     except CertificateRefused as error:
         calls.note(str(error))

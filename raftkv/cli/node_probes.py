@@ -65,5 +65,5 @@ def _health_at(url: str, settings: ConnectionSettings, headers: dict[str, str]) 
             connection.request("GET", "/health/live", headers=headers)
             with connection.getresponse() as response:
                 return response
-    except (NoNodeAnswers, OSError, HTTPException):
+    except NoNodeAnswers, OSError, HTTPException:
         return None

@@ -84,6 +84,6 @@ def _instance_fields(record: Record) -> dict[str, Any]:
     name, _, instance_id = record.key.removeprefix("services/").partition("/")
     try:
         value = {**json.loads(record.value)}
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         value = {}  # any client can write below the prefix; the row shows only the key
     return {"service": name, "id": instance_id, **{field: value.get(field) for field in ("address", "port", "meta")}}

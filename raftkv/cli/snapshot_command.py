@@ -111,7 +111,7 @@ def rotate(folder: str, keep: int, free_percent: int, **options: Any) -> None:
                 advice = f"The last {MIN_KEPT} of each stay until you move or delete them."
                 click.echo(f"Warning: {folder} has backups of {others}. {advice}", err=True)  # also with --json
             backups.keep(keep)
-    except (Exception, SystemExit):
+    except Exception, SystemExit:
         report(calls.urls, calls.settings, is_saved=False)  # if no node is reached, other alerts fire
         raise
     finally:

@@ -114,7 +114,7 @@ def parse_transaction(data: bytes) -> str:
         if not re.search("compare|success|failure", text):  # it may be a secret, and a node quotes malformed JSON
             try:
                 json.loads(text)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 raise Failure("expected JSON with compare, success or failure", "bad_request") from None
         return text
     parts: list[list[_Item]] = [[], [], []]

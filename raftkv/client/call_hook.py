@@ -6,10 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any, Final
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,7 +27,7 @@ class CallReport:
     error: BaseException | None
 
 
-OnCall: TypeAlias = Callable[[CallReport], object]
+type OnCall = Callable[[CallReport], object]
 
 
 @dataclass(slots=True)
@@ -50,7 +47,7 @@ ATTEMPTS: Final[ContextVar[Attempts | None]] = ContextVar("raftkv_attempts", def
 _IS_IN_HOOK: Final = ContextVar("raftkv_is_in_hook", default=False)  # its own calls would recurse without end
 
 
-def hooked(
+def hooked[**P, T](
     handle: Any,
     name: str,
     function: Callable[P, Awaitable[T]],
@@ -66,7 +63,7 @@ def hooked(
     return partial(_measure, handle._runner, handle._operation_prefix + name, in_caller, function)
 
 
-async def _measure(
+async def _measure[T](
     runner: Any, operation: str, in_caller: Any, function: Callable[..., Awaitable[T]], /, *args: Any, **kwargs: Any
 ) -> T:
     runtime, outer, attempts = runner.runtime, ATTEMPTS.get(), Attempts()

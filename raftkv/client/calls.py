@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client import operations
 from raftkv.client.fencing import ClientScope
@@ -53,8 +53,6 @@ from raftkv.client.validation import (
     positive,
     service_instance,
 )
-
-T = TypeVar("T")
 
 
 class Calls(KeyCalls):
@@ -192,7 +190,7 @@ class Calls(KeyCalls):
             self._runner, prefix, max_stale=max_stale, timeout=timeout, start_within=start_within, fallback=fallback
         )
 
-    def settings(
+    def settings[T](
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> SettingsProgram[T]:
         """Make the program of typed settings, which :meth:`raftkv.client.handles.CallsHandle.settings` describes."""

@@ -9,12 +9,12 @@ import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.common.file_kinds import NOT_CONTENT, read_secret
 from raftkv.errors import Unauthenticated
 
-SecretSource: TypeAlias = str | Callable[[], str]  #: a password or token, or a function that returns the current one
+type SecretSource = str | Callable[[], str]  #: a password or token, or a function that returns the current one
 
 _NAMESPACE: Final = re.compile(r"[a-z0-9._-]{1,64}")
 _TOKEN: Final = re.compile(r"[!-~]+")

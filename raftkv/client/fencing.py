@@ -17,14 +17,12 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from raftkv.client.lock_marker import CommandFence
 from raftkv.client.model import FenceLike
 from raftkv.client.results import FenceLost
 from raftkv.client.validation import CheckedFence, checked_fence
-
-T = TypeVar("T")
 
 SCOPES: Final[ContextVar[tuple[Scope, ...]]] = ContextVar("raftkv_scopes", default=())  #: the outermost first
 _COMMAND: Final = "the variable RAFTKV_LOCK of 'raftkv lock' or 'raftkv elect', which you can unset"
@@ -218,7 +216,7 @@ def chosen_fence(lock: FenceLike | None, scopes: tuple[Scope, ...], runner: obje
     return fence
 
 
-def call_within(scopes: tuple[Scope, ...], function: Callable[..., T], /, *args: object, **kwargs: object) -> T:
+def call_within[T](scopes: tuple[Scope, ...], function: Callable[..., T], /, *args: object, **kwargs: object) -> T:
     """Call a function with other surroundings."""
     before = SCOPES.set(scopes)
     try:

@@ -17,7 +17,7 @@ from datetime import time, timedelta
 from functools import partial, update_wrapper
 from random import Random
 from threading import get_ident
-from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, get_args
+from typing import Any, ClassVar, Concatenate, Final, Self, get_args
 from weakref import WeakKeyDictionary
 
 from raftkv.client.call_hook import OnCall
@@ -45,20 +45,13 @@ from raftkv.client.runtime import Runtime
 from raftkv.client.unstarted import warn_unless_started
 from raftkv.common.tls import ClientTls, FilePath
 
-P = ParamSpec("P")
-T = TypeVar("T")
-Program = TypeVar("Program")
-Made = TypeVar("Made", bound="Handle[Any]")
-Method = TypeVar("Method", bound=Callable[..., Any])
-Closable = TypeVar("Closable", WatchProgram, ObserveProgram)
-
 #: Of each ``lead`` and ``run``: its election, and its caller's thread; ``None`` for an import. The fixtures read it.
 CAMPAIGNS: Final[WeakKeyDictionary[object, tuple[bytes, int | None]]] = WeakKeyDictionary()
 #: For the fixtures: called for each new HTTP client.
 RUNNER_OBSERVERS: Final[list[Callable[[CallRunner], None]]] = []
 
 
-def returns(
+def returns[Program, Made: Handle[Any], **P](
     kind: Callable[[Any, Program], Made], method: Callable[Concatenate[Any, P], Program]
 ) -> Callable[Concatenate[Any, P], Made]:
     """Make a method that returns an object of a flavour, for the program that another method makes.
@@ -76,7 +69,7 @@ def returns(
     return documented(call, method, getattr(kind, "__name__", "{}") + items)
 
 
-def documented(call: Method, method: Callable[..., Any], result: str) -> Method:
+def documented[Method: Callable[..., Any]](call: Method, method: Callable[..., Any], result: str) -> Method:
     """Give a method the name, documentation and parameters of the one that it is made of.
 
     :param result: its return type, in which ``{}`` stands for that of ``method``.
@@ -88,7 +81,7 @@ def documented(call: Method, method: Callable[..., Any], result: str) -> Method:
     return call
 
 
-class Handle(Generic[Program]):
+class Handle[Program]:
     """An object of a client's user.
 
     :param runner: runs the program in the blocking flavour.
@@ -109,7 +102,7 @@ class Handle(Generic[Program]):
         return self._program
 
 
-class ClosingHandle(Handle[Closable]):
+class ClosingHandle[Closable: (WatchProgram, ObserveProgram)](Handle[Closable]):
     """An object that is closed when it is garbage collected, so that a loop can be left with ``break``."""
 
     @property
@@ -220,7 +213,7 @@ class CacheHandle(RecordMapping, Handle[CacheProgram]):
             self._program.abandon()
 
 
-class SettingsHandle(Handle[SettingsProgram[T]]):
+class SettingsHandle[T](Handle[SettingsProgram[T]]):
     """The part of typed settings that does not wait."""
 
     _operation_prefix = "settings."
@@ -361,7 +354,7 @@ class ElectionHandle(Handle[ElectionProgram]):
         CAMPAIGNS[campaign] = self._program.name, None if is_importing() else get_ident()
         return campaign
 
-    def _lead(
+    def _lead[T](
         self, work: Callable[[Any], Awaitable[T] | T], value: str | bytes | None, **options: Any
     ) -> LeadProgram[T]:
         return self._leading(work, self._campaigning(value, **options), "lead")
@@ -382,7 +375,7 @@ class ElectionHandle(Handle[ElectionProgram]):
         program = PeriodicProgram(self._runner, self._program.name, Schedule(period, at), job, has_thread=has_thread)
         return lambda leadership: program.serve(leadership, leadership._program)
 
-    def _leading(
+    def _leading[T](
         self, work: Callable[[Any], Awaitable[T] | T], campaign: Callable[[], CampaignProgram], verb: str
     ) -> LeadProgram[T]:
         what = f"{verb}() of the election {self._program.name.decode()!r}"
@@ -413,7 +406,7 @@ class CallsHandle(Handle[Calls]):
         return counters
 
     # Each flavour overrides it, since returns() cannot carry the type of the model. Editors inherit the docstring.
-    def settings(
+    def settings[T](
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> SettingsHandle[T]:
         """Make typed settings that follow the keys with a prefix, during a ``with`` block or after ``start()``.

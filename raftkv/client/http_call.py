@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from random import Random, SystemRandom
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from raftkv.client.addresses import leader_address, parse_addresses, split_namespace, url_of_socket
 from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
@@ -33,8 +33,6 @@ from raftkv.errors import (
     SequenceTooOld,
     Unauthenticated,
 )
-
-T = TypeVar("T")
 
 #: In a request, the history that the server has to show on the same connection before the request is sent.
 HISTORY_HEADER: Final = "X-Raft-History"
@@ -77,7 +75,7 @@ class HTTPRequest:
 
 
 @dataclass(slots=True)
-class Finished(Generic[T]):
+class Finished[T]:
     """The call succeeded."""
 
     value: T
@@ -177,7 +175,7 @@ class Core:
             timeout_seconds = self.policy.extended(timeout_seconds, factor)
         return HTTPRequest(method="GET", url=url, headers=headers, body=None, timeout_seconds=timeout_seconds)
 
-    def call(self, operation: Operation[T], *, now: float, timeout_seconds: float | None = None) -> HTTPCall[T]:
+    def call[T](self, operation: Operation[T], *, now: float, timeout_seconds: float | None = None) -> HTTPCall[T]:
         """Make a call.
 
         :param now: the time, on a monotonic clock that is used for the whole call.
@@ -192,7 +190,7 @@ class Core:
         return HTTPCall(self, operation, timeout_seconds, attempt_seconds, now)
 
 
-class HTTPCall(Generic[T]):
+class HTTPCall[T]:
     """The state of one call. Made by :meth:`Core.call`.
 
     Call :meth:`admit` until it returns ``True``, then :meth:`send`, then :meth:`answered`, :meth:`broke` or

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Any, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol
 
 from raftkv.client.fencing import SCOPES, Scope, chosen_fence
 from raftkv.client.model import (
@@ -76,9 +76,7 @@ from raftkv.client.validation import (
 from raftkv.common.key_text import decode_key
 from raftkv.errors import BadRequest, LeaseNotFound, PreconditionFailed, RequestTimeout
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-NewTexts: TypeAlias = Mapping[Any, str | bytes | Deletion | None]  #: the result of the function of ``update_many``
+type NewTexts = Mapping[Any, str | bytes | Deletion | None]  #: the result of the function of ``update_many``
 Change = Callable[
     [Mapping[bytes, str | None]], Awaitable[Mapping[bytes, bytes | None]]
 ]  #: returns the values that an update writes; ``None`` deletes
@@ -89,10 +87,10 @@ _UPDATE_POLICY: Final = RetryPolicy(first_backoff_seconds=0.004, max_backoff_sec
 _MIN_REQUEST_SECONDS: Final = 0.1  # so that the outcome of a last attempt is known
 
 
-class Request(Protocol[T_co]):
+class Request[T](Protocol):
     """An encoded call, which can also decode its response."""
 
-    def send(self, sender: Any, timeout: float | None, /) -> Awaitable[T_co]:
+    def send(self, sender: Any, timeout: float | None, /) -> Awaitable[T]:
         """Send it, with retries.
 
         :param sender: the runner of an HTTP client, or the dispatcher of the native client.
@@ -169,7 +167,7 @@ class KeyCalls:
     def _retrying(self) -> tuple[RetryPolicy, Random]:
         raise NotImplementedError
 
-    def _send_until(self, request: Request[T], timeout: float | None, stop: Flag) -> Awaitable[T]:
+    def _send_until[T](self, request: Request[T], timeout: float | None, stop: Flag) -> Awaitable[T]:
         """Send a request, and cancel it when a flag is set."""
         raise NotImplementedError
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Final, Literal, Protocol, TypeAlias
+from typing import Final, Literal, Protocol
 
 from raftkv.client.results import Deleted, Record, Written
 
@@ -109,7 +109,7 @@ class TransactionResult:
 
 
 #: The result of a Put, Get (None if the key does not exist), Delete, Increment, DeleteRange, Range or Transaction.
-OperationResult: TypeAlias = "Written | Record | Deleted | Counter | DeletedRange | Page | TransactionResult | None"
+type OperationResult = Written | Record | Deleted | Counter | DeletedRange | Page | TransactionResult | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -354,6 +354,6 @@ class HasFence(Protocol):
         ...
 
 
-LeaseLike: TypeAlias = int | HasLease  #: the ID of a lease, or an object that has one
+type LeaseLike = int | HasLease  #: the ID of a lease, or an object that has one
 #: A held lock, the leadership of an election, or a :class:`Fence`; ``False`` for no fence, even within a block.
-FenceLike: TypeAlias = HasFence | Literal[False]
+type FenceLike = HasFence | Literal[False]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from raftkv.client.model import LeaseLike
 
@@ -124,4 +124,4 @@ class Transaction:
     failure: Sequence[TransactionOperation] = ()
 
 
-TransactionOperation: TypeAlias = "Put | Get | Delete | Increment | DeleteRange | Range | Transaction"
+type TransactionOperation = Put | Get | Delete | Increment | DeleteRange | Range | Transaction

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from inspect import cleandoc
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 _CAMPAIGN: Final = """
 The client's writes in ``work``, and in the tasks that it starts, are fenced with the leadership. They stay fenced
@@ -70,7 +68,7 @@ A client can be created before a fork. In the child:
 """
 
 
-def with_doc(text: str) -> Callable[[T], T]:
+def with_doc[T](text: str) -> Callable[[T], T]:
     """Return a decorator that appends a text to a docstring."""
 
     def append(documented: T) -> T:

@@ -10,7 +10,7 @@ import json
 import math
 import os
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, get_args
+from typing import Any, Final, NamedTuple, Protocol, get_args
 
 from raftkv.client.model import ANY_REVISION, DELETE, AnyRevision, FenceLike, LeaseLike
 from raftkv.client.requests import (
@@ -37,18 +37,16 @@ from raftkv.client.results import (
 from raftkv.common.host_port import split_address
 from raftkv.errors import BadRequest
 
-T = TypeVar("T")
-
 MAX_INTEGER: Final = 2**63 - 1  #: the maximum of revisions, lease IDs and tokens
 _TARGETS: Final = get_args(Target)
 _COMPARISONS: Final = get_args(Comparison)
 
 Edges = Mapping[str, bytes]  #: the given ones of ``prefix``, ``start`` and ``end``
-CheckedFence: TypeAlias = tuple[bytes, int] | None  #: the name of a lock, and its token
-Pair: TypeAlias = tuple[bytes, bytes]  #: a key and its value, which is empty for a read
-KeysAndValues: TypeAlias = Mapping[Any, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
+type CheckedFence = tuple[bytes, int] | None  #: the name of a lock, and its token
+type Pair = tuple[bytes, bytes]  #: a key and its value, which is empty for a read
+type KeysAndValues = Mapping[Any, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
 #: The condition of a write: the key's ``mod_revision``, 0 if it must not exist, :data:`EXISTS`, or ``None``.
-Condition: TypeAlias = int | None
+type Condition = int | None
 EXISTS: Final = -1
 
 
@@ -63,7 +61,7 @@ class Reading(NamedTuple):
 LATEST: Final = Reading()
 
 
-class TransactionEncoder(Protocol[T]):
+class TransactionEncoder[T](Protocol):
     """Encodes the parts of a transaction. ``T`` is the type of an encoded part, and of the whole."""
 
     def compare(self, where: bytes | Edges, target: str, op: str, operand: bytes | int | None) -> T:
@@ -106,7 +104,7 @@ class TransactionEncoder(Protocol[T]):
         ...
 
 
-def encode_transaction(whole: Transaction, encoder: TransactionEncoder[T]) -> T:
+def encode_transaction[T](whole: Transaction, encoder: TransactionEncoder[T]) -> T:
     """Check and encode a transaction.
 
     :raises BadRequest: a part of it is invalid.
@@ -121,7 +119,7 @@ def encode_transaction(whole: Transaction, encoder: TransactionEncoder[T]) -> T:
     )
 
 
-def _compare(compare: Compare, encoder: TransactionEncoder[T]) -> T:
+def _compare[T](compare: Compare, encoder: TransactionEncoder[T]) -> T:
     if not isinstance(compare, Compare):
         raise TypeError(f"compare: expected a Compare, not {type(compare).__name__}")
     for found, known in ((compare.target, _TARGETS), (compare.op, _COMPARISONS)):
@@ -148,7 +146,7 @@ def _operand(compare: Compare) -> bytes | int | None:
     return None if value is None else value_bytes(value)
 
 
-def _operation(operation: TransactionOperation, encoder: TransactionEncoder[T]) -> T:
+def _operation[T](operation: TransactionOperation, encoder: TransactionEncoder[T]) -> T:
     if isinstance(operation, Put):
         lease = None if operation.lease is None else lease_number(operation.lease)
         return encoder.put(key_bytes(operation.key), value_bytes(operation.value), lease)

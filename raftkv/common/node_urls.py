@@ -128,7 +128,7 @@ def is_node(url: str, *, if_silent: bool) -> bool:
             return b"\r\nx-raft-" in probe.recv(65536).lower()
     except TimeoutError:
         return if_silent
-    except (OSError, ValueError):  # a request will fail as well
+    except OSError, ValueError:  # a request will fail as well
         return False
 
 

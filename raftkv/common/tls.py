@@ -12,11 +12,11 @@ import ssl
 import stat
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftkv.common.file_kinds import NOT_CONTENT, is_content
 
-FilePath: TypeAlias = str | os.PathLike[str]
+type FilePath = str | os.PathLike[str]
 
 REFUSED: Final = "certificate refused: "  #: begins the reason of a refusal by either side
 

@@ -5,13 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import fields, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.config.config_file import PATH_KEYS, load_config
 from raftkv.config.node_config import NO_SOCKET, Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS, Setting
-
-T = TypeVar("T")
 
 
 class LiveConfig:
@@ -50,7 +48,7 @@ class LiveConfig:
         """
         self._contents[key] = loaded
 
-    def derive(self, make: Callable[[Limits], T]) -> T:
+    def derive[T](self, make: Callable[[Limits], T]) -> T:
         """Return a dataclass that is made from the limits, and that each reload updates in place."""
         derived = make(self.current.limits)
         names = [each.name for each in fields(derived)]  # type: ignore[arg-type]  # T has no bound for dataclasses

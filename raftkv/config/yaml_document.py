@@ -221,7 +221,7 @@ def compose_yaml(text: str, name: str) -> yaml.Node | None:
         raise FileMistake(name, mark.line + 1 if mark else None, found=found, expected=expected) from None
     except RecursionError:
         raise FileMistake(name, None, found="too many nested values", expected="valid YAML") from None
-    except (ValueError, OverflowError):  # PyYAML passes the number of an escape to chr() unchecked
+    except ValueError, OverflowError:  # PyYAML passes the number of an escape to chr() unchecked
         raise FileMistake(name, None, found="an escape beyond Unicode", expected=r"at most \U0010FFFF") from None
     return root
 

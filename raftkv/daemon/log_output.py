@@ -98,7 +98,7 @@ def is_journal(stream: IO[Any]) -> bool:
     """Return whether systemd has connected a stream to the journal. Its variable also survives a redirection."""
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError, AttributeError):  # not an open file
+    except OSError, ValueError, AttributeError:  # not an open file
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 

@@ -12,12 +12,11 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.interfaces import IDisk
 from raftkv.persistence.file_cipher import Keyring
 
-T = TypeVar("T")
 Change = tuple[bytes, bytes | None]  #: a key with its new value; ``None`` deletes it
 
 
@@ -101,7 +100,7 @@ class StorageEngine(Protocol):
     def size_bytes(self) -> int:
         """Return the disk space of all tables."""
 
-    def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
+    def run[T](self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         """Call a job of ``commit_files`` with this engine, possibly in another process, and return its result.
 
         :param is_cancelled: returns whether the job may be ended early.

@@ -22,7 +22,7 @@ from dataclasses import fields
 from functools import partial
 from itertools import islice
 from queue import SimpleQueue
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 
 import msgpack
 
@@ -44,8 +44,6 @@ from raftkv.raft.configuration import Configuration
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_file import SnapshotInfo
 from raftkv.snapshot.snapshot_format import SnapshotHead
-
-T = TypeVar("T")
 
 _CANCEL_CHECK_SECONDS: Final = 0.05
 
@@ -77,7 +75,7 @@ _ITERATOR_CODE: Final = 66
 _NEXT: Final = "next"  # the child's request for an item; the reply is a list with it, which is empty at the end
 
 
-def run_in_child(module: str, root: str, job: partial[T], is_cancelled: Callable[[], bool], *settings: int) -> T:
+def run_in_child[T](module: str, root: str, job: partial[T], is_cancelled: Callable[[], bool], *settings: int) -> T:
     """Return the result of a job, or raise its error. The child has ended by then.
 
     :param module: calls :func:`serve_job` when it is run.

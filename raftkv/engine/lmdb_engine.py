@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import lmdb
@@ -50,8 +50,6 @@ from raftkv.engine.table_folders import TableFolders, allocated_bytes
 from raftkv.errors import ConfigurationError, CorruptData, NoRoom, SnapshotFailed, StorageError
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_access import decode_note, storage_errors, write_note
-
-T = TypeVar("T")
 
 STEP_BYTES: Final = 4 * 1024 * 1024  #: of changed pages and replaced values; a step takes five times as much memory
 UNDO_BYTES: Final = 32 * 1024 * 1024  #: of the deleted values that a commit copies to the undo log
@@ -174,7 +172,7 @@ class LmdbEngine(TableFolders):
         super().__init__(root)
         self.map_bytes = map_bytes or usable_map_bytes()
 
-    def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
+    def run[T](self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         try:
             return run_in_child(__name__, self.disk.root, job, is_cancelled, self.map_bytes)
         except SnapshotFailed:
@@ -279,9 +277,9 @@ class LmdbEngine(TableFolders):
             try:
                 if os.path.samefile(f"{self._path(name)}/{_DATA}", f"{self._path(other)}/{_DATA}"):
                     yield self._checked_note(other)
-            except (FileNotFoundError, CorruptData):
+            except FileNotFoundError, CorruptData:
                 continue  # it is incomplete, or the node is removing it
-            except (NotADirectoryError, PermissionError):
+            except NotADirectoryError, PermissionError:
                 continue  # another program has put it there, such as lost+found
 
     def _checked_note(self, name: str) -> _Note:

@@ -18,7 +18,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import accumulate, chain, pairwise, takewhile
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import rocksdict
 from crc32c import crc32c
@@ -30,8 +30,6 @@ from raftkv.errors import CorruptData, NoRoom, StorageError
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_access import read_note, read_whole, storage_errors, write_note
 from raftkv.persistence.own_files import own_names
-
-T = TypeVar("T")
 
 _MIB: Final = 1024 * 1024
 _DATABASE_FILES: Final = re.compile(r"\d+\.sst|CURRENT|IDENTITY|MANIFEST-\d+")
@@ -134,7 +132,7 @@ class RocksEngine(TableFolders):
     def limit_cache(self, size_bytes: int) -> None:
         self._cache.set_capacity(size_bytes)
 
-    def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
+    def run[T](self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         return run_in_child(__name__, self.disk.root, job, is_cancelled)
 
     def open(self, name: str, *, for_long: bool = False) -> RocksTable:

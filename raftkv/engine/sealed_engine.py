@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from raftkv.engine.engine_interface import Change, EngineTable, StorageEngine, TableSpace, changed_records
 from raftkv.errors import CorruptData
@@ -17,8 +17,6 @@ from raftkv.interfaces import IDisk
 from raftkv.persistence.data_directory import ENGINE_FOLDER
 from raftkv.persistence.file_cipher import FileCipher, Keyring, key_id_of
 from raftkv.persistence.key_file import MAX_ID_BYTES
-
-T = TypeVar("T")
 
 _LABEL: Final = re.compile(rf"\+([\w.-]{{1,{MAX_ID_BYTES}}})\+([0-9a-f]{{64}})$", re.ASCII)
 
@@ -112,13 +110,13 @@ class SealedEngine:
     def size_bytes(self) -> int:
         return self._engine.size_bytes()
 
-    def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
+    def run[T](self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         if self.keyring.keys.by_id:
             job = partial(run_with_keys, self.keyring, job.func, *job.args)
         return self._engine.run(job, is_cancelled)
 
 
-def run_with_keys(keyring: Keyring, job: Callable[..., T], *arguments: Any) -> T:
+def run_with_keys[T](keyring: Keyring, job: Callable[..., T], *arguments: Any) -> T:
     """A job that runs another one with a :class:`SealedEngine`."""
     *given, engine = arguments
     return job(*given, SealedEngine(engine, keyring))

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -45,7 +45,6 @@ Resume = Callable[[Any], None]  #: continues a handler with a value, or raises a
 _POLL_SECONDS: Final = 0.05  # while a call waits for a leader
 _LEADER_CHECK_SECONDS: Final = 1.0  # for the streams that require one
 
-_T = TypeVar("_T")
 _log: Final = Logger()
 
 
@@ -193,9 +192,9 @@ def callback(start: Callable[[Resume], object]) -> Generator[Any, Any, Any]:
     return (yield start)
 
 
-async def result_of(deferred: Deferred[_T]) -> _T:
+async def result_of[T](deferred: Deferred[T]) -> T:
     """Wait for a ``Deferred`` in a handler."""
-    result: _T = await callback(lambda resume: deferred.addCallbacks(resume, lambda failure: resume(failure.value)))
+    result: T = await callback(lambda resume: deferred.addCallbacks(resume, lambda failure: resume(failure.value)))
     return result
 
 
@@ -237,7 +236,7 @@ class EtcdCall:
             outcome = error.with_traceback(None)
         except RaftKVError as error:
             outcome = self.translated(error.with_traceback(None))
-        except (InvariantViolation, StorageError):
+        except InvariantViolation, StorageError:
             raise  # they stop the node
         except Exception as error:
             _log.failure("a call of etcd's API failed", Failure(error))

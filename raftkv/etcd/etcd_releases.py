@@ -34,5 +34,5 @@ def is_release(method: EtcdMethod, body: bytes, decode: Callable[[bytes], Reques
         if any(each.HasField("request_put") for each in request.success):
             return False  # keeps the usual refusal cheap
         return passes_overload([TranslatedTransaction(request, CommandChecker(limits)).command])
-    except (DecodeError, EtcdError, RaftKVError):
+    except DecodeError, EtcdError, RaftKVError:
         return False  # an invalid request releases nothing

@@ -120,7 +120,7 @@ async def _acquire(call: EtcdCall, request: Request, value: bytes) -> tuple[Resp
             if earlier is None:
                 return call.header(), holder
             await _NextChange(call, key_range(earlier["key"], b""), after=revision, for_write=candidacy).wait()
-    except (EtcdError, RaftKVError):
+    except EtcdError, RaftKVError:
         await _withdraw(call, name, key, created)
         raise
 

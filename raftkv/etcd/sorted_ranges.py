@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, chain
-from typing import Final, TypeVar
+from typing import Final
 
 from twisted.internet.task import LoopingCall
 
@@ -37,8 +37,6 @@ from raftkv.kvstore.page_cache import PAGE_BYTES, Encoding
 from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS, Item, RecordSorter, Selection
 from raftkv.kvstore.work_steps import Pauses
 from raftkv.transport.memory_account import SHORTAGE
-
-_T = TypeVar("_T")
 
 _CONVERTED_IN_STEP: Final = 1000
 _RECORD_BYTES: Final = 128  # of a record in a response, besides key and value; and as much for a collected one
@@ -395,7 +393,7 @@ class RevisionReader:
             complete.append(result)
         return complete
 
-    async def _in_steps(self, steps: Generator[object, None, _T]) -> _T:
+    async def _in_steps[T](self, steps: Generator[object, None, T]) -> T:
         for _ in (pauses := Pauses(steps)):
             await self._pause()
         return pauses.result

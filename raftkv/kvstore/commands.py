@@ -474,7 +474,7 @@ def may_change_users(payload: bytes) -> bool:
         _, _, commands, authors = unpack_payload(payload)
         has_user = any(author[0] > ANONYMOUS_USER for author, _ in authors)
         return has_user or not {SET_USER, SET_OPEN}.isdisjoint(map(itemgetter(0), commands))
-    except (ValueError, TypeError, LookupError):
+    except ValueError, TypeError, LookupError:
         return True  # the state machine reports the malformed entry
 
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from operator import mul
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgpack
 from crc32c import crc32c
@@ -129,11 +129,7 @@ def _fields_factor(*fields: Any) -> int:
 _recent_factor: Final = lru_cache(maxsize=256, typed=True)(_fields_factor)
 
 
-_Key = TypeVar("_Key", str, int)
-_Row = TypeVar("_Row", bound=tuple[Any, ...])
-
-
-class DigestedTable(Generic[_Key, _Row]):
+class DigestedTable[Key: (str, int), Row: tuple[Any, ...]]:
     """Immutable rows by their first field, and their sum in the digest.
 
     :param changed: a method of the owner, called with the old and the new row of each change, to update indexes.
@@ -142,12 +138,12 @@ class DigestedTable(Generic[_Key, _Row]):
 
     __slots__ = ("_changed", "rows", "weight")
 
-    def __init__(self, changed: Callable[[_Row | None, _Row | None], None] | None = None) -> None:
-        self.rows: dict[_Key, _Row] = {}
+    def __init__(self, changed: Callable[[Row | None, Row | None], None] | None = None) -> None:
+        self.rows: dict[Key, Row] = {}
         self.weight = 0
         self._changed = weakly(changed) if changed else None
 
-    def set(self, key: _Key, row: _Row | None) -> None:
+    def set(self, key: Key, row: Row | None) -> None:
         """Add or replace a row; ``None`` removes it."""
         old = self.rows.pop(key, None)
         if old is not None:
@@ -158,7 +154,7 @@ class DigestedTable(Generic[_Key, _Row]):
         if self._changed is not None:
             self._changed(old, row)
 
-    def capture(self) -> Iterator[_Row]:
+    def capture(self) -> Iterator[Row]:
         """Yield the current rows in order, even if changes follow before they are read."""
         captured = self.rows.copy()
         return (captured[key] for key in sorted(captured))

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftkv.kvstore import digest
 from raftkv.kvstore.leases import Deadlines
 from raftkv.kvstore.namespaces import NamespaceUsage
 from raftkv.kvstore.ordered_keys import OrderedKeys
 
-_Key = TypeVar("_Key")
 _NO_VALUE: Final = (b"",)
 
 
@@ -204,7 +203,7 @@ class Locks:
         return None if ticket is None or ticket.token else ticket.deadline_ms
 
 
-def _drop(queues: dict[_Key, list[int]], key: _Key, number: int) -> None:
+def _drop[Key](queues: dict[Key, list[int]], key: Key, number: int) -> None:
     queue = queues[key]
     queue.remove(number)
     if not queue:

@@ -227,7 +227,7 @@ class Overlay:
         try:
             commands = [each[4] if each[0] == SESSION else each for each in unpack_batch(payload)[1]]
             keys = [each[2] for each in commands if each[0] in SIMPLE_WRITE_CODES and type(each[2]) is bytes]
-        except (ValueError, TypeError, LookupError):
+        except ValueError, TypeError, LookupError:
             return []  # a malformed entry is reported when it is applied
         for layer in self.layers:
             keys = list(filterfalse(layer.__contains__, keys))

@@ -300,7 +300,7 @@ class SnapshotView:
             closed, self._closed = self._closed, None
             closed()
 
-    def _make_chunks(self) -> Generator[bytes, None, None]:
+    def _make_chunks(self) -> Generator[bytes]:
         yield from with_end(
             chain(
                 [self.header.pack()],

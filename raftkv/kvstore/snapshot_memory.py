@@ -34,7 +34,7 @@ def memory_bytes(chunks: Iterable[bytes], *, has_engine: bool = False) -> int:
     """Return the approximate memory of the restored state; 0 if a chunk is malformed, which its restore reports."""
     try:
         return sum(_with_engine(iter(chunks)) if has_engine else map(_chunk_bytes, chunks))
-    except (ValueError, TypeError, LookupError):
+    except ValueError, TypeError, LookupError:
         return 0
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from raftkv.errors import Compacted, FutureRevision, InvariantViolation, NoLeader
 from raftkv.kvstore import ranges
@@ -36,8 +36,6 @@ from raftkv.kvstore.work_steps import PORTION_KEYS, Pauses, Steps, WorkBudget, c
 if TYPE_CHECKING:
     from raftkv.config import Limits
     from raftkv.kvstore.command_checks import CommandLimits
-
-_T = TypeVar("_T")
 
 
 def _read_only(path: str) -> Any:
@@ -365,7 +363,7 @@ class Store:
         steps = ranges.count(self._records, start, end or None, revision, budget)
         return self._checked(steps, lambda: self._revision_to_read(revision))
 
-    def _checked(self, steps: Steps[_T], check: Callable[[], object]) -> Steps[_T]:
+    def _checked[T](self, steps: Steps[T], check: Callable[[], object]) -> Steps[T]:
         """Run the steps of a read, and check after each pause that it can continue."""
         for _ in (pauses := Pauses(steps)):
             yield

@@ -90,7 +90,7 @@ class Restorer:
         """
         try:
             self._feed(self._unpack(chunk), chunk)
-        except (SnapshotError, MemoryError):
+        except SnapshotError, MemoryError:
             raise
         except Exception as error:
             # Malformed data can raise many kinds of exceptions here.

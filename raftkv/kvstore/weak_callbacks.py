@@ -5,12 +5,10 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable
 from types import MethodType
-from typing import TypeVar, cast
-
-_Method = TypeVar("_Method", bound=Callable[..., object])
+from typing import cast
 
 
-def weakly(method: _Method) -> _Method:
+def weakly[Method: Callable[..., object]](method: Method) -> Method:
     """Return a bound method that does not keep its object alive."""
     bound = cast(MethodType, method)
-    return cast(_Method, MethodType(bound.__func__, weakref.proxy(bound.__self__)))
+    return cast(Method, MethodType(bound.__func__, weakref.proxy(bound.__self__)))

@@ -8,11 +8,9 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain
 from sys import getsizeof
-from typing import Final, Generic, TypeVar
+from typing import Final
 
-_T = TypeVar("_T")
-
-Steps = Generator[None, None, _T]  #: yields between two steps, and returns the result
+type Steps[_T] = Generator[None, None, _T]  #: yields between two steps, and returns the result
 
 STEP_KEYS: Final = 1024  #: keys that are read or deleted in one step: a few milliseconds
 PORTION_KEYS: Final = 256  #: keys that are handled together, between two checks of the budget
@@ -76,30 +74,30 @@ class WorkBudget:
             self.begin_step(self.step_keys)
 
 
-class Pauses(Generic[_T]):
+class Pauses[T]:
     """Runs steps in a ``for`` loop, whose body runs between two of them.
 
     :ivar result: that of the steps, after the loop.
     """
 
-    def __init__(self, steps: Generator[object, None, _T]) -> None:
+    def __init__(self, steps: Generator[object, None, T]) -> None:
         self._steps = steps
 
     def __iter__(self) -> Iterator[object]:
-        self.result: _T = yield from self._steps
+        self.result: T = yield from self._steps
 
 
-def complete(steps: Steps[_T]) -> _T:
+def complete[T](steps: Steps[T]) -> T:
     """Run all steps at once, and return the result."""
     while True:
         try:
             next(steps)
         except StopIteration as finished:
-            result: _T = finished.value
+            result: T = finished.value
             return result
 
 
-def shrink(table: dict[bytes, _T]) -> None:
+def shrink[T](table: dict[bytes, T]) -> None:
     """Free the space of removed items, if there are many. By itself, a dictionary only does that when it grows."""
     if getsizeof(table) > _SMALL_DICT_BYTES + _DICT_ITEM_BYTES * len(table):
         items = dict(table)
@@ -107,7 +105,7 @@ def shrink(table: dict[bytes, _T]) -> None:
         table.update(items)
 
 
-class ShardedDict(Generic[_T]):
+class ShardedDict[T]:
     """A dictionary in parts that grow one at a time. A single one takes 35 ms or more to grow at 700,000 keys.
 
     The order of its keys differs between processes.
@@ -118,23 +116,23 @@ class ShardedDict(Generic[_T]):
     __slots__ = ("shards",)
 
     def __init__(self) -> None:
-        self.shards: list[dict[bytes, _T]] = [{} for _ in range(SHARDS)]
+        self.shards: list[dict[bytes, T]] = [{} for _ in range(SHARDS)]
 
     def __iter__(self) -> Iterator[bytes]:
         return chain.from_iterable(self.shards)
 
-    def __setitem__(self, key: bytes, value: _T) -> None:
+    def __setitem__(self, key: bytes, value: T) -> None:
         self.shards[hash(key) % SHARDS][key] = value
 
-    def get(self, key: bytes) -> _T | None:
+    def get(self, key: bytes) -> T | None:
         """Return the value of a key, or ``None``."""
         return self.shards[hash(key) % SHARDS].get(key)
 
-    def pop(self, key: bytes) -> _T | None:
+    def pop(self, key: bytes) -> T | None:
         """Remove a key, and return its value, or ``None``."""
         return self.shards[hash(key) % SHARDS].pop(key, None)
 
-    def set_all(self, keys: Iterable[bytes], value: _T) -> None:
+    def set_all(self, keys: Iterable[bytes], value: T) -> None:
         """Set several keys to one value."""
         shards = self.shards
         for key in keys:

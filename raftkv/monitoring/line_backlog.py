@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 _RESERVE_BYTES: Final = 64 * 1024
 
-Source = TypeVar("Source", bound=Hashable)
-Line = TypeVar("Line")
 
-
-class LineBacklog(Generic[Source, Line]):
+class LineBacklog[Source: Hashable, Line]:
     """A bounded queue that drops and counts lines instead of making their author wait.
 
     :param max_bytes: each source of lines has a small reserve on top of it, so that a flood displaces only itself.

@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Hashable
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.logger import Logger
-
-_Refusal = TypeVar("_Refusal", bound=Exception | str)
 
 _MAX_SUBJECTS: Final = 256
 
@@ -53,7 +51,7 @@ class RateLimitedLog:
                 self._quiet_until.clear()
             self._quiet_until[subject] = now + seconds
 
-    def limit_reached(self, setting: str, refusal: _Refusal) -> _Refusal:
+    def limit_reached[Refusal: Exception | str](self, setting: str, refusal: Refusal) -> Refusal:
         """Log a refusal once a minute for each setting, and return it. Otherwise only the refused clients would know.
 
         There are few settings, so these lines do not count against the interval, and a flood cannot hide them.

@@ -186,7 +186,7 @@ def _head_of(path: str | Path) -> SnapshotHead | None:
         with open(path, "rb") as file:
             fixed = file.read(FIXED_BYTES)
             return decode_head(HEAD.decode(fixed, file.read(HEAD.body_bytes(fixed, "")), ""))
-    except (CorruptData, OSError):
+    except CorruptData, OSError:
         return None
 
 

@@ -268,7 +268,7 @@ def forget_cached(descriptor: int, offset: int = 0, length: int = 0) -> None:
 def _read_holder(descriptor: int) -> int | None:
     try:
         return int(os.pread(descriptor, 32, 0))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None  # the other process has not written its id yet
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.errors import NoRoom
 from raftkv.interfaces import IDisk
@@ -24,8 +24,6 @@ RESERVE_FILE: Final = "reserve"
 
 _LOG_SHARE: Final = 2  # the log's part is the size divided by this
 _SHORT_BYTES: Final = 16 * 1024  # larger than any small file
-
-T = TypeVar("T")
 
 
 class DiskReserve:
@@ -91,7 +89,7 @@ class DiskReserve:
         if not self.is_whole and self._log_bytes:
             self.release(log_bytes)
 
-    def write_with_reserve(self, write: Callable[[], T]) -> T:
+    def write_with_reserve[T](self, write: Callable[[], T]) -> T:
         """Write a small file; if the disk is full, release reserved space and try again.
 
         :param write: writes the file, and leaves nothing of it if the disk is full, as ``write_whole`` does.

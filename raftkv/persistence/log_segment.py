@@ -170,7 +170,7 @@ def mended_segment_header(data: bytes) -> SegmentHeader | None:
         if crc32c(bytes(sector[:_CHECKED_BYTES])) == checksum:
             try:
                 return decode_segment_header(bytes(sector), "")
-            except (DamagedLog, ConfigurationError):
+            except DamagedLog, ConfigurationError:
                 return None
         sector[bit // 8] ^= 1 << bit % 8
     return None

@@ -13,7 +13,7 @@ import time
 import traceback
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorFromThreads
@@ -28,7 +28,6 @@ Done = Callable[[list[Any], BaseException | None], None]
 _THE_END: Final = object()  # the last item before a stop
 _WEIGHT: Final = 1 / 32  # weight of the newest duration in the average
 _AT_FIRST_SECONDS: Final = 1.0  # a disk counts as slow until about two hundred fast operations
-T = TypeVar("T")
 
 
 @implementer(IBatchWorker)
@@ -185,7 +184,7 @@ class SyncLatency:
         return self._average_seconds <= self._limit_seconds
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """One function, its Deferred and its result."""
 
     __slots__ = ("done", "failure", "function", "result")
@@ -231,7 +230,7 @@ class BlockingCalls:
         self._is_stopping = False
         self._worker.start(_process, _report)
 
-    def run(self, function: Callable[[], T]) -> Deferred[T]:
+    def run[T](self, function: Callable[[], T]) -> Deferred[T]:
         """Run a function in the worker; the Deferred fires in the reactor thread with its result or error.
 
         After :meth:`stop` it fails with :exc:`raftkv.errors.ShuttingDown`.

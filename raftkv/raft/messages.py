@@ -9,15 +9,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TypeVar, dataclass_transform
+from typing import dataclass_transform
 
 from raftkv.raft.configuration import Configuration
 
-_T = TypeVar("_T")
-
 
 @dataclass_transform(kw_only_default=True, frozen_default=True)
-def quick_value(cls: type[_T]) -> type[_T]:
+def quick_value[T](cls: type[T]) -> type[T]:
     """Make a dataclass that only mypy keeps frozen. Each write creates a dozen; frozen ones take twice as long."""
     return dataclass(slots=True, kw_only=True, unsafe_hash=True)(cls)
 

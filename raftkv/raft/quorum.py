@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from enum import Enum
-from typing import TypeVar
-
-_Number = TypeVar("_Number", int, float)
 
 
 class VoteResult(Enum):
@@ -38,7 +35,9 @@ def agreed_until(voters: Collection[str], outgoing: Collection[str], until: Call
     return _agreed(voters, outgoing, until)
 
 
-def _agreed(voters: Collection[str], outgoing: Collection[str], value: Callable[[str], _Number]) -> _Number:
+def _agreed[Number: (int, float)](
+    voters: Collection[str], outgoing: Collection[str], value: Callable[[str], Number]
+) -> Number:
     # In descending order, the element at position len // 2 is the smallest one of a majority.
     agreed = sorted(map(value, voters), reverse=True)[len(voters) // 2] if voters else 0
     return min(agreed, _agreed(outgoing, (), value)) if outgoing else agreed

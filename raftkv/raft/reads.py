@@ -12,14 +12,12 @@ or sees a later term. And the follower determines its duration, so that nodes wi
 from __future__ import annotations
 
 import math
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.raft.messages import HeartbeatResponse, quick_value
 
 #: The most rounds, or requests of a follower, that are unanswered at once.
 MAX_UNDER_WAY: Final = 256
-
-_Read = TypeVar("_Read")
 
 
 @quick_value
@@ -34,7 +32,7 @@ class ReadRequest:
     context: int
 
 
-class ReadBatches(Generic[_Read]):
+class ReadBatches[Read]:
     """Reads in numbered batches, each of which is confirmed by messages that are sent after its last read began.
 
     While a batch is under way, new reads wait for its end, so that many share the next one. :meth:`overlap` ends the
@@ -49,10 +47,10 @@ class ReadBatches(Generic[_Read]):
     def __init__(self, *, first_number: int = 0) -> None:
         self.number = first_number
         self.wanted = False
-        self.under_way: dict[int, list[_Read]] = {}
-        self.waiting: dict[_Read, None] = {}
+        self.under_way: dict[int, list[Read]] = {}
+        self.waiting: dict[Read, None] = {}
 
-    def add(self, read: _Read) -> None:
+    def add(self, read: Read) -> None:
         """Add a read to the next batch; a duplicate changes nothing."""
         self.waiting[read] = None
         self.wanted = self.wanted or not self.under_way
@@ -66,7 +64,7 @@ class ReadBatches(Generic[_Read]):
         """Let the next batch begin although others are under way."""
         self.wanted = self.wanted or self.may_overlap
 
-    def abandon(self) -> list[_Read]:
+    def abandon(self) -> list[Read]:
         """Remove and return all reads."""
         reads = [*(read for batch in self.under_way.values() for read in batch), *self.waiting]
         self.under_way, self.waiting, self.wanted = {}, {}, False
@@ -82,7 +80,7 @@ class ReadBatches(Generic[_Read]):
         self.under_way[self.number] = list(self.waiting)
         self.waiting, self.wanted = {}, False
 
-    def _end_oldest(self) -> list[_Read]:
+    def _end_oldest(self) -> list[Read]:
         reads = self.under_way.pop(self.oldest)
         if not self.under_way:
             self.wanted = bool(self.waiting)

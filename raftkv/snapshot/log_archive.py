@@ -234,7 +234,7 @@ class ArchiveFolder:
             for chunk in reader.chunks():
                 writer.write(chunk)
             return writer.commit()
-        except (StorageError, KeyUnavailable):
+        except StorageError, KeyUnavailable:
             writer.abort()
             raise
 

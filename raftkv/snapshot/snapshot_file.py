@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import zstandard
 
@@ -42,8 +42,6 @@ from raftkv.snapshot.snapshot_format import (
     frame_context,
     new_digest,
 )
-
-Reader = TypeVar("Reader", bound="FramedFile")
 
 COMPRESSION_LEVEL = 1  # snapshots are limited by the processor, and level 1 already halves the size
 _READ_AHEAD_BYTES = 1024 * 1024
@@ -274,7 +272,9 @@ class SnapshotReader(FramedFile):
         return [(place, head) for place, _, head in self._checked_frames()]
 
 
-def open_reader(reader: Callable[..., Reader], disk: IDisk, file: str, keyring: Keyring = NO_KEYS) -> Reader:
+def open_reader[Reader: FramedFile](
+    reader: Callable[..., Reader], disk: IDisk, file: str, keyring: Keyring = NO_KEYS
+) -> Reader:
     """Open a file with a class such as :class:`SnapshotReader`.
 
     :param file: its name with the folder.
@@ -506,7 +506,7 @@ class SnapshotReceiver:
             found = (info.meta.index, info.meta.term, info.size_bytes, info.digest, info.cluster_id)
             if found != self._announced:
                 raise CorruptData(self._path, 0, "the received snapshot differs from the announced one")
-        except (CorruptData, Conflict):
+        except CorruptData, Conflict:
             discard(self._disk, self._partial)
             raise
         self.is_whole = True

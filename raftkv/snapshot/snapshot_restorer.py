@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -17,13 +17,10 @@ from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader
 from raftkv.snapshot.snapshot_taker import SliceSettings
 
-S = TypeVar("S", covariant=True)
-T = TypeVar("T")
-
 _FIRST_READS: Final = 4  # chunks that are requested when none is waiting
 
 
-class ChunkSink(Protocol[S]):
+class ChunkSink[S](Protocol):
     """Builds a state from the chunks of a snapshot; ``Restorer`` of the store implements it."""
 
     def feed(self, chunk: bytes) -> None:
@@ -49,7 +46,7 @@ class SnapshotRestorer:
         self._directory = directory
         self._settings = settings
 
-    def restore(
+    def restore[T](
         self,
         info: SnapshotInfo,
         sink: ChunkSink[T],
@@ -65,7 +62,7 @@ class SnapshotRestorer:
         return restoring.begin(partial(self._directory.open_for_restore, info))
 
 
-class _Restoring(Generic[T]):
+class _Restoring[T]:
     """The restore of one snapshot. A limited number of chunks is read ahead."""
 
     def __init__(

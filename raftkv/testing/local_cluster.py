@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet import tcp
 from twisted.internet.interfaces import IDelayedCall
@@ -24,8 +24,6 @@ from raftkv.persistence.disk import LocalDisk
 from raftkv.server.replica import Replica
 from raftkv.testing.real_time import real_wall_clock
 from raftkv.testing.temporary_cluster import PATIENCE_SECONDS, TemporaryCluster, wait_for
-
-T = TypeVar("T")
 
 
 class LocalCluster(TemporaryCluster["ThreadNode"]):
@@ -139,14 +137,14 @@ class ThreadNode:
             raise RuntimeError(f"{self.config.node_id} was killed; start it first")
         self._ask(change)
 
-    def _ask(self, question: Callable[[Replica], T]) -> T | None:
+    def _ask[T](self, question: Callable[[Replica], T]) -> T | None:
         if not self.is_running:
             return None
         if self._node.error is not None:
             raise RuntimeError(f"{self.config.node_id} has failed") from self._node.error
         return self._call(lambda: next((question(part) for part in self._node if isinstance(part, Replica)), None))
 
-    def _call(self, function: Callable[[], T]) -> T:
+    def _call[T](self, function: Callable[[], T]) -> T:
         """Call a function in the node's thread."""
         result: Future[T] = Future()
 

@@ -12,7 +12,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 
 from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
@@ -35,8 +35,6 @@ from raftkv.testing.no_peers import NoForwarder, NoTransport
 from raftkv.testing.real_time import real_wall_clock
 from raftkv.testing.temporary_cluster import MEMORY_ADDRESS
 from raftkv.testing.worker import ClockWorker
-
-Client = TypeVar("Client", bound=CallsHandle)
 
 _POLL_SECONDS: Final = 0.02  # how often a waiting client runs the node's timers
 _CATCH_UP_SECONDS: Final = 1.0  # timers run for the end of a leap in time; before that, the node is suspended
@@ -69,7 +67,7 @@ class MemoryStore:
     def client(self, **options: Any) -> sync.KVClient: ...
 
     @overload
-    def client(self, flavour: type[Client], **options: Any) -> Client: ...
+    def client[Client: CallsHandle](self, flavour: type[Client], **options: Any) -> Client: ...
 
     def client(self, flavour: Any = sync.KVClient, **options: Any) -> Any:
         """Return a new client.

@@ -68,7 +68,7 @@ class ProcessNode:
                 connection.request("GET", path)
                 response = connection.getresponse()
                 return response.read() if response.status == HTTPStatus.OK else None
-            except (OSError, HTTPException):  # it does not listen yet
+            except OSError, HTTPException:  # it does not listen yet
                 return None
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import pytest
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from raftkv.testing.pytest_redirection import RunRedirection, SingleRedirection
     from raftkv.testing.pytest_requests import RequestGuard
 
-_Cluster: TypeAlias = "testing.LocalCluster | testing.ProcessCluster"
+type _Cluster = testing.LocalCluster | testing.ProcessCluster
 
 _SESSION_OPTION: Final = "raftkv_session"
 _REDIRECTION: Final = pytest.StashKey["RunRedirection | SingleRedirection"]()

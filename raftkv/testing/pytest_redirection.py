@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from types import NoneType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from weakref import WeakSet
 
 import pytest
@@ -27,9 +27,9 @@ from raftkv.errors import LockNotHeld
 from raftkv.testing.pytest_requests import RequestGuard
 from raftkv.testing.temporary_cluster import TemporaryCluster, is_test_node, own_variables
 
-_Cluster: TypeAlias = TemporaryCluster[Any]
-_Fixture: TypeAlias = "pytest.FixtureDef[Any]"
-_Locks: TypeAlias = set[tuple[str, object]]  # names, each with its token or with a key of CAMPAIGNS
+type _Cluster = TemporaryCluster[Any]
+type _Fixture = pytest.FixtureDef[Any]
+type _Locks = set[tuple[str, object]]  # names, each with its token or with a key of CAMPAIGNS
 
 _NO_NODE: Final = "http://pytest-has-stopped-its-nodes:0"  # invalid, so clients and commands fail at once, and show it
 _WITHOUT_CLEANUP: Final = (
@@ -161,7 +161,7 @@ class SingleRedirection(Redirection):
                     cleanup.request.addfinalizer(partial(self._begin_cleanup, cleanup))
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_fixture_setup(self, fixturedef: _Fixture, request: pytest.FixtureRequest) -> Generator[None, Any, None]:
+    def pytest_fixture_setup(self, fixturedef: _Fixture, request: pytest.FixtureRequest) -> Generator[None, Any]:
         """Note a fixture, unless its cleanup concerns only the real cluster."""
         real_clients, variables = self._real_clients, own_variables()
         outcome = yield

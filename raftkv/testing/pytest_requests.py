@@ -125,7 +125,7 @@ class RequestGuard:
         self._test = nodeid
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+    def pytest_runtest_makereport(self) -> Generator[None, Any]:
         """Fail the phase of a test in which a request was refused."""
         report = (yield).get_result()
         refused, self._refused = self._refused, set()

@@ -11,15 +11,12 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 from raftkv.client import sync
 from raftkv.client.runtime import monotonic_clock
 from raftkv.common.free_ports import reserve_port
 from raftkv.common.node_urls import TEST_CLUSTERS, endpoint
-
-T = TypeVar("T")
-Node = TypeVar("Node", bound="ClusterNode")
 
 PATIENCE_SECONDS: Final = 30.0
 MEMORY_ADDRESS: Final = "http://localhost:1"  #: of the clients of a ``MemoryStore``, which connect to nothing
@@ -48,7 +45,7 @@ class ClusterNode(Protocol):
     def is_ready(self) -> bool: ...
 
 
-class TemporaryCluster(ABC, Generic[Node]):
+class TemporaryCluster[Node: ClusterNode](ABC):
     """Starts and stops the nodes, and makes clients for them."""
 
     def __init__(self, nodes: int = 1, *, settings: Mapping[str, Any] | None = None) -> None:
@@ -173,7 +170,7 @@ def _remove_variables() -> dict[str, str]:
     return {name: os.environ.pop(name) for name in own_variables()}
 
 
-def wait_for(what: str, find: Callable[[], T | None]) -> T:
+def wait_for[T](what: str, find: Callable[[], T | None]) -> T:
     """Return the first result of ``find`` that is true."""
     now = monotonic_clock()
     deadline = now() + PATIENCE_SECONDS

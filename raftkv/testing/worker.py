@@ -122,7 +122,7 @@ class ClockWorker:
             try:
                 if items:
                     self._process(items)
-            except (PowerLoss, StorageError):
+            except PowerLoss, StorageError:
                 pass  # the batch is never reported
         if self._call is not None:
             self._call.cancel()

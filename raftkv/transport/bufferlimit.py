@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from raftkv.transport.memory_account import Share
 
-ConnectionT = TypeVar("ConnectionT")
 
-
-class BufferLimit(Generic[ConnectionT]):
+class BufferLimit[ConnectionT]:
     """Counts buffered bytes by connection. Past the limit, the connection that has been counted for longest is evicted.
 
     Refusing the newest connection instead would let a few clients that never read, or never finish a request, block all

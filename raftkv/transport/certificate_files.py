@@ -36,7 +36,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
     data = _read(path)
     try:
         return x509.load_pem_x509_certificates(data)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise ConfigurationError(f"{path}: expected certificates in PEM format (BEGIN CERTIFICATE)") from None
 
 
@@ -53,7 +53,7 @@ def read_key(certificate_path: Path) -> PrivateKeyTypes:
     try:
         # The check of an RSA key would stop the reactor for longer than a heartbeat.
         key = load_pem_private_key(data, None, unsafe_skip_rsa_key_validation=True)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise ConfigurationError(f"{path}: expected a private key in PEM format, without a passphrase") from None
     if key.public_key() != certificate.public_key():
         raise ConfigurationError(f"{path}: expected the key of {certificate_path.name}, got another one")
@@ -67,7 +67,7 @@ def read_revocation_lists(path: Path) -> list[x509.CertificateRevocationList]:
     data = _read(path)
     try:
         return [x509.load_pem_x509_crl(block) for block in _LIST.findall(data) or [data]]
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise ConfigurationError(f"{path}: expected revocation lists in PEM format (BEGIN X509 CRL)") from None
 
 

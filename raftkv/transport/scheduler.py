@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 UNTIMED_STEPS: Final = 32  #: between two turns that are timed, so that a quiet node does not read the clock
 TURN_STEPS: Final = 256  #: also bounds the work that steps leave to the end of their turn, such as sending
@@ -26,7 +26,6 @@ MAX_WAITING_PROBES: Final = 16  #: further health checks wait like other request
 PROBE_STEPS: Final = 2  #: health checks that overtake waiting requests in each turn
 
 Step = Callable[[], object]
-_Item = TypeVar("_Item")
 
 
 class Lane(IntEnum):
@@ -152,7 +151,7 @@ class Scheduler:
         else:
             step()
 
-    def run_each(self, step: Callable[[_Item], object], items: Iterable[_Item]) -> None:
+    def run_each[Item](self, step: Callable[[Item], object], items: Iterable[Item]) -> None:
         """Run a step for each of the present items. An item may have ended by the time of its step."""
         remaining = deque(items)
         while remaining and not self.must_wait():
@@ -167,7 +166,7 @@ class Scheduler:
                 self.add(partial(self.run_steps, steps))
                 return
 
-    def _run_next(self, step: Callable[[_Item], object], remaining: deque[_Item]) -> None:
+    def _run_next[Item](self, step: Callable[[Item], object], remaining: deque[Item]) -> None:
         item = remaining.popleft()
         if remaining:
             self._lanes[Lane.OUTPUT].append((self._seconds(), partial(self._run_next, step, remaining)))

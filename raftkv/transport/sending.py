@@ -65,7 +65,7 @@ def host_responds(transport: Any) -> bool:
         return False
     try:
         info = _TCP_INFO.unpack(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
-    except (OSError, struct.error):  # an emulation of Linux
+    except OSError, struct.error:  # an emulation of Linux
         return False
     retransmits, unanswered_probes, backoff, acknowledged_ms = info
     # If the receiver's buffer is full, the kernel only sends probes, at growing intervals. One may be on its way.

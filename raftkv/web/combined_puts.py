@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.access.caller_access import Access
 from raftkv.config import Limits
@@ -12,12 +12,11 @@ from raftkv.interfaces import Command, Result
 
 _COMBINED_BYTES: Final = 4096  # of the largest put that waits for others; no limit of a port counts these
 
-_Request = TypeVar("_Request")
 
 AfterEvents = Callable[[Callable[[], None]], object]  #: calls a function after the events of this iteration
 
 
-class CombinedPuts(Generic[_Request]):
+class CombinedPuts[Request]:
     """Combines the small puts that one caller has sent in the same iteration of the reactor, on any connections.
 
     :param written: gets requests and their commands, with the results or with the error of all. It must not raise.
@@ -27,14 +26,14 @@ class CombinedPuts(Generic[_Request]):
         self,
         limits: Limits,
         after_events: AfterEvents,
-        written: Callable[[Sequence[tuple[_Request, Command]], Sequence[Result] | Exception], None],
+        written: Callable[[Sequence[tuple[Request, Command]], Sequence[Result] | Exception], None],
     ) -> None:
         self._limits = limits
         self._after_events = after_events
         self._done = written
-        self._waiting: dict[Access, list[tuple[_Request, Command]]] = {}
+        self._waiting: dict[Access, list[tuple[Request, Command]]] = {}
 
-    def add(self, access: Access, request: _Request, command: Command, size_bytes: int) -> None:
+    def add(self, access: Access, request: Request, command: Command, size_bytes: int) -> None:
         """Write a valid command, whose value has a size."""
         if size_bytes > _COMBINED_BYTES:
             self._write(access, [(request, command)])
@@ -51,7 +50,7 @@ class CombinedPuts(Generic[_Request]):
         for start in range(0, len(puts), size):
             self._write(access, puts[start : start + size])
 
-    def _write(self, access: Access, puts: list[tuple[_Request, Command]]) -> None:
+    def _write(self, access: Access, puts: list[tuple[Request, Command]]) -> None:
         try:
             access.write_each(puts, [command for _, command in puts], self._done)
         except Exception as error:

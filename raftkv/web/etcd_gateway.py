@@ -73,7 +73,7 @@ _ONE_RECORD: Final = b"%b" + _RECORD + b',"count":"1"}\n'
 _METHODS_BY_PATH: Final = {path: method for method in METHODS.values() for path in method.gateway_paths}
 
 
-def _route_each_method(handler: Handler) -> Handler:
+def _route_each_method[H: Handler](handler: H) -> H:
     """Route the paths of all methods of etcd's API, which gRPC serves from the same list."""
     for path in _METHODS_BY_PATH:
         app.route(path, methods=["POST"])(handler)

@@ -78,7 +78,7 @@ class ApiKlein(Klein):
         self._matches: dict[bytes, str] = {}
         self._prefix_matches: dict[bytes, str | None] = {}
 
-    def route(self, url: str, *, methods: Sequence[str]) -> Callable[[Handler], Handler]:  # type: ignore[override]  # our handlers take an exchange
+    def route[H: Handler](self, url: str, *, methods: Sequence[str]) -> Callable[[H], H]:  # type: ignore[override]  # our handlers take an exchange
         """Declare the handler for some methods of a path. It reads the parameters of the path from the raw path.
 
         All methods of a path share one rule. With a rule for each, werkzeug would give a wrong method to a less
@@ -95,7 +95,7 @@ class ApiKlein(Klein):
                 raise NotFound  # such as etcd's API, if it is switched off
             return node.serve(node.routes[template], request)
 
-        def declare(handler: Handler) -> Handler:
+        def declare(handler: H) -> H:
             if "operation" not in vars(handler):
                 raise TypeError(f"{url} has no right; expected @Operation(summary, right=...) below @app.route")
             if template not in self.endpoints:

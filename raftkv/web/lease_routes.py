@@ -6,7 +6,7 @@ These lists show the present state, unlike ranges of keys: each page is read at 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from raftkv.access.permitted_state import PermittedState
 from raftkv.access.reads.continue_tokens import ContinueTokens
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
 _PATH: Final = b"/v1/leases/"
 _GRANT_FIELDS: Final = frozenset({"ttl"})
-
-_After = TypeVar("_After", bytes, int)
 
 
 class LeaseRoutes:
@@ -141,7 +139,7 @@ def limit_of(parameters: Parameters) -> int:
     return number_of(parameters, "limit", highest=MAX_LISTED, default=LISTED)
 
 
-def after_of(parameters: Parameters, tokens: ContinueTokens, what: str, beginning: _After) -> _After:
+def after_of[After: (bytes, int)](parameters: Parameters, tokens: ContinueTokens, what: str, beginning: After) -> After:
     """Return the last element of the previous page, from the token in ``continue``.
 
     :param what: name of the list; the token of another list is rejected.
@@ -151,5 +149,5 @@ def after_of(parameters: Parameters, tokens: ContinueTokens, what: str, beginnin
     token = parameters.get("continue")
     if token is None:
         return beginning
-    after: _After = tokens.open((what,), token, (type(beginning),))[0]
+    after: After = tokens.open((what,), token, (type(beginning),))[0]
     return after

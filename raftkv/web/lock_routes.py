@@ -243,7 +243,7 @@ def _label_of(exchange: Exchange, document: dict[str, Any]) -> bytes:
             label = percent_decoded("X-Label", header.removesuffix(b";default"))
         if label:
             check_label(label)
-    except (BadRequest, TooLarge):
+    except BadRequest, TooLarge:
         if not is_default:
             raise
         label = b""

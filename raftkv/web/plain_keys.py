@@ -149,7 +149,7 @@ class PlainKeys:
                 checked_value(body, api.limits)
             text = key.decode()
             session = session_of(headers) if b"x-client-id" in headers or b"x-request-seq" in headers else None
-        except (RaftKVError, UnicodeDecodeError):
+        except RaftKVError, UnicodeDecodeError:
             return False
         access = api.authorizer.readmit(self._peer, self._credentials, namespace)
         if access is None:

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from raftkv.access.authorizer import RouteRight
 from raftkv.web.http.exchange import Exchange
 from raftkv.web.request_parameters import Parameters
 
 Serve = Callable[[Exchange, Parameters], None]
-Handler = TypeVar("Handler", bound=Callable[[Any, Exchange, Parameters], None])  #: a method that is a ``Serve``
+type Handler = Callable[[Any, Exchange, Parameters], None]  #: a method that is a ``Serve``
 
 #: Query parameters that several routes have.
 CONSISTENCY: Final = frozenset({"consistency", "max_stale"})
@@ -65,7 +65,7 @@ class Operation:
     passes_overload: bool = False
     is_direct: bool = False
 
-    def __call__(self, handler: Handler) -> Handler:
+    def __call__[H: Handler](self, handler: H) -> H:
         vars(handler)["operation"] = self
         return handler
 

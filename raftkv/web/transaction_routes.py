@@ -98,7 +98,7 @@ class TransactionRoutes:
             return False
         try:
             return passes_overload([self._transaction(json_object(body, _BRANCHES), "", 1)])
-        except (BadRequest, TooLarge):
+        except BadRequest, TooLarge:
             return False  # an invalid request releases nothing
 
     @app.route("/v1/get", methods=["POST"])

@@ -99,7 +99,7 @@ class Apiserver:
             raise AssertionError(f"kube-apiserver has ended:\n{self.log()[-3000:]}")
         try:
             return all(self.request("GET", path).status == 200 for path in ("/readyz", "/api/v1/namespaces/default"))
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
     def connect(self) -> http.client.HTTPSConnection:
@@ -131,7 +131,7 @@ class Apiserver:
             raise AssertionError(f"{method} {path}: {answer.status} {answer.body[:500]!r}")
         return answer.json
 
-    def watch(self, path: str, resource_version: str) -> Generator[Any, None, None]:
+    def watch(self, path: str, resource_version: str) -> Generator[Any]:
         """Yield the events of a collection after a resource version."""
         with closing(self.connect()) as connection:
             target = f"{path}?watch=1&resourceVersion={resource_version}"

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
@@ -20,7 +20,6 @@ from tests.functional.load import Load
 from tests.functional.manual_commands import Command
 from tests.functional.processes import Node, environment
 
-T = TypeVar("T")
 _SEPARATOR = "@@\n"
 _PRELUDE = """
 set -e
@@ -65,7 +64,7 @@ class LoadTestCase(CommandTestCase, ClusterTestCase):
         if len(self.loads) > 1:
             await self.loads[-2].stop()
 
-    async def step(self, action: Callable[..., T], *arguments: Any) -> T:
+    async def step[T](self, action: Callable[..., T], *arguments: Any) -> T:
         """Run something that blocks beside the load, and wait until writes succeed after it."""
         result = await deferToThread(action, *arguments)
         ended = time.monotonic()

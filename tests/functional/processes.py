@@ -280,7 +280,7 @@ class Node:
         """Return ``/v1/status``; ``None`` without a response."""
         try:
             return self.request("GET", "/v1/status", limit=limit).json
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
 
 
@@ -482,5 +482,5 @@ def is_ready(node: Node) -> bool:
     """Return whether a node is ready."""
     try:
         return node.request("GET", "/health/ready", limit=1).status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False

@@ -66,7 +66,7 @@ def _is_set(node: Node, key: str, value: str) -> bool:
     """Return whether a write has succeeded; temporary errors are retried."""
     try:
         return node.set(key, value).status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 

@@ -135,7 +135,7 @@ class ChurnTests(MembershipTestCase):
         for node in nodes:
             try:
                 member = self.members(node).get(name)
-            except (OSError, http.client.HTTPException, KeyError, TypeError):
+            except OSError, http.client.HTTPException, KeyError, TypeError:
                 continue
             if member is not None:
                 return str(member["role"])
@@ -151,7 +151,7 @@ class ChurnTests(MembershipTestCase):
             for node in others:
                 try:
                     answer = node.request("DELETE", f"/v1/cluster/members/{old.name}", limit=3)
-                except (OSError, http.client.HTTPException):
+                except OSError, http.client.HTTPException:
                     continue
                 return answer.status in (200, 404)
             return False

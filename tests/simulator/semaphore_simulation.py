@@ -103,7 +103,7 @@ class SemaphoreSimulation(ClientScenario):
                 await acquiring
             except CancelledError:
                 self.counts["waits_cancelled"] += 1
-            except (LockHeld, RequestTimeout, OutcomeUnknown):
+            except LockHeld, RequestTimeout, OutcomeUnknown:
                 if wait is None:
                     raise
                 self.counts["waits_given_up"] += 1
@@ -141,7 +141,7 @@ class SemaphoreSimulation(ClientScenario):
     async def _attempt(self, call: Deferred[Any]) -> None:
         try:
             await call
-        except (LockNotHeld, RequestTimeout, OutcomeUnknown):
+        except LockNotHeld, RequestTimeout, OutcomeUnknown:
             self.counts["failed_calls"] += 1
 
     def _burst(self, node: str, calls: int) -> None:

@@ -186,7 +186,7 @@ class SettingsSimulation(ClientScenario):
     async def _write(self, value: str, *keys: str) -> None:
         try:
             await self._operator.transaction(success=[Put(key, value) for key in keys])
-        except (RequestTimeout, OutcomeUnknown):
+        except RequestTimeout, OutcomeUnknown:
             self.counts["failed_calls"] += 1
 
     def _burst(self, node: str, calls: int) -> None:

@@ -104,7 +104,7 @@ class TransferSimulation(ClientScenario):
     async def _attempt(self, call: Awaitable[object]) -> None:
         try:
             await call
-        except (LockHeld, LockNotHeld, RequestTimeout, OutcomeUnknown):
+        except LockHeld, LockNotHeld, RequestTimeout, OutcomeUnknown:
             self.counts["failed_calls"] += 1
 
     async def _transfer(self, machine: ClientMachine, rng: Random) -> None:

@@ -102,7 +102,7 @@ class Supervisor(threading.Thread):
                 return 0  # it only shares its parent's pages
             status = Path(f"/proc/{pid}/status").read_text()
             Path(f"/proc/{pid}/clear_refs").write_text("5")
-        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has just ended
+        except FileNotFoundError, ProcessLookupError, PermissionError:  # it has just ended
             return 0
         peak, resident, anonymous = [1024 * int(kib) for kib in _FIGURES.findall(status)] or (0, 0, 0)
         earlier_file_bytes, self._file_bytes[pid] = self._file_bytes.get(pid, peak), resident - anonymous

@@ -124,7 +124,7 @@ class Proxy:
             finally:
                 for way in ways:
                     way.cancel()
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             for each in writers:

@@ -51,7 +51,7 @@ class ContinueTokens:
         """
         try:
             sealed = urlsafe_b64decode(token + b"=" * (-len(token) % 4))
-        except (Error, ValueError):
+        except Error, ValueError:
             sealed = b""
         seal, payload = sealed[:_SEAL_BYTES], sealed[_SEAL_BYTES:]
         # The decoder ignores characters outside of Base64, so encode again to detect altered tokens.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import cache, lru_cache, partial
 from itertools import chain
 from struct import Struct
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 from urllib.parse import quote
 
 from raftkv.cli.bench.load import Load
@@ -56,7 +56,7 @@ class Codec(Protocol):
         """
 
 
-CodecFactory: TypeAlias = Callable[[Load], Codec]  #: returns the codec of a new connection
+type CodecFactory = Callable[[Load], Codec]  #: returns the codec of a new connection
 
 
 #: Packs the start of a write, given its number: an array of four items, the kind, and a number of 64 bits.
@@ -105,7 +105,7 @@ class RpcCodec:
         try:
             self._unpacker.feed(data)
             return next((decode_hello(message).identity.history_id or "" for message in self._unpacker), None)
-        except (ValueError, ProtocolViolation):
+        except ValueError, ProtocolViolation:
             return ""
 
     def login(self) -> bytes:
@@ -279,7 +279,7 @@ def error_code(head: bytes, body: bytes) -> str:
     """Return the error code in the JSON body, or ``http_STATUS`` if there is none."""
     try:
         code = json.loads(body)["error"]["code"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         code = None
     return code if isinstance(code, str) else f"http_{head[9:12].decode('ascii', 'replace')}"
 

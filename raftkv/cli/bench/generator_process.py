@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from raftkv.cli.bench.load import TOKEN_VARIABLE, Load
 from raftkv.cli.bench.measurements import Measurements
@@ -49,7 +49,7 @@ class Stop:
     """An order to send no more requests and to end."""
 
 
-Order: TypeAlias = Redirect | Stop
+type Order = Redirect | Stop
 
 
 class LoadMonitor(Protocol):
@@ -173,7 +173,7 @@ class _Ended:
     reason: str  # why it ended early, if the generator has sent it
 
 
-GeneratorEvent: TypeAlias = Begun | Reported
+type GeneratorEvent = Begun | Reported
 
 
 class GeneratorProcess:

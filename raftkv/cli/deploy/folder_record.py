@@ -63,7 +63,7 @@ def read_record(folder: Path) -> Record:
         if not fields["hosts"]:
             raise ValueError
         return Record(**fields)
-    except (ValueError, KeyError, TypeError, AttributeError, ConfigurationError):
+    except ValueError, KeyError, TypeError, AttributeError, ConfigurationError:
         raise ConfigurationError(f"{path}: expected JSON with the lists hosts and proxies") from None
 
 

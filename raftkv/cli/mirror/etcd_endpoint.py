@@ -205,7 +205,7 @@ class _GatewayChannel:
                 connection.request("GET", "/health/ready")
                 with connection.getresponse() as response:
                     return response.headers.get("X-Raft-History", "") if response.status == http.client.OK else ""
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return ""
 
     def call(self, method: EtcdMethod, request: Mapping[str, Any], token: str) -> Any:
@@ -298,7 +298,7 @@ class _GatewayChannel:
                 return method.response.from_json(response)
             error = document["error"] if isinstance(document.get("error"), dict) else document
             code, message = int(error.get("grpc_code") or error["code"]), error["message"]
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             raise _NoGateway(UNAVAILABLE, f"{self._url}: expected etcd's JSON, got {body[:200]!r}") from None
         raise EndpointError(code, f"{self._url}: {message}")
 

@@ -176,7 +176,7 @@ class MirroredRange:
             return MirrorCheckpoint(), 0, found.header
         try:
             return MirrorCheckpoint(**orjson.loads(found.kvs[0].value)), found.kvs[0].mod_revision, found.header
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             key = quoted_key(self.checkpoint_key)
             raise MirrorError(f"{key} in the destination is malformed; set it to {{}} to copy again") from None
 

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from datetime import time, timedelta
 from types import FunctionType, MethodType, TracebackType
-from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Final, Self
 
 from raftkv.client.aio.runtime import AsyncioRuntime
 from raftkv.client.call_hook import hooked
@@ -38,17 +38,13 @@ from raftkv.client.reporting import write_to_logging
 from raftkv.client.results import Record
 from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
 
-P = ParamSpec("P")
-S = TypeVar("S", bound=Handle[Any])
-T = TypeVar("T")
-
 _PLAIN_FUNCTION: Final = (
     "{verb}() got {what}, which is not a coroutine function, and calls it in the event loop. If it blocks, the whole "
     "loop stops and the leadership expires. Write 'async def', or use raftkv.client.sync.KVClient for a blocking job"
 )
 
 
-def coroutine(
+def coroutine[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Make a method that runs a coroutine of the object's program."""
@@ -59,7 +55,7 @@ def coroutine(
     return documented(call, method, "{}")
 
 
-def coroutine_self(
+def coroutine_self[**P, S: Handle[Any]](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, S]]:
     """Likewise, but the method returns its object."""
@@ -80,7 +76,7 @@ def _warn_if_plain(work: Callable[..., object], verb: str) -> None:
             write_to_logging(_PLAIN_FUNCTION, is_warning=True, verb=verb, what=function.__qualname__)
 
 
-class _Iterator(Generic[T]):
+class _Iterator[T]:
     _use: Callable[[], Any]
 
     def __aiter__(self) -> AsyncIterator[T]:
@@ -91,7 +87,7 @@ class _Iterator(Generic[T]):
         return program.at_hand.popleft() if program.at_hand else await hooked(self, "next", program.take)()
 
 
-class Items(Handle[Iteration[T]], _Iterator[T]):
+class Items[T](Handle[Iteration[T]], _Iterator[T]):
     """An iterator whose items arrive in pages; each page is requested when it is needed."""
 
 
@@ -125,7 +121,7 @@ class Cache(CacheHandle):
     __aexit__ = coroutine(CacheProgram.leave)
 
 
-class LiveSettings(SettingsHandle[T]):
+class LiveSettings[T](SettingsHandle[T]):
     """Typed settings, which are kept current during an ``async with`` block, or after :meth:`start`.
 
     They end like a :class:`Cache`, and behave like one in the child of a fork.
@@ -221,7 +217,7 @@ class Election(ElectionHandle):
     observe = returns(Leaders, ElectionProgram.observe)
 
     @with_doc(LEAD)
-    async def lead(
+    async def lead[T](
         self,
         work: Callable[[Leadership], Awaitable[T]],
         value: str | bytes | None = None,
@@ -325,7 +321,7 @@ class KVClient(ClientHandle):
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
 
-    def settings(
+    def settings[T](
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> LiveSettings[T]:
         program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.aio.timeouts import is_under_freezegun, timeout
@@ -22,8 +22,6 @@ from raftkv.common.dialing.asyncio_race import race
 from raftkv.common.dialing.host_names import Dialing
 from raftkv.common.discovery.certificate_names import certificate_name
 from raftkv.common.tls import ClientTls
-
-T = TypeVar("T")
 
 _READ_BYTES: Final = 64 * 1024
 
@@ -100,7 +98,7 @@ class AsyncioRuntime:
         self._beside.add(task)  # the loop itself keeps only weak references
         task.add_done_callback(self._beside.discard)
 
-    async def interruptible(self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
+    async def interruptible[T](self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
         task = asyncio.ensure_future(_awaited(work))
         forget = stop.on_set(task.cancel)
         try:
@@ -113,7 +111,7 @@ class AsyncioRuntime:
         finally:
             forget()
 
-    def start_work(self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
+    def start_work[T](self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
         task: Task[T] = Task()
 
         async def run() -> BaseException | None:
@@ -256,7 +254,7 @@ class _StreamPipe:
         _call_in(self._loop, lambda: self._writer.transport.abort())
 
 
-async def _bounded(work: Coroutine[Any, Any, T], timeout_seconds: float, stop: Flag, progress: Progress) -> T:
+async def _bounded[T](work: Coroutine[Any, Any, T], timeout_seconds: float, stop: Flag, progress: Progress) -> T:
     """Await a coroutine, and cancel it after the time-out or when ``stop`` is set."""
     if stop.is_set:
         work.close()
@@ -314,7 +312,7 @@ def _need_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-async def _awaited(work: Callable[[], Awaitable[T] | T]) -> T:
+async def _awaited[T](work: Callable[[], Awaitable[T] | T]) -> T:
     result = work()
     if inspect.isawaitable(result):
         awaited: T = await result

@@ -9,7 +9,7 @@ from datetime import time, timedelta
 from functools import partial
 from random import Random
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from twisted.internet.defer import Deferred
 
@@ -50,12 +50,8 @@ from raftkv.client.results import Record
 from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
 from raftkv.common.tls import ClientTls, FilePath
 
-P = ParamSpec("P")
-S = TypeVar("S", bound=Handle[Any])
-T = TypeVar("T")
 
-
-def deferred(
+def deferred[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], Deferred[T]]:
     """Make a method that runs a coroutine of the object's program, and returns a Deferred."""
@@ -71,7 +67,7 @@ def deferred(
     return documented(call, method, "Deferred[{}]")
 
 
-def deferred_self(
+def deferred_self[**P, S: Handle[Any]](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
 ) -> Callable[Concatenate[S, P], Deferred[S]]:
     """Likewise, but the Deferred fires with the method's object."""
@@ -83,7 +79,7 @@ def deferred_self(
     return documented(call, method, "Deferred[Self]")
 
 
-class _Iterator(Generic[T]):
+class _Iterator[T]:
     _use: Callable[[], Any]
 
     def __aiter__(self) -> AsyncIterator[T]:
@@ -97,7 +93,7 @@ class _Iterator(Generic[T]):
         return program.at_hand.popleft() if program.at_hand else await hooked(self, "next", program.take)()
 
 
-class Items(Handle[Iteration[T]], _Iterator[T]):
+class Items[T](Handle[Iteration[T]], _Iterator[T]):
     """An iterator whose items arrive in pages; each page is requested when it is needed."""
 
 
@@ -131,7 +127,7 @@ class Cache(CacheHandle):
     __aexit__ = deferred(CacheProgram.leave)
 
 
-class LiveSettings(SettingsHandle[T]):
+class LiveSettings[T](SettingsHandle[T]):
     """Typed settings, which are kept current during an ``async with`` block, or after :meth:`start`.
 
     They end like a :class:`Cache`, and behave like one in the child of a fork.
@@ -226,7 +222,7 @@ class Election(ElectionHandle):
     observe = returns(Leaders, ElectionProgram.observe)
 
     @with_doc(LEAD)
-    def lead(
+    def lead[T](
         self,
         work: Callable[[Leadership], Awaitable[T]],
         value: str | bytes | None = None,
@@ -406,7 +402,7 @@ class KVClient(CallsHandle):
     watch = returns(Watch, Calls.watch)
     cache = returns(Cache, Calls.cache)
 
-    def settings(
+    def settings[T](
         self, prefix: str | bytes, model: type[T], *, start_within: float | None = 2.0, fallback: T | None = None
     ) -> LiveSettings[T]:
         program = self._program.settings(prefix, model, start_within=start_within, fallback=fallback)

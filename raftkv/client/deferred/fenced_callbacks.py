@@ -6,16 +6,13 @@ Twisted keeps a context for each coroutine. A plain callback runs in whichever c
 from __future__ import annotations
 
 from functools import partial
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
 from raftkv.client.fencing import SCOPES, call_within
 
-T = TypeVar("T")
 
-
-class _Relayed(Deferred[T]):
+class _Relayed[T](Deferred[T]):
     def __init__(self, source: Deferred[T]) -> None:
         super().__init__()
         self._source = source
@@ -27,7 +24,7 @@ class _Relayed(Deferred[T]):
             self._source.cancel()  # which may take time to end; a canceller would have to end at once
 
 
-def in_present_scopes(source: Deferred[T]) -> Deferred[T]:
+def in_present_scopes[T](source: Deferred[T]) -> Deferred[T]:
     """Return a Deferred with the same result, whose callbacks have the present fence."""
     relayed = _Relayed(source)
     source.addBoth(partial(call_within, SCOPES.get(), relayed.callback))

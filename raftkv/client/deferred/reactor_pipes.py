@@ -47,7 +47,7 @@ class Dialer:
         expect_running(self._reactor)
         try:
             return await self._connect(origin, progress)
-        except (CancelledError, ConnectingCancelledError, ConnectTimeout):
+        except CancelledError, ConnectingCancelledError, ConnectTimeout:
             raise OSError(progress.step) from None
         except OSError:
             raise

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import cached_property
 from inspect import CORO_RUNNING, getcoroutinestate, isawaitable
 from threading import get_ident
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, FirstError
 from twisted.internet.error import ConnectingCancelledError
@@ -25,7 +25,6 @@ from raftkv.client.reactors import own_reactor
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, reactor_clock
 from raftkv.common.tls import ClientTls
 
-T = TypeVar("T")
 _client_log = Logger("raftkv.client")
 
 
@@ -153,11 +152,11 @@ class TwistedRuntime:
 
         running.addErrback(self._failed).addCallback(end)
 
-    async def interruptible(self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
+    async def interruptible[T](self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
         running = Deferred.fromCoroutine(_awaited(work))
         return await _Bounded(running, self._reactor, math.inf, stop).wait()
 
-    def start_work(self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
+    def start_work[T](self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
         task: Task[T] = Task()
 
         def end(error: BaseException | None) -> None:
@@ -170,12 +169,12 @@ class TwistedRuntime:
         self._start(task, _awaited(work), end)
         return task
 
-    def launch(self, make: Callable[[], Coroutine[Any, Any, T]]) -> Task[T]:
+    def launch[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> Task[T]:
         task: Task[T] = Task()
         self._start(task, make(), task.end)
         return task
 
-    async def cancellable(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def cancellable[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Await a coroutine such that a function which it calls can cancel it too."""
         task = self.launch(make)
         while not task.ended.is_set:
@@ -186,7 +185,7 @@ class TwistedRuntime:
             raise task.error
         return task.results[0]
 
-    def _start(
+    def _start[T](
         self, task: Task[T], program: Coroutine[Any, Any, T], end: Callable[[BaseException | None], None]
     ) -> None:
         def cancel() -> None:
@@ -248,7 +247,7 @@ class TwistedStream:
             self._reactor.callFromThread(self._body.close)
 
 
-class _Bounded(Generic[T]):
+class _Bounded[T]:
     """Waits for a Deferred, and cancels it after the time-out or when ``stop`` is set.
 
     :ivar result: fires like the Deferred, or fails with :exc:`ExchangeFailed` or :exc:`Stopped`. Cancelling it also
@@ -327,7 +326,7 @@ def _is_cancellation(error: BaseException) -> bool:
     return isinstance(error, CancelledError | ConnectingCancelledError)
 
 
-async def _awaited(work: Callable[[], Awaitable[T] | T]) -> T:
+async def _awaited[T](work: Callable[[], Awaitable[T] | T]) -> T:
     result = work()
     if isawaitable(result):
         awaited: T = await result

@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from random import Random, SystemRandom
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IStreamClientEndpoint
@@ -58,11 +58,8 @@ from raftkv.common.tls import ClientTls, FilePath
 from raftkv.errors import RaftKVError
 from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def listed(
+def listed[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]], *, shortcut: Callable[..., Deferred[T]] | None = None
 ) -> Callable[Concatenate[Any, P], Deferred[T]]:
     """Make a method of a shared call. It returns the dispatcher's Deferred, without the cost of a coroutine.
@@ -282,7 +279,7 @@ class _NativeCalls(KeyCalls):
     def _retrying(self) -> tuple[RetryPolicy, Random]:
         return self._policy, self._random or SystemRandom()
 
-    def _send_until(self, request: Request[T], timeout: float | None, stop: Flag) -> Awaitable[T]:
+    def _send_until[T](self, request: Request[T], timeout: float | None, stop: Flag) -> Awaitable[T]:
         return self._runtime().interruptible(partial(request.send, self._sender, timeout), stop)
 
     def _get_many(

@@ -99,7 +99,7 @@ def refused(command: Command, answer: Any) -> RaftKVError:
     if is_refusal(answer) or (type(answer) is tuple and answer and all(type(part) is int for part in answer)):
         try:
             error = error_of_result(command, answer)
-        except (InvariantViolation, IndexError, TypeError, ValueError):
+        except InvariantViolation, IndexError, TypeError, ValueError:
             error = None  # an unknown status, or malformed fields: reported below
         if error is not None:
             if isinstance(error, AnswerNotKept):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
@@ -28,8 +28,9 @@ from raftkv.kvstore.command_table import returns_records
 from raftkv.kvstore.commands import Command
 from raftkv.protocols.rpc_port.rpc_client import Done, RpcClientProtocol, StaleRecords
 
-T = TypeVar("T")
-Decode = Callable[[Any, Any, float | None], T]  #: makes a result of a command or key, its response, and the staleness
+type Decode[T] = Callable[
+    [Any, Any, float | None], T
+]  #: makes a result of a command or key, its response, and the staleness
 
 # A quarter of the window of sequence numbers, so that several requests of a bulk call overlap.
 _ITEMS_PER_REQUEST: Final = 256
@@ -72,7 +73,7 @@ class Dispatcher:
         self.pipeline.close()
         return self.pipeline.connector.stop()
 
-    def submit(
+    def submit[T](
         self,
         item: Any,
         consistency: Consistency | None,
@@ -104,7 +105,7 @@ class Dispatcher:
         pipeline.submit(request)
         return result
 
-    def write_repeatable(self, command: Command, decode: Decode[T], timeout: float | None = None) -> Deferred[T]:
+    def write_repeatable[T](self, command: Command, decode: Decode[T], timeout: float | None = None) -> Deferred[T]:
         """Submit a command that may be applied twice without harm. It is sent without a sequence number.
 
         For a keepalive, the recorded response of an earlier attempt would not extend the lease.
@@ -117,7 +118,7 @@ class Dispatcher:
             send, lambda answer: decode(command, answer[0], None), what="write", is_write=True, timeout=timeout
         )
 
-    def read(
+    def read[T](
         self, name: str, arguments: Mapping[str, Any], decode: Callable[[Any], T], timeout: float | None = None
     ) -> Deferred[T]:
         """Call a reading method of the RPC port.
@@ -131,7 +132,7 @@ class Dispatcher:
 
         return self._call(send, decode, what=name, is_write=False, timeout=timeout)
 
-    def submit_many(
+    def submit_many[T](
         self,
         slices: Sequence[tuple[Any, ...]],
         consistency: Consistency | None,
@@ -151,7 +152,7 @@ class Dispatcher:
             return succeed([])
         return BulkCall(slices, consistency, decode, max_stale, timeout, progress, pipeline=self.pipeline).result
 
-    def _call(
+    def _call[T](
         self,
         send: Callable[[RpcClientProtocol, Done], None],
         decode: Callable[[Any], T],

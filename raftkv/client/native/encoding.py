@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import starmap
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
@@ -35,15 +35,13 @@ from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS, named_range, size_o
 from raftkv.kvstore.commands import Command, Compare, Operation
 from raftkv.protocols.rpc_port.rpc_messages import CONSISTENCY_NUMBERS, MAX_ITEMS, RPC_LIMITS
 
-T = TypeVar("T")
-
 _MAX_COMMAND_BYTES: Final = RPC_LIMITS.max_message_bytes // 2  # of keys and values; several times the servers' limit
 _MAX_MILLISECONDS: Final = 2.0**62  # servers refuse it, but it fits into a command
 _LEASE_KEYS: Final = 1_000  # returned by lease_info() without a limit
 
 
 @dataclass(slots=True)
-class Request(Generic[T]):
+class Request[T]:
     """An encoded call.
 
     :ivar send: given the dispatcher and the call's ``timeout``.
@@ -144,7 +142,7 @@ def revoke_lease(lease: int) -> Request[RevokedLease]:
     return _write(commands.revoke(lease), decoding.revoked)
 
 
-def _write(command: Command, decode: Decode[T]) -> Request[T]:
+def _write[T](command: Command, decode: Decode[T]) -> Request[T]:
     return Request(lambda dispatcher, timeout: dispatcher.submit(command, None, decode, None, timeout))
 
 
@@ -188,7 +186,7 @@ def get_bytes(key: bytes, reading: Reading) -> Request[bytes | None]:
     return _get(key, reading, decoding.value)
 
 
-def _get(key: bytes, reading: Reading, decode: Decode[T]) -> Request[T]:
+def _get[T](key: bytes, reading: Reading, decode: Decode[T]) -> Request[T]:
     consistency, max_stale, revision = reading
     if revision is None:
         return Request(lambda dispatcher, timeout: dispatcher.submit(key, consistency, decode, max_stale, timeout))
@@ -271,7 +269,7 @@ def leases(limit: int, continue_from: str | None) -> Request[LeasePage]:
     return _read("leases", {"limit": limit, "continue": continue_from}, decoding.lease_page)
 
 
-def _read(name: str, arguments: dict[str, Any], decode: Callable[[Any], T]) -> Request[T]:
+def _read[T](name: str, arguments: dict[str, Any], decode: Callable[[Any], T]) -> Request[T]:
     return Request(lambda dispatcher, timeout: dispatcher.read(name, arguments, decode, timeout))
 
 

@@ -12,7 +12,6 @@ from raftkv.client.operations.operation import (
     RAW,
     Operation,
     Query,
-    T,
     fence_headers,
     json_body,
     path_segment,
@@ -141,7 +140,9 @@ def _condition_headers(condition: Condition) -> dict[str, str]:
     return {"If-Match": "*" if condition == EXISTS else f'"{condition}"'} if condition else {"If-None-Match": "*"}
 
 
-def _get(key: bytes, reading: Reading, headers: Mapping[str, str], read: Callable[[Answer], T]) -> Operation[T | None]:
+def _get[T](
+    key: bytes, reading: Reading, headers: Mapping[str, str], read: Callable[[Answer], T]
+) -> Operation[T | None]:
     return Operation(
         method="GET",
         target=_path_of(key) + query_string(read_query(reading)),

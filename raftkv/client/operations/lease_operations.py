@@ -26,7 +26,6 @@ from raftkv.client.operations.operation import (
     JSON_HEADERS,
     Operation,
     Query,
-    T,
     json_body,
     path_segment,
     query_string,
@@ -105,7 +104,7 @@ def leases(limit: int, continue_from: str | None) -> Operation[LeasePage]:
     return _list("/v1/leases", limit, continue_from, _read_page)
 
 
-def _list(
+def _list[T](
     path: str, limit: int, continue_from: str | None, read: Callable[[Answer], T], prefix: str = ""
 ) -> Operation[T]:
     query: Query = [("limit", str(limit))]

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain, repeat
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from raftkv.client.answers import Answer, Fields, error_of
@@ -18,9 +18,6 @@ from raftkv.client.results import Record, UnexpectedAnswer
 from raftkv.client.validation import CheckedFence, Edges, Reading
 from raftkv.common.key_text import decode_key
 from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 ELECTIONS: Final = "elections/"  #: the prefix of the locks and keys of all elections
 RAW: Final = "application/octet-stream"
@@ -32,7 +29,7 @@ _ESCAPES: Final = tuple(quote(bytes([byte]), safe="").replace(".", "%2E") for by
 
 
 @dataclass(slots=True, kw_only=True)  # not frozen, which would take three times as long
-class Operation(Generic[T_co]):
+class Operation[T]:
     """A request, and how to read its response.
 
     :ivar target: path and query, percent-encoded.
@@ -54,7 +51,7 @@ class Operation(Generic[T_co]):
     method: str
     target: str
     short_target: str = ""
-    read: Callable[[Answer], T_co]
+    read: Callable[[Answer], T]
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | None = field(default=None, repr=False)
     is_write: bool = False
@@ -80,7 +77,7 @@ class Operation(Generic[T_co]):
         """Whether it can be sent again without harm after a server may have received it (B63)."""
         return self.sessioned or self.idempotent or not self.is_write
 
-    def interpret(self, answer: Answer) -> T_co:
+    def interpret(self, answer: Answer) -> T:
         """Return the result of a response.
 
         :raises raftkv.errors.RaftKVError: the server's error, or that the response is malformed.
@@ -93,12 +90,12 @@ class Operation(Generic[T_co]):
             # The server may have applied it, but the response is malformed.
             raise unexpected.with_outcome("unknown" if self.is_write else "not_applied") from None
 
-    def send(self, runner: Any, timeout: float | None) -> Awaitable[T_co]:
+    def send(self, runner: Any, timeout: float | None) -> Awaitable[T]:
         """Carry it out; see :class:`raftkv.client.key_calls.Request`."""
-        sending: Awaitable[T_co] = runner.call(self, timeout_seconds=timeout)
+        sending: Awaitable[T] = runner.call(self, timeout_seconds=timeout)
         return sending
 
-    def with_fence(self, fence: CheckedFence) -> Operation[T_co]:
+    def with_fence(self, fence: CheckedFence) -> Operation[T]:
         """Return the same write with another fence, or none."""
         others = {name: value for name, value in self.headers.items() if name != "X-Lock"}
         return replace(self, headers=others | fence_headers(fence), fence=fence)

@@ -8,7 +8,7 @@ from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 from raftkv.client.model import Page
 from raftkv.client.operations.operation import value_fields
@@ -21,9 +21,7 @@ from raftkv.common.json_library import orjson
 from raftkv.common.key_text import escaped_key, key_fields
 from raftkv.errors import BadRequest, RequestTimeout, TooLarge
 
-T = TypeVar("T")
-
-OnProgress: TypeAlias = Callable[[int, int | None], object]  #: given the finished keys, and all keys if that is known
+type OnProgress = Callable[[int, int | None], object]  #: given the finished keys, and all keys if that is known
 
 _PUTS_PER_PART: Final = 128
 _BYTES_PER_PART: Final = 512 * 1024
@@ -36,7 +34,7 @@ _RECORD_FIELDS: Final = frozenset(
 )
 
 
-class _Part(Generic[T]):
+class _Part[T]:
     """The keys of one request.
 
     :ivar stop: cancels the request.
@@ -51,7 +49,7 @@ class _Part(Generic[T]):
         self.error: Exception | None = None
 
 
-class BulkProgram(Generic[T]):
+class BulkProgram[T]:
     """One bulk call. The user's iterable and ``progress`` run where the caller does, so they can use the client.
 
     :param send: sends a part, until a flag is set; returns a result for each key.
@@ -236,7 +234,7 @@ def _parse_record(record: Any) -> Pair:
 def _from_base64(record: dict[str, Any], name: str) -> bytes:
     try:
         return base64.b64decode(record[name], validate=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise BadRequest(f"{name}: expected a string in Base64") from None
 
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from inspect import iscoroutinefunction
 from types import TracebackType
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.client import operations
 from raftkv.client.model import Event, Page
@@ -50,7 +50,6 @@ from raftkv.errors import (
     Unauthenticated,
 )
 
-T = TypeVar("T")
 OnChange = Callable[[tuple[Event, ...]], object]
 ReadAt = Callable[[int], Awaitable[Mapping[str, Record]]]  #: returns the range at a revision
 
@@ -91,7 +90,7 @@ class _Copy:
     problem: str = ""
     is_stored: bool = True
 
-    def read(self, look: Callable[[dict[str, Record]], T]) -> tuple[T, int]:
+    def read[T](self, look: Callable[[dict[str, Record]], T]) -> tuple[T, int]:
         """Return the result of one look at the records, and their revision.
 
         :param look: a single call of a method of ``dict``.
@@ -329,7 +328,7 @@ class CacheProgram:
             try:
                 await self._fill(stop)
                 break
-            except (Compacted, FutureRevision):
+            except Compacted, FutureRevision:
                 if attempt == _FILLS:
                     raise
         self._runner.spawn(self._run(stop, self._over))

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakSet, WeakValueDictionary
 
 from raftkv.client.answers import Answer
@@ -34,8 +34,6 @@ from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAn
 from raftkv.client.retry import Backoff, GiveUp, RetryAfter, check_timeout
 from raftkv.client.runtime import ExchangeFailed, Flag, ResponseTooLarge, Runtime, Stopped, Stream, read_whole, spawn
 from raftkv.errors import Conflict, LockNotHeld, RaftKVError, RequestTimeout, Unauthenticated
-
-T = TypeVar("T")
 
 SETTLING_SECONDS: Final = 2.0  #: how long a cancelled caller, or close(), waits until a lock or lease was returned
 _RELEASE_POLL_SECONDS: Final = 0.01
@@ -117,7 +115,7 @@ class CallRunner:
         """The callers that wait for a slot, by the name and the limit of their semaphore."""
         return self._here().semaphore_waiters
 
-    async def call(
+    async def call[T](
         self, operation: Operation[T], *, timeout_seconds: float | None = None, stop: Flag | None = None
     ) -> T:
         """Carry out an operation.
@@ -250,7 +248,7 @@ class CallRunner:
         parts.recent_tenures.append(tenure)
         return tenure
 
-    def begin(self, operation: Operation[T], *, timeout_seconds: float | None = None) -> HTTPCall[T]:
+    def begin[T](self, operation: Operation[T], *, timeout_seconds: float | None = None) -> HTTPCall[T]:
         """Make a call. It keeps its sequence number until :meth:`end`.
 
         :param timeout_seconds: for the whole call, except the time that the operation itself may wait; ``None``: the
@@ -275,7 +273,7 @@ class CallRunner:
                 )
         return core.call(operation, timeout_seconds=timeout_seconds, now=now)
 
-    async def finish(self, call: HTTPCall[T]) -> T:
+    async def finish[T](self, call: HTTPCall[T]) -> T:
         """Carry out a call of :meth:`begin`. It can be repeated afterwards."""
         result: T = await self._carry_out(call, ends=False)
         return result
@@ -285,7 +283,7 @@ class CallRunner:
         call.end()
         self._parts.admission.admit()
 
-    async def insist(self, call: HTTPCall[T]) -> T:
+    async def insist[T](self, call: HTTPCall[T]) -> T:
         """Carry out a call without waiting for admission. It continues for a moment after the client was closed."""
         call.admit()
         try:

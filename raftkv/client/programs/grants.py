@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client.http_call import HTTPCall
 from raftkv.client.operations import Operation
@@ -17,11 +17,8 @@ from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.runtime import Flag
 from raftkv.errors import RaftKVError
 
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-async def take(
+async def take[T, R](
     runner: CallRunner,
     make: Callable[[], Operation[T]],
     *,
@@ -53,13 +50,15 @@ async def take(
             runner.end(call)
 
 
-async def give_back(runner: CallRunner, make: Callable[[], Operation[T]], *, timeout_seconds: float | None = None) -> T:
+async def give_back[T](
+    runner: CallRunner, make: Callable[[], Operation[T]], *, timeout_seconds: float | None = None
+) -> T:
     """Carry out an operation that releases a lock or lease, even if the caller is cancelled meanwhile."""
     with runner.settling():
         call = runner.begin(make(), timeout_seconds=timeout_seconds)
         try:
             return await runner.finish(call)
-        except (RaftKVError, GeneratorExit):
+        except RaftKVError, GeneratorExit:
             raise
         except BaseException:
             await see_through(runner, runner.insist(call.repeated(runner.runtime.now())))
@@ -84,7 +83,7 @@ async def give_back_at_exit(
     await see_through(runner, run())
 
 
-async def _give_back(
+async def _give_back[T](
     runner: CallRunner, repeat: HTTPCall[T], granted: list[T], give_back: Callable[[T], Operation[object] | None]
 ) -> None:
     if granted:

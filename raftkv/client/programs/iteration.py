@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 
 class _HasNext(Protocol):
@@ -12,11 +12,7 @@ class _HasNext(Protocol):
     def next(self) -> str | None: ...
 
 
-P = TypeVar("P", bound=_HasNext)
-T = TypeVar("T")
-
-
-class Iteration(Generic[T]):
+class Iteration[T]:
     """Returns one item after the other.
 
     :ivar at_hand: items that have arrived and were not returned yet. They stay there until the caller has them, so that
@@ -39,7 +35,7 @@ class Iteration(Generic[T]):
         raise NotImplementedError
 
 
-class PageIteration(Iteration[P]):
+class PageIteration[P: _HasNext](Iteration[P]):
     """Requests one page after the other, each when it is needed.
 
     :param ask: requests a page, given ``next`` of the previous one (``None`` for the first).
@@ -67,13 +63,13 @@ class PageIteration(Iteration[P]):
         self.at_hand.append(page)
 
 
-class ItemIteration(Iteration[T]):
+class ItemIteration[T](Iteration[T]):
     """Returns the items of pages.
 
     :param items: returns the items of one page.
     """
 
-    def __init__(self, pages: Iteration[P], items: Callable[[P], Iterable[T]]) -> None:
+    def __init__[P: _HasNext](self, pages: Iteration[P], items: Callable[[P], Iterable[T]]) -> None:
         super().__init__()
         self._pages: Iteration[Any] = pages
         self._items = items

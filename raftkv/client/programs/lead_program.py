@@ -14,7 +14,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from inspect import isawaitable
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.fencing import SCOPES, Scope
@@ -26,13 +26,11 @@ from raftkv.client.results import ClientClosed
 from raftkv.client.runtime import Runtime, Stopped, Task, wait_for_any
 from raftkv.errors import Conflict, Forbidden, RaftKVError
 
-T = TypeVar("T")
-
 STOP_SECONDS: Final = 10.0  #: after which a function that should stop is logged, and a stopping Twisted client resigns
 _EXITS: Final = (SystemExit, KeyboardInterrupt)
 
 
-class LeadProgram(Generic[T]):
+class LeadProgram[T]:
     """Campaigns, runs the function, and resigns, as often as necessary.
 
     :param what: names it in the log.

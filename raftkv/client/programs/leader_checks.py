@@ -155,7 +155,7 @@ class LeaderChecks:
         question = self._core.probe(address, "/health/live", min(max(seconds, _PROMPT_SECONDS), OVERDUE_SECONDS))
         try:
             return (await self._runtime.exchange(question, self._closing)).headers.get("x-raft-term") == str(term)
-        except (ExchangeFailed, Stopped):
+        except ExchangeFailed, Stopped:
             return False
 
     async def _check_first(self, attempt: WatchedAttempt) -> None:
@@ -198,7 +198,7 @@ class LeaderChecks:
             question.headers = {**question.headers, HANDSHAKE_HEADER: str(factor)}
         try:
             answer = await self._runtime.exchange(question, self._closing)
-        except (ExchangeFailed, Stopped):
+        except ExchangeFailed, Stopped:
             return False
         self._question_seconds = self._runtime.now() - began
         if self._route.history not in ("", answer.headers.get("x-raft-history")):

@@ -172,7 +172,7 @@ class LockProgram:
         self._tenure.is_released = True
         try:
             await give_back(self._runner, lambda: self._give_back(held.token), timeout_seconds=self._timeout)
-        except (LockNotHeld, LeaseNotFound):
+        except LockNotHeld, LeaseNotFound:
             was_lost = True
         if scope is not None and self.held is held:  # otherwise the block has acquired it again
             scope.released(was_held=not was_lost)
@@ -570,7 +570,7 @@ class ObserveProgram(Iteration[Leader | None]):
         else:
             try:
                 await watch.step(until)
-            except (Compacted, FutureRevision):
+            except Compacted, FutureRevision:
                 self._end_watch()
 
     def _end_watch(self) -> None:

@@ -7,14 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.client.model import TransactionResult
 from raftkv.client.requests import Put, Transaction, TransactionOperation
 from raftkv.client.results import key_bytes, value_bytes
 from raftkv.errors import LeaseNotFound
-
-T = TypeVar("T")
 
 
 class Registered(Protocol):
@@ -44,7 +42,7 @@ class RegisteredKeys(dict[bytes, Registered]):
         return result
 
 
-async def with_leases(
+async def with_leases[T](
     registrations: Mapping[bytes, Registered], send: Callable[[Mapping[bytes, int]], Awaitable[T]]
 ) -> T:
     """Send a write, given the lease for each key. Repeat it once with new leases if one has ended unnoticed."""

@@ -10,7 +10,7 @@ from bisect import insort
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from raftkv.client.runtime import Flag
 
@@ -21,10 +21,7 @@ class _Closable(Protocol):
     def close(self) -> None: ...
 
 
-C = TypeVar("C", bound=_Closable)
-
-
-class Waiter(Generic[C]):
+class Waiter[C: _Closable]:
     """A caller with a key in the queue.
 
     :ivar revision: at which its key was created.

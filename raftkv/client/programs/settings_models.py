@@ -12,12 +12,10 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
 from types import NoneType, UnionType
-from typing import Any, Final, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
 
 from raftkv.client.number_text import json_number
 from raftkv.common.json_library import orjson
-
-T = TypeVar("T")
 
 _SCALARS: Final = (bool, int, float, str, NoneType)
 _ONE_LINE: Final = re.compile(r"([^\r\n]+)(?:\r\n|\r|\n)")
@@ -41,7 +39,7 @@ class InvalidValue(Exception):
         self.mistyped = set(mistyped)
 
 
-class SettingsModel(Generic[T]):
+class SettingsModel[T]:
     """A dataclass, or a model of pydantic 2.
 
     :ivar keys: those of its fields, without the prefix.
@@ -117,7 +115,7 @@ def _meanings(key: str, value: bytes) -> list[bytes]:
 # -- dataclasses -------------------------------------------------------------------------------------------------------
 
 
-def _build_dataclass(
+def _build_dataclass[T](
     model: Callable[..., T],
     hints: Mapping[str, Any],
     factories: Mapping[str, Callable[[], Any]],

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftkv.client.model import Event
 from raftkv.client.process import Process, this_process
@@ -25,8 +25,6 @@ from raftkv.client.results import Record
 from raftkv.client.runtime import Flag
 from raftkv.client.validation import LATEST
 from raftkv.errors import BadRequest, Compacted, RaftKVError
-
-T = TypeVar("T")
 
 _MAX_EARLIER_READS: Final = 100  # after a change of a field's type, its whole history is invalid
 _CHECK_SECONDS: Final = 60.0  # no event reports a compaction
@@ -47,7 +45,7 @@ class _Write(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SettingsState(Generic[T]):
+class SettingsState[T]:
     """The settings at one revision. All keys are without the prefix.
 
     :ivar current: made of ``accepted`` and the defaults.
@@ -65,7 +63,7 @@ class SettingsState(Generic[T]):
     lacking: frozenset[str] = frozenset()
 
 
-class SettingsProgram(CacheProgram, Generic[T]):
+class SettingsProgram[T](CacheProgram):
     """The parameters are those of the client's ``settings``."""
 
     _noun = "the settings cache"
@@ -235,7 +233,7 @@ class SettingsProgram(CacheProgram, Generic[T]):
             return None
         try:
             return self._model.complete(state.accepted, self._fallback_instance, state.lacking)
-        except (Exception, SystemExit):  # a validator can raise anything
+        except Exception, SystemExit:  # a validator can raise anything
             return None
 
     def _problem(self, state: SettingsState[T]) -> str:

@@ -367,7 +367,7 @@ def _results_of(answer: Answer, count: int) -> Sequence[Outcome] | None:
     try:
         results = orjson.loads(answer.body)["results"] if answer.status == 200 else ()
         outcomes = [None if result is None else _answer_of(result) for result in results]
-    except (ValueError, TypeError, LookupError):
+    except ValueError, TypeError, LookupError:
         return None
     return outcomes if len(outcomes) == count else None
 

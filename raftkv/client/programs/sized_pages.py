@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftkv.client.model import Page
 from raftkv.client.operations.key_operations import PAGE_BYTES
 from raftkv.client.programs.iteration import Iteration
 
-ReadPage: TypeAlias = Callable[[int, str | None], Awaitable[Page]]  #: given the limit, and the previous page's ``next``
+type ReadPage = Callable[[int, str | None], Awaitable[Page]]  #: given the limit, and the previous page's ``next``
 
 _LARGEST_PAGE: Final = 4000  #: records, whose decoding holds an event loop for about 10 ms
 _QUICK_SHARE: Final = 0.1  # of the time for a second attempt

@@ -14,7 +14,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.answers import Answer
@@ -33,8 +33,6 @@ from raftkv.common.dialing.socket_race import SocketRace
 from raftkv.common.discovery.certificate_names import certificate_name
 from raftkv.common.tls import ClientTls
 from raftkv.errors import RaftKVError
-
-T = TypeVar("T")
 
 _READ_BYTES: Final = 64 * 1024
 
@@ -67,7 +65,7 @@ class BlockingRuntime:
     def is_over(self) -> bool:
         return False
 
-    def run(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine to its end.
 
         :param make: makes the coroutine.
@@ -118,7 +116,7 @@ class BlockingRuntime:
 
         self._worker.post(Job(self._worker, lambda: program, end).begin)
 
-    async def interruptible(self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
+    async def interruptible[T](self, work: Callable[[], Awaitable[T] | T], stop: Flag) -> T:
         task: Task[T] = Task()
         self._job.call_in_caller(lambda: _run_work(work, task))
         await self.wait(task.ended, math.inf)
@@ -129,7 +127,7 @@ class BlockingRuntime:
         finally:
             task.error = None  # its traceback refers to this frame
 
-    def start_work(self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
+    def start_work[T](self, work: Callable[[], Awaitable[T] | T]) -> Task[T]:
         job = self._job
         task: Task[T] = Task()
         task.cancel = lambda: task.end(Stopped()) if job.is_abandoned else None
@@ -199,7 +197,9 @@ class BlockingRuntime:
 
     # -- time limits of an exchange ------------------------------------------------------------------------------------
 
-    async def _limited(self, work: Coroutine[Any, Any, T], timeout_seconds: float, stop: Flag, progress: Progress) -> T:
+    async def _limited[T](
+        self, work: Coroutine[Any, Any, T], timeout_seconds: float, stop: Flag, progress: Progress
+    ) -> T:
         """Await the reads and writes of a job, and end them after a time, and when ``stop`` is set."""
         try:
             if self._process is not this_process():
@@ -313,7 +313,7 @@ class BlockingRuntime:
         return by_descriptor.get(worker.ready_descriptor)
 
 
-def _run_work(work: Callable[[], Awaitable[T] | T], task: Task[T]) -> None:
+def _run_work[T](work: Callable[[], Awaitable[T] | T], task: Task[T]) -> None:
     try:
         result = work()
         if inspect.isawaitable(result):
@@ -325,7 +325,7 @@ def _run_work(work: Callable[[], Awaitable[T] | T], task: Task[T]) -> None:
         task.end()
 
 
-def run(runner: CallRunner, make: Callable[[], Awaitable[T]]) -> T:
+def run[T](runner: CallRunner, make: Callable[[], Awaitable[T]]) -> T:
     """Run a coroutine of a blocking client to its end; see :meth:`BlockingRuntime.run`."""
     runtime = runner.runtime
     if not isinstance(runtime, BlockingRuntime):
@@ -333,7 +333,7 @@ def run(runner: CallRunner, make: Callable[[], Awaitable[T]]) -> T:
     return runtime.run(make)  # type: ignore[arg-type]  # the calls over HTTP return coroutines
 
 
-def leave(
+def leave[T](
     runner: CallRunner,
     make: Callable[[], Coroutine[Any, Any, T]],
     add_hook: Callable[[Callable[[], Coroutine[Any, Any, T]]], Callable[[], Coroutine[Any, Any, T]]],
@@ -369,7 +369,7 @@ def leave(
         raise
 
 
-def take(runner: CallRunner, at_hand: deque[T], fill: Callable[[], Awaitable[None]]) -> T:
+def take[T](runner: CallRunner, at_hand: deque[T], fill: Callable[[], Awaitable[None]]) -> T:
     """Return the next item of an iteration. An item that has arrived needs no worker."""
     while not at_hand:
         run(runner, fill)

@@ -97,7 +97,7 @@ class HostEndpoint:
         try:
             with dialing.look_up(resolved):
                 protocol = await attempt
-        except (CancelledError, ConnectingCancelledError):
+        except CancelledError, ConnectingCancelledError:
             if not is_outdated:
                 raise CancelledError from None
             return None

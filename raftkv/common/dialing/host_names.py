@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 PATIENCE_SECONDS: Final = 0.25  #: for a lookup or an address, before the next choice is tried (RFC 8305)
 LOOKUP_PENDING: Final = "the lookup of the host name has not finished"
@@ -38,7 +38,7 @@ if sys.platform != "win32" and hasattr(time, "clock_gettime"):  # freezegun may 
     _real_seconds = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
 #: Starts the lookup of a name. It calls back with the IP addresses, or with none and the reason if that is known.
-Resolver: TypeAlias = Callable[[str, Callable[[Sequence[str], str], None]], None]
+type Resolver = Callable[[str, Callable[[Sequence[str], str], None]], None]
 
 
 def socket_address(address: str, port: int) -> tuple[int, Any]:

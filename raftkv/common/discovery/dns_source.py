@@ -71,7 +71,7 @@ class DnsSource:
     def _services(self, name: str) -> Any:
         try:
             return self._query(name, "SRV")
-        except (dns.resolver.NoNameservers, dns.resolver.NoResolverConfiguration):
+        except dns.resolver.NoNameservers, dns.resolver.NoResolverConfiguration:
             return ()  # the server of an isolated container network fails for all names but those of containers
 
     def _targets(self, records: list[Any]) -> tuple[str, ...]:
@@ -111,7 +111,7 @@ class DnsSource:
         for server in others:
             try:
                 return self._ask(resolver, server, name, kind, self._access.timeout_seconds / (len(others) + 1))
-            except (dns.resolver.NoNameservers, dns.exception.Timeout):
+            except dns.resolver.NoNameservers, dns.exception.Timeout:
                 self._failed_servers = [*self._failed_servers, server][-len(others) :]
         return self._ask(resolver, last, name, kind, self._access.timeout_seconds)
 
@@ -121,7 +121,7 @@ class DnsSource:
             resolver.use_edns(version, payload=_PAYLOAD_BYTES)
             try:
                 return resolver.resolve(name, kind, search=not self._server, lifetime=seconds)
-            except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+            except dns.resolver.NXDOMAIN, dns.resolver.NoAnswer:
                 break
             except dns.resolver.NoNameservers as error:
                 if version or "FORMERR" not in str(error):

@@ -85,7 +85,7 @@ def _field(value: bytes, name: str) -> object:
     """Return a field of a JSON object; the whole value, for the error, if there is no such field."""
     try:
         return json.loads(value)[name]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return value
 
 

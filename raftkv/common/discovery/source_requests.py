@@ -56,7 +56,7 @@ def reading_response() -> Iterator[None]:
     """Raise :exc:`SourceFailed` if a response has an unexpected structure."""
     try:
         yield
-    except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError:
         raise SourceFailed("malformed response; is this the address of the source's HTTP API?") from None
 
 

@@ -8,7 +8,7 @@ protocol. The node has created the socket for its child, so there is no handshak
 from __future__ import annotations
 
 import socket
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgpack
 from twisted.internet import tcp
@@ -24,8 +24,6 @@ from raftkv.transport.sending import SEND_BYTES, send_at_once
 
 INPUT_WINDOW_BYTES: Final = 64 * 1024  #: of one client, that a worker relays before the node has to confirm them
 OUTPUT_WINDOW_BYTES: Final = 4 * 1024 * 1024  #: likewise in the other direction, for a client that reads at once
-
-ConnectionT = TypeVar("ConnectionT")
 
 
 class BatchKind(NamedTuple):
@@ -47,7 +45,7 @@ class BatchKind(NamedTuple):
 
 
 @implementer(IPushProducer)
-class LinkEnd(Protocol, Generic[ConnectionT]):
+class LinkEnd[ConnectionT](Protocol):
     """One end of the link. It sends the messages of a reactor turn in one write.
 
     :ivar connections: the open connections of clients, by number.

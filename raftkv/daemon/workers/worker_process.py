@@ -63,7 +63,7 @@ class _Worker(LinkToNode):
             _, (descriptor,), _, _ = socket.recv_fds(self._sockets, 1, 1)
             with socket.socket(fileno=descriptor) as client:
                 self._reactor.adoptStreamConnection(descriptor, client.family, self._factory)
-        except (OSError, ValueError):  # the client has reset the connection, or no descriptor is free
+        except OSError, ValueError:  # the client has reset the connection, or no descriptor is free
             self.send("lost", number)
 
     def _tls_refused(self, message: str, *, subject: tuple[str, str], **fields: object) -> None:

@@ -10,7 +10,7 @@ import math
 import sys
 from collections.abc import Callable, Collection, Generator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 Call = Callable[[Mapping[str, Any]], object]
 #: Handles a CALL that reads the store as one client may.
 StoreCall = Callable[[Access, Mapping[str, Any]], object]
-T = TypeVar("T")
 
 #: Arguments of all reads: the number of a consistency and, for stale reads, the maximum age of the state.
 READ_ARGUMENTS: Final = frozenset({"consistency", "max_stale_ms"})
@@ -330,7 +329,7 @@ class StoreCalls:
 
         return self._read(access, arguments, serve)
 
-    def _read(
+    def _read[T](
         self, access: Access, arguments: CallArguments, serve: Callable[[Store], T], revision: int = 0
     ) -> Deferred[T]:
         """Read in one step after the barrier, in a later turn of the reactor.

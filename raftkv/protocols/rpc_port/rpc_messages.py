@@ -137,7 +137,7 @@ def request_id_of(head: bytes) -> int | None:
     try:
         unpacker.read_array_header()
         kind, request_id = unpacker.unpack(), unpacker.unpack()
-    except (msgpack.UnpackException, ValueError):
+    except msgpack.UnpackException, ValueError:
         return None
     is_valid = type(kind) is int and type(request_id) is int and 0 <= request_id < MAX_REQUEST_ID
     return request_id if is_valid else None

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.errors import OutcomeUnknown, RaftKVError
 from raftkv.interfaces import Command, Result
@@ -36,7 +36,6 @@ from raftkv.kvstore.origin import clock_of, first_number
 from raftkv.protocols.framing import KIB, MIB, FrameLimits
 from raftkv.server.requests.write_rates import Counted
 
-_Sender = TypeVar("_Sender")
 Done = Callable[[Sequence[Result] | RaftKVError], None]
 
 #: Maximum payload of an entry: it must fit into one message between nodes, with its envelope.
@@ -124,7 +123,7 @@ def callers_of(batch: Sequence[PendingWrite]) -> CallerRuns:
     return _joined([run for write in batch for run in write.callers])
 
 
-def _joined(runs: list[tuple[_Sender, int]]) -> list[tuple[_Sender, int]]:
+def _joined[Sender](runs: list[tuple[Sender, int]]) -> list[tuple[Sender, int]]:
     """Return runs in which neighbours with the same caller or author are one."""
     joined = runs[:1]
     for run in runs[1:]:

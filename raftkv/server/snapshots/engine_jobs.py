@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -39,7 +39,6 @@ from raftkv.snapshot.snapshot_file import SnapshotInfo, discard
 from raftkv.snapshot.snapshot_format import SnapshotHead
 from raftkv.snapshot.snapshot_taker import SliceSettings
 
-T = TypeVar("T")
 _Written = tuple[SnapshotInfo, list[bytes]]  # the result of write_commit
 
 _SLICE_SECONDS: Final = 0.003
@@ -308,7 +307,7 @@ class EngineJobs:
                 await self._hold_key(job)
                 return await self._run(job, self._export_calls, partial(commit_files.export_snapshot, job.name, commit))
 
-            def ended(result: T) -> T:  # a finally clause would also run when a crashed simulated node is collected
+            def ended[T](result: T) -> T:  # a finally clause would also run when a crashed simulated node is collected
                 self._is_exporting = False
                 self._calls.run(partial(commits.unpin, pinned)).addErrback(self._disk_failed)
                 return result
@@ -326,10 +325,10 @@ class EngineJobs:
         self._keyring.postponed_table_key = "" if table_key_id(job.name) == job.key_id else job.key_id
         return EngineCommit(info=info, table=job.name)
 
-    async def _run(self, job: _Job, calls: BlockingCalls, function: partial[T]) -> T:
+    async def _run[T](self, job: _Job, calls: BlockingCalls, function: partial[T]) -> T:
         return await self._call(job, calls, partial(job.engine.run, function, lambda: job.is_cancelled))
 
-    async def _call(self, job: _Job, calls: BlockingCalls, function: Callable[[], T]) -> T:
+    async def _call[T](self, job: _Job, calls: BlockingCalls, function: Callable[[], T]) -> T:
         try:
             result = await calls.run(function)
         except (StorageError, SnapshotFailed) as error:

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fail
@@ -44,8 +44,6 @@ _RETRY_SECONDS: Final = 10.0
 _MAX_CHECK_SECONDS: Final = 1.0
 _FINISH_CHECK_SECONDS: Final = 0.01
 _STALL_SECONDS: Final = 10.0  # without progress, after which an archive counts as hanging
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -453,7 +451,7 @@ class Archiver(Service):
         if reader is None:
             raise ArchiveGap("there is no readable snapshot to archive")
 
-        def unpin(result: T) -> T:
+        def unpin[T](result: T) -> T:
             self._snapshot_calls.run(partial(self._directory.unpin, reader)).addErrback(_ignore_stop)
             return result
 

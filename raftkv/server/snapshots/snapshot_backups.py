@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fail
 from twisted.python.failure import Failure
@@ -37,8 +37,6 @@ from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader
 
 MAX_OPEN_BACKUPS: Final = 16  #: maximum number of open backups; each has an open file
 
-T = TypeVar("T")
-BackupT = TypeVar("BackupT", bound=IBackup | None)
 
 Barrier = Callable[[Consistency, Callable[[RaftKVError | None], None]], None]
 
@@ -188,7 +186,7 @@ class Backups:
             return fail(NotFound("this node has no archive: raft.archiveDir is not set"))
         return self._archiver.archive_now()
 
-    async def _counted(self, opening: Callable[[], Awaitable[BackupT]]) -> BackupT:
+    async def _counted[BackupT: IBackup | None](self, opening: Callable[[], Awaitable[BackupT]]) -> BackupT:
         """Open a backup, unless too many are open: their files could use up the file descriptors of the process."""
         if self._open_count >= MAX_OPEN_BACKUPS:
             raise Overloaded(f"{MAX_OPEN_BACKUPS} backups are being read from this node")
@@ -281,7 +279,7 @@ class Backups:
         self._barrier(consistency, done)
         return readable
 
-    def _run(self, function: Callable[[], T]) -> Deferred[T]:
+    def _run[T](self, function: Callable[[], T]) -> Deferred[T]:
         return self._calls.run(function) if self._may_give() else fail(Fenced())
 
 

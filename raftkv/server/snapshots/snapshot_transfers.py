@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
@@ -20,8 +19,6 @@ from raftkv.protocols.raft_port.snapshot_transfer import ISnapshotFile, ISnapsho
 from raftkv.raft.messages import SnapshotMeta
 from raftkv.snapshot.snapshot_directory import SnapshotDirectory
 from raftkv.snapshot.snapshot_file import SnapshotInfo, SnapshotReader, SnapshotReceiver
-
-T = TypeVar("T")
 
 
 @implementer(ISnapshotFile)
@@ -170,7 +167,7 @@ class SnapshotSink:
     def _set_aside(self, receiver: SnapshotReceiver) -> None:
         self._run(receiver.pause, receiver).addErrback(lambda failure: None)
 
-    def _run(self, function: Callable[[], T], receiver: SnapshotReceiver | None = None) -> Deferred[T]:
+    def _run[T](self, function: Callable[[], T], receiver: SnapshotReceiver | None = None) -> Deferred[T]:
         return self._calls.run(function).addErrback(self._judge, receiver)
 
     def _judge(self, failure: Failure, receiver: SnapshotReceiver | None) -> Failure:

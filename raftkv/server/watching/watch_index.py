@@ -11,19 +11,18 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, takewhile
 from operator import itemgetter
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from raftkv.kvstore.revision_slots import slots_in
 from raftkv.server.watching.watch import DELETES, KEY, PREFIX, PUTS, ServerWatch, Span
 
-Held = TypeVar("Held")
 Bounds = tuple[bytes, bytes]  #: start and end; an end of ``b""`` is none, as everywhere
 
 _COST_RATIO: Final = 4  # of moving a watch to looking up a change, and of that to comparing a watch's range
 _BLOCK_RANGES: Final = 64  # a block with twice as many is split
 
 
-class RangeTable(Generic[Held]):
+class RangeTable[Held]:
     """Values by range: a dictionary that also finds all ranges that contain a key.
 
     The ranges are sorted by start, in blocks that know the largest end in them. A search begins with the first block

@@ -475,7 +475,7 @@ class GrpcCall(Http2Stream):
         end = len(output) + STEP_BYTES
         try:
             has_more = any(count == _STEP_RECORDS or len(output) > end for count, _ in enumerate(steps))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             self._cannot_encode()
             return
         limit = min(connection.limits.max_unread_bytes, MAX_31_BITS)
@@ -533,7 +533,7 @@ class GrpcCall(Http2Stream):
             return False
         try:
             message = self._method.response.encode(response)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             self._cannot_encode()
             return False
         self._sent_bytes += len(message)

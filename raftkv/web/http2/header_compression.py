@@ -148,7 +148,7 @@ class HeaderDecoder:
                     self._resize(_read_long_integer(rest, 31) if first == 63 else first & 31)
                 else:
                     raise _malformed("index 0, or a misplaced change of the table size")
-        except (IndexError, StopIteration):
+        except IndexError, StopIteration:
             raise _malformed("it ends within a field, or an index is not in the table") from None
         count, limit = len(fields), self._max_bytes
         if count > MAX_FIELDS or (count * self._largest_bytes > limit and sum(map(_size_of, fields)) > limit):

@@ -460,7 +460,7 @@ class SimulatedCluster:
         def transfer() -> None:
             try:
                 driver.node.transfer_leadership(to)
-            except (Conflict, NotLeader):
+            except Conflict, NotLeader:
                 return  # it is itself the target, or has lost its leadership meanwhile
             driver.wake()
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from typing import TypeVar
 
 import msgpack
 from crc32c import crc32c
@@ -18,8 +17,6 @@ from raftkv.persistence.file_cipher import NO_KEYS
 from raftkv.persistence.own_files import TABLES, own_names
 from raftkv.snapshot.snapshot_file import discard
 from raftkv.testing.disk import MemoryDisk
-
-T = TypeVar("T")
 
 
 class SimulatedTable:
@@ -63,7 +60,7 @@ class SimulatedEngine:
     def limit_cache(self, size_bytes: int) -> None:
         """Do nothing: it has none."""
 
-    def run(self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
+    def run[T](self, job: partial[T], is_cancelled: Callable[[], bool] = bool) -> T:
         return job(self)
 
     def open(self, name: str, *, for_long: bool = False) -> SimulatedTable:

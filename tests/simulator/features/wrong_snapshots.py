@@ -64,7 +64,7 @@ class WrongSnapshots(Feature):
             try:
                 is_plain = load_existing_meta(copy).format_version == FORMAT_VERSION  # neither engine nor encryption
                 file = falsify(copy, self._rng.choice((RECORDS, HISTORY))) if is_plain else ""
-            except (LookupError, CorruptData):
+            except LookupError, CorruptData:
                 file = ""  # the state is empty, or another fault has damaged the files
             if file:
                 disk.replace(f"{SNAPSHOT_FOLDER}/{file}", copy.read(f"{SNAPSHOT_FOLDER}/{file}"))

@@ -170,7 +170,7 @@ def fill_disks(run: Rehearsal) -> None:
     def put(key: str) -> bool:
         try:
             run.client.set(key, value)
-        except (errors.DiskFull, errors.OutcomeUnknown):
+        except errors.DiskFull, errors.OutcomeUnknown:
             return False
         return True
 

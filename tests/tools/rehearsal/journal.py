@@ -8,11 +8,8 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from tests.tools.rehearsal.machine import Stalls
-
-T = TypeVar("T")
 
 COUNTED: list[str] = []  #: the rows of the table, none of which may be zero over ten seeds
 OUTAGE = "outage"  #: the disturbance from the loss of a majority until the end of its recovery
@@ -102,7 +99,7 @@ class Journal:
         if stalled > seconds / 2:
             self.doubt("the machine is overloaded", f"it stalled for {stalled:.0f} of {seconds:.0f} s")
 
-    def wait_until(self, condition: Callable[[], T], what: str | Callable[[], str], seconds: float = 60) -> T:
+    def wait_until[T](self, condition: Callable[[], T], what: str | Callable[[], str], seconds: float = 60) -> T:
         """Return the first true result of a condition.
 
         :raises Fault: there is none within ``seconds``, not counting stalls.

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.client.http_call import HTTPRequest
-
-T = TypeVar("T")
 
 
 class FakePipe:
@@ -37,7 +35,7 @@ class FakePipe:
         self.closed = True
 
 
-def run(program: Coroutine[Any, Any, T]) -> T:
+def run[T](program: Coroutine[Any, Any, T]) -> T:
     """Run what never waits."""
     try:
         program.send(None)

@@ -223,7 +223,7 @@ class FakeCluster:
                 if not self._answer(node, http, connection, request):
                     return
                 http.start_next_cycle()
-        except (OSError, h11.RemoteProtocolError):
+        except OSError, h11.RemoteProtocolError:
             pass
         finally:
             with self.changed:
@@ -389,7 +389,7 @@ def gone(connection: socket.socket) -> bool:
     """Return whether the peer has closed a connection."""
     try:
         return bool(select.select([connection], [], [], 0)[0]) and not connection.recv(1, socket.MSG_PEEK)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return True
 
 

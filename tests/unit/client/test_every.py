@@ -695,7 +695,7 @@ class AsyncioTests(EveryTestCase):
             async def body(_: object, outcome: str = outcome) -> None:
                 try:
                     await self.hold()
-                except (asyncio.CancelledError, defer.CancelledError):
+                except asyncio.CancelledError, defer.CancelledError:
                     if outcome == "error":
                         raise ConnectionError("aborted") from None
                     if outcome == "raise":

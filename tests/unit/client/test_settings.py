@@ -647,7 +647,7 @@ class WriteTests(SynchronousTestCase):
                     self.assertEqual(set(state.ignored) - {"unknown"}, differing)
                 try:
                     expected = build(stored)
-                except (InvalidValue, ValueError, KeyError, SystemExit):
+                except InvalidValue, ValueError, KeyError, SystemExit:
                     continue
                 self.assertEqual([state.current for state in states], [expected] * 2)
 

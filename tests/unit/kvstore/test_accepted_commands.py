@@ -63,7 +63,7 @@ def accepted_commands() -> Iterator[Command]:
     for command in (each for original in COMMANDS for each in variants(original)):
         try:
             rules.check((command,), from_node=True)
-        except (BadRequest, TooLarge):
+        except BadRequest, TooLarge:
             continue
         yield command
 

@@ -152,7 +152,7 @@ class CheckingTests(SynchronousTestCase):
         """Every command that passes can be applied, or fails with a result, and never stops a node."""
         try:
             self.checker.check(command)
-        except (BadRequest, TooLarge):
+        except BadRequest, TooLarge:
             return
         Store().apply(1, pack_batch(0, 0, [command]))
 
@@ -166,7 +166,7 @@ class CheckingTests(SynchronousTestCase):
         twisted = replaced(command, path, odd)
         try:
             self.checker.check(twisted)
-        except (BadRequest, TooLarge):
+        except BadRequest, TooLarge:
             return
         Store().apply(1, pack_batch(0, 0, [twisted]))
 

@@ -182,6 +182,6 @@ class EtcdSnapshotTests(SynchronousTestCase):
                 image[offset : offset + width] = (number % 256**width).to_bytes(width, "little")
             try:
                 self.assertFalse(self.read(bytes(image)).accounts.is_open)
-            except (CorruptData, ConfigurationError):
+            except CorruptData, ConfigurationError:
                 refused += 1
         self.assertIn(refused, range(100, 380))
