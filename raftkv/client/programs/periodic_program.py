@@ -15,10 +15,12 @@ import math
 import socket
 import sys
 import time
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
+from functools import partial
 from itertools import pairwise
 from traceback import walk_tb
 from typing import Any, Final, NamedTuple
@@ -289,11 +291,12 @@ def _now_text() -> str:
 def _check_job(job: Callable[[Any], object]) -> None:
     if inspect.isgeneratorfunction(job) or inspect.isasyncgenfunction(job):
         raise TypeError(f"job: {job!r} is a generator, which a call does not run; with Twisted, add @inlineCallbacks")
+    signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)  # they may name what is not imported
     try:
         with suppress(ValueError):  # some built-in functions have no signature
-            own = inspect.signature(job, follow_wrapped=False)
+            own = signature(job, follow_wrapped=False)
             own.bind(None)
             if any(each.kind is each.VAR_POSITIONAL for each in own.parameters.values()):
-                inspect.signature(job).bind_partial(None)  # a decorator passes the leadership on, and may add arguments
+                signature(job).bind_partial(None)  # a decorator passes the leadership on, and may add arguments
     except TypeError:
         raise TypeError(f"job: found {job!r}, expected a function with one parameter, the leadership") from None

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
-from types import NoneType, UnionType
-from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from types import NoneType
+from typing import Any, Final, Literal, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
 from raftkv.client.number_text import json_number
 from raftkv.common.json_library import orjson
@@ -134,21 +134,29 @@ def _build_dataclass[T](
     return model(**arguments | {key: found[0] for key, found in fitting.items()})
 
 
-def _is_supported(hint: Any) -> bool:
+def _is_supported(hint: Any, aliases: tuple[TypeAliasType, ...] = ()) -> bool:
+    """Return whether a field can have a type.
+
+    :param aliases: those that contain this type, since a recursive one is not supported.
+    """
+    if isinstance(hint, TypeAliasType):
+        return hint not in aliases and _is_supported(hint.__value__, (*aliases, hint))
     kind, parts = get_origin(hint) or hint, get_args(hint)
     if kind is Literal:
         return all(type(part) in _SCALARS for part in parts)
     if kind is tuple:
-        return not parts or (parts[1:] == (...,) and _is_supported(parts[0]))
+        return not parts or (parts[1:] == (...,) and _is_supported(parts[0], aliases))
     if kind is dict and parts and (len(parts) != 2 or parts[0] is not str):
         return False
-    return kind in (*_SCALARS, None, Any, list, dict, Union, UnionType) and all(map(_is_supported, parts))
+    return kind in (*_SCALARS, None, Any, list, dict, Union) and all(_is_supported(each, aliases) for each in parts)
 
 
 def _fits(value: Any, hint: Any) -> list[Any]:
     """Return a list with a parsed value as its type needs it; an empty one if it has another type."""
+    if isinstance(hint, TypeAliasType):
+        return _fits(value, hint.__value__)
     kind, parts = get_origin(hint) or hint or NoneType, get_args(hint)
-    if kind in (Union, UnionType):
+    if kind is Union:
         return [each for part in parts for each in _fits(value, part)][:1]
     if kind is Literal:
         return [part for part in parts if type(part) is type(value) and part == value]

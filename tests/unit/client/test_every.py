@@ -296,6 +296,12 @@ class RunTests(EveryTestCase):
             self.assertIn("job: ", str(self.assertRaises(TypeError, self.election.every, HOUR, job)))
         self.assertRaises(TypeError, self.election.every, HOUR, partial(generator))
 
+    def test_undefined_annotation(self) -> None:
+        """A job's annotation may name a class that is imported only for type checkers."""
+        names: dict[str, Any] = {}
+        exec(compile("def job(leadership: Leadership, *others): ...", "job.py", "exec", dont_inherit=True), names)
+        self.assertFalse(self.election.every(HOUR, names["job"]).is_leader)
+
     def test_decorated_job(self) -> None:
         """A decorator may add arguments or omit the leadership, and a built-in function needs no signature."""
         adding = wraps(lambda session, leadership: None)(lambda *arguments: None)

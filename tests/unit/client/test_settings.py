@@ -205,6 +205,13 @@ class MeaningTests(SynchronousTestCase):
             else:
                 self.assertEqual(repr(build(values).x), repr(expected), text)
 
+    def test_type_statement(self) -> None:
+        """An alias means its type, also within another type."""
+        type Mode = Literal["a", "b"]
+        type Modes = list[Mode] | None
+        self.check(Mode, {"a": "a", "c": INVALID})
+        self.check(Modes, {'["b"]': ["b"], "null": None, '["c"]': INVALID})
+
     def test_text(self) -> None:
         """Quotes are optional, and what looks like another type stays text."""
         texts = ("hello", "1.10", "true", "null", "", " a ", '"', '1, "y": 2', "ü", "NaN", r'"\ud800"')
@@ -267,6 +274,14 @@ class MeaningTests(SynchronousTestCase):
         self.check(dict[str, list[int]], {'{"a": [1]}': {"a": [1]}, '{"a": [null]}': INVALID, "[]": INVALID})
         self.check(list, {'[1, "a"]': [1, "a"]})
         self.check(Any, {"{}": {}, "text": "text"})
+
+
+class RecursiveAliasTests(SynchronousTestCase):
+    def test_refused(self) -> None:
+        """A dataclass cannot have an alias that contains itself."""
+        type Tree = list[Tree] | int
+        error = self.assertRaises(TypeError, SettingsModel, make_dataclass("Settings", [("x", Tree, 0)]))
+        self.assertIn("Settings.x: found Tree", str(error))
 
 
 class PydanticMeaningTests(MeaningTests):
