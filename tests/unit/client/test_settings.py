@@ -281,7 +281,7 @@ class RecursiveAliasTests(SynchronousTestCase):
         """A dataclass cannot have an alias that contains itself."""
         type Tree = list[Tree] | int
         error = self.assertRaises(TypeError, SettingsModel, make_dataclass("Settings", [("x", Tree, 0)]))
-        self.assertIn("Settings.x: found Tree", str(error))
+        self.assertRegex(str(error), r"^Settings\.x: found .*Tree, expected")
 
 
 class PydanticMeaningTests(MeaningTests):

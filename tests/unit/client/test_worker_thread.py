@@ -162,7 +162,7 @@ class CloseTests(WorkerTestCase):
         """No thread remains if the worker has closed the client before the caller checks that the worker runs."""
         start, run, ended = self.worker.start, self.worker._run, threading.Event()
         late = self.patch(self.worker, "start", lambda: self.assert_thread_ends() or start())
-        self.patch(self.worker, "_run", lambda begun: run(begun) or ended.set())
+        self.patch(self.worker, "_run", lambda: run() or ended.set())
         self.client.close()
         late.restore()
         self.assertTrue(ended.wait(GUARD_SECONDS))
