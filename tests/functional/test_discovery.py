@@ -43,7 +43,8 @@ class SourceTests(DiscoveryTestCase):
             checks = consul.request("GET", "/v1/agent/checks").json.values()
             return [check["Status"] for check in checks if check["Output"]]
 
-        self.assertEqual(self.wait_until(finished_checks, "the first check"), ["passing"])
+        # The first check can fail, since a founder opens its ports again.
+        self.wait_until(lambda: finished_checks() == ["passing"], "a check to pass")
 
     def check_registration(self, source: str) -> None:
         """Found a cluster of one, and stop it."""
