@@ -1,4 +1,4 @@
-"""The manual's pipelines around ``raftkv apply`` and ``export``, as they are printed, with jq, yq, sed and Traefik."""
+"""The manual's pipelines around ``raftkv apply`` and ``export``, as they are printed, with jq, yq and Traefik."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ class RecipeTests(CommandTestCase, programs.ProgramTestCase):
         return {record.key.removeprefix(prefix): record.value for record in self.client.range(prefix=prefix)}
 
     def test_copy(self) -> None:
-        """Each key without a lease is copied over the target, and a copied record is valid. The source stays."""
+        """Each key without a lease is copied unless the target has it. A copied record is valid; the source stays."""
         self.call(f"apply - {PREFIX}", data=self.file)
         self.client.put_many({"shop/größe/shop/": b"\xff\n", "shop/text": b'{"key":"shop/', "test/text": b"old"})
-        expected = self.content("shop/")
+        expected = self.content("shop/") | {"text": b"old"}
         self.client.set("shop/worker", "", ttl=600)
         source = list(self.client.range(prefix="shop/"))
-        self.assertEqual(self.run_recipe("Keys\n", "sed"), 0)
+        self.assertEqual(self.run_recipe("Keys\n", "--dest-prefix"), 0)
         self.assertEqual(self.content("test/"), expected)
         self.assertEqual(list(self.client.range(prefix="shop/")), source)
         self.assertIn("\n3 changes", self.call("apply - test/settings/ --prune", data="{}"))

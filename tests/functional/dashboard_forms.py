@@ -291,7 +291,8 @@ _MIDDLE = """(element) => {
 }"""
 _IN_TEXT = "document.activeElement.matches('form :is(textarea, input:not([type=radio], [type=checkbox], [type=file]))')"
 _REFUSAL = f"{_FORM}?.querySelector(':invalid:focus')?.validationMessage"
-_ERROR = f"{_FORM}?.querySelector('.message')?.innerText"
+# The warning about a lost lease stands in the form from the start.
+_ERROR = f"[...{_FORM}?.querySelectorAll('.message') ?? []].find(each => !/had lease/.test(each.innerText))?.innerText"
 
 
 class FormTestCase(DashboardTestCase):
