@@ -16,7 +16,7 @@ _PAST_RANGES = "prefix&revision|/v1/txn|Txn #2|Range(Stream)? #[47]|RPC range"
 EXPECTED = (
     (".*", SNAPSHOTS, "it saves the whole state"),
     (".*leases|locks", r"GET /v1/leases(\?consistency)?$|LeaseLeases", "it returns them"),
-    ("users", "GET /v1/auth/users$|UserList", "it returns them"),
+    ("users", "GET /v1/auth/(users|passwords)$|UserList", "it returns them"),
     ("users", "RoleList|RoleDelete|DELETE /v1/auth/roles", "it looks for the users of a role, and is rare"),
     ("users", "UserChangePassword", "it looks for an administrator, and a new feature level checks all names"),
     ("users", "AuthEnable", "like any change of a user or role, it looks for an administrator"),

@@ -84,7 +84,7 @@ def _act(machines: Machines, report: str) -> set[str]:
 
 def _recover(machines: Machines, names: list[str]) -> str:
     name = max(names, key=lambda each: machines.node(each).status()["last_index"])
-    config = machines.running[name].config
+    config = machines.running[name].file  # with the edits that earlier advice asked for
     machines.recover(name)
     machines.start(config)
     assert machines.run(10, lambda: machines.are_ready(name)), machines
