@@ -229,6 +229,11 @@ class TakeoverTests(TrapTestCase):
         self.shell("raftkv init")
         edits = "auth.sessionTTL: 7200\nencryption.keyFile: /etc/raftkv/my.keys\n"
         self.set_settings((self.folder / "settings.yaml").read_text() + edits)
+        for host in (A, B, C):
+            self.on(host, "mv /usr/local/bin/python3.14 /root")
+        self.assert_refused("expected Python 3.14", f"raftkv deploy {self.new}")
+        for host in (A, B, C):
+            self.on(host, "mv /root/python3.14 /usr/local/bin")
         before = self.processes()
         self.assertIn(f"delete /home/ops/{A}/tls.key", self.shell("raftkv deploy"))
         self.assertEqual(self.processes(), before)
