@@ -2,7 +2,7 @@
 
 PYTHONS := 3.14 3.15
 SUPPORTED := import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(PYTHONS)".split())
-# The first is that of .python-version. For the other, orjson must be compiled, and rocksdict does not exist.
+# Python 3.14 comes first, since 3.15 has no wheels of orjson and rocksdict.
 CANDIDATES := $(addprefix python,$(PYTHONS)) python3
 PYTHON ?= $(shell for python in $(CANDIDATES); do \
 	$$python -c 'import ensurepip; $(SUPPORTED)' >/dev/null 2>&1 && { echo $$python; exit; }; done; echo python3)

@@ -11,6 +11,7 @@ unshare --mount debootstrap --variant=minbase --include="ca-certificates${2:+,$2
 micromamba create -qy -p "$work/root/opt/python" --relocate-prefix /opt/python --always-copy \
     --override-channels -c conda-forge "python=$version"
 ln -s "/opt/python/bin/python$version" "$work/root/usr/local/bin/"
+# This Python must trust the same authorities as the system.
 ln -sf /etc/ssl/certs/ca-certificates.crt "$work/root/opt/python/ssl/cert.pem"
 # On a machine, python3 remains Debian's older one.
 [ -L "$work/root/usr/bin/python3" ] || ln -s "python$version" "$work/root/usr/local/bin/python3"
