@@ -55,6 +55,10 @@ _SILENT_SECONDS: Final = 1.0  # without a response, after which a cancellation c
 NOT_VERIFIED: Final = "the server at this advertised address did not show that it belongs to the cluster"
 _ATTEMPTS: Final = 3  # that have to fit into a short call
 _MAX_HANDSHAKE_DOUBLINGS: Final = 3
+# The checks of the members need new connections. The first ones must not delay clients that start together, so they
+# come late and spread out. After a change of the members, a given address may go soon.
+_FIRST_CHECK_SECONDS: Final = (10.0, 60.0)
+_LATER_CHECK_SECONDS: Final = (0.4, 0.8)
 _LATE_SECONDS: Final = 10.0  # after a late handshake, new calls get its limit; more than the back-off between calls
 
 
@@ -93,7 +97,7 @@ class Members:
     :ivar id: changes with their addresses; empty until a node with a leader has reported one.
     :ivar source: the address that has reported it last.
     :ivar is_outdated: whether ``listed`` belongs to an earlier id.
-    :ivar due: when to read the list, or to check the listed addresses that have not responded yet.
+    :ivar due: when to plan a check, which reads the list or asks the listed addresses that have not responded yet.
     """
 
     def __init__(self) -> None:
@@ -102,22 +106,30 @@ class Members:
         self.listed: Sequence[str] = ()
         self.is_outdated = False
         self.due = math.inf
-        self._began = -math.inf
+        self._planned = -math.inf
+        self._delay_seconds = _FIRST_CHECK_SECONDS
         self._pauses = Backoff(_BETWEEN_CHECKS)
 
     def heard(self, address: str, members_id: str) -> None:
         """Note the id that a node reports."""
         self.source = address
         if members_id != self.id:
+            if self.id:
+                self._delay_seconds = _LATER_CHECK_SECONDS
             self.id, self.is_outdated, self._pauses = members_id, True, Backoff(_BETWEEN_CHECKS)
-            self.due = min(self.due, self._began + 1)  # a node that lags behind can make the ids alternate
+            self.due = min(self.due, self._planned + 1)  # a node that lags behind can make the ids alternate
 
-    def begin_check(self, now: float, random: Random) -> bool:
-        """Return whether a check is due. If so, another one follows unless it reaches all members."""
+    def plan_check(self, now: float, random: Random) -> float | None:
+        """Return the seconds until the next check, or ``None`` if none is due.
+
+        It replaces a check that has not begun. Another one follows unless it reaches all members.
+        """
         if now < self.due:
-            return False
-        self._began, self.due = now, self._pauses.next_attempt(now, random)
-        return True
+            return None
+        seconds = random.uniform(*self._delay_seconds)
+        self._delay_seconds = _LATER_CHECK_SECONDS
+        self._planned, self.due = now, self._pauses.next_attempt(now + seconds, random)
+        return seconds
 
 
 class Route:

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 
-from raftkv.client import sync
+from raftkv.client import retry, sync
 from tests.functional.membership_test_case import MembershipTestCase
 from tests.functional.processes import Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
@@ -51,6 +51,7 @@ class ProxyTests(ProxyTestCase):
 
     def test_only_the_proxy(self) -> None:
         """The client learns the list, and adds none of its addresses to those that calls try."""
+        self.patch(retry, "_FIRST_CHECK_SECONDS", (1, 1))
         port = self.run_nginx("proxy_set_header Host $host;", *self.start_nodes())
         url = f"http://127.0.0.1:{port}"
         client = self.enterContext(sync.KVClient(url, timeout=60))

@@ -57,6 +57,8 @@ class ReplacementTests(MembershipTestCase, ClosedNodeTestCase):
 
         routes = [each._runner.core.route for each in (twisted, blocking, watching, waiting)]
         routes.append(native._dispatcher.pipeline.connector._route)
+        await use()
+        await self.until(lambda: all(route.members.id for route in routes), "a first response to each client")
         for name in ("n2", "n3"):
             node = await self.replace(node, name, routes, use)
         await use()

@@ -378,10 +378,10 @@ def test_innocent(raftkv_store, monkeypatch):
 """
 _LEARNING_CLIENT = """
 import os, urllib.request
-from raftkv.client.programs import address_checks
+from raftkv.client import retry
 from raftkv.client.sync import KVClient
 
-address_checks._LIST_DELAY_SECONDS = 3600
+retry._FIRST_CHECK_SECONDS = (3600, 3600)
 client = KVClient(os.environ["REAL"].replace("127.0.0.1", "localhost"))
 client.get("order")
 

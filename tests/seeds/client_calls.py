@@ -23,12 +23,13 @@ from itertools import count
 from math import inf
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher
 
-from raftkv.client import Get, Put
+from raftkv.client import Get, Put, retry
 from raftkv.client.deferred import KVClient
 from raftkv.errors import LockHeld, RaftKVError
 from tests.simulator.final_checks import LoggedFailures, describe_event
@@ -38,6 +39,7 @@ from tests.support.client_network import ADDRESSES, FAULTS, ClientReactor, Liste
 KINDS = ("get", "stale get", "set", "increment", "transaction", "free lock", "shared lock", "lease", "watch")
 PROGRAMS = 3
 RUN_SECONDS = 12.0
+FIRST_CHECK_SECONDS = (0.4, 2.0)  # of the members; shortened, so that it fits into a run
 INSTANT_SECONDS = 1e-6  # for the rounding of timers
 
 # The promises of the manual. They are not imported, so that a change of the client cannot widen them.
@@ -312,6 +314,7 @@ class Program:
 
 
 @paused_collector()
+@patch.object(retry, "_FIRST_CHECK_SECONDS", FIRST_CHECK_SECONDS)
 def run_seed(seed: int) -> Run:
     """Simulate one seed. An error in the log is a violation too."""
     run, logged = Run(seed), LoggedFailures(alarms_count=False)

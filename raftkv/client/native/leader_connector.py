@@ -98,6 +98,7 @@ class LeaderConnector:
         self._timer: IDelayedCall | None = None  # for the next attempt
         self._leader_check_timer: IDelayedCall | None = None
         self._comparison_timer: IDelayedCall | None = None
+        self._members_timer: IDelayedCall | None = None
         self._failures = 0  # consecutive ones
         self._refusals = Refusals(route)
         self._refusal = ""  # the latest one, which says more than the failure of another address
@@ -132,10 +133,10 @@ class LeaderConnector:
     def stop(self) -> Deferred[None]:
         """Close all connections; fires once they are closed."""
         self._stopped = True
-        for timer in (self._timer, self._leader_check_timer, self._comparison_timer):
+        for timer in (self._timer, self._leader_check_timer, self._comparison_timer, self._members_timer):
             if timer is not None:
                 timer.cancel()
-        self._timer = self._leader_check_timer = self._comparison_timer = None
+        self._timer = self._leader_check_timer = self._comparison_timer = self._members_timer = None
         self.connection = None
         if self._attempt is not None:
             self._attempt.cancel()
@@ -430,8 +431,10 @@ class LeaderConnector:
         )
         if route.members.is_outdated and route.members.id == members_id:
             route.list_members(listed, self._random)
-        if address == self.address and route.members.begin_check(self._now(), self._random):  # not while it connects
-            self._compare(route.unreached, lambda: None)
+        if seconds := route.members.plan_check(self._now(), self._random):
+            if self._members_timer is not None:
+                self._members_timer.cancel()
+            self._members_timer = self._reactor.callLater(seconds, self._check_members)
         if answer.get("is_alone") is True and history:
             self._route.comparison.found_alone(address)
         self._compare(self._route.take_uncompared(), self._route.comparison.accept)
@@ -470,6 +473,10 @@ class LeaderConnector:
             self._ask_for_leader(self.connection, self.address)
         if self._alive:
             self._schedule_leader_check()
+
+    def _check_members(self) -> None:
+        self._members_timer = None
+        self._compare(self._route.unreached, lambda: None)
 
     def _schedule_leader_check(self) -> None:
         if self._leader_check_timer is None:

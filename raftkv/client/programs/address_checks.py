@@ -10,7 +10,6 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final
 from weakref import ref
 
 from raftkv.client.addresses import leader_address
@@ -19,8 +18,6 @@ from raftkv.client.http_call import Core
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, read_whole, spawn
 from raftkv.common.node_urls import COMPARISON_SECONDS, members_id
-
-_LIST_DELAY_SECONDS: Final = 0.4  # to twice that; spares clients that make only a few calls, and spreads a crowd
 
 
 class AddressChecks:
@@ -42,13 +39,13 @@ class AddressChecks:
         route = self._core.route
         if addresses := route.take_uncompared():
             self._ask_all(addresses, route.comparison.accept)
-        if route.members.due < math.inf and route.members.begin_check(self._runtime.now(), self._core.random):
-            if route.members.id == members_id(address.partition("://")[2] for address in route.given):
+        members = route.members
+        if members.due < math.inf and (seconds := members.plan_check(self._runtime.now(), self._core.random)):
+            if members.id == members_id(address.partition("://")[2] for address in route.given):
                 route.list_members(route.given, self._core.random)
             elif not self._closing.is_set:
                 # Unlike a coroutine, a timer keeps no thread during a fork, and no client that the program has dropped.
                 self.stop()
-                seconds = _LIST_DELAY_SECONDS * (1 + self._core.random.random())
                 self._cancel = self._runtime.call_later(seconds, partial(self._begin_check, ref(self)))
 
     def stop(self) -> None:

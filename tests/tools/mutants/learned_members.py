@@ -23,6 +23,20 @@ MUTANTS = (
         hints=HINTS,
     ),
     Mutant(
+        name="starting-client-checks-members",
+        rule="A client's first check of the members does not compete with the start of other clients.",
+        reference="our design",
+        edits=(Edit(RETRY, "= _FIRST_CHECK_SECONDS", "= _LATER_CHECK_SECONDS"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="change-of-members-waits-for-first-check",
+        rule="A client checks the members soon after they have changed, also just after its start.",
+        reference="our design",
+        edits=(Edit(RETRY, "self._planned + 1", "self._planned + 60"),),
+        hints=HINTS,
+    ),
+    Mutant(
         name="check-of-member-logs-in",
         rule="The native client's check of a member's address has no credentials.",
         reference="our design",

@@ -51,6 +51,9 @@ class FixedRandom:
     def random(self) -> float:
         return self._drawn
 
+    def uniform(self, low: float, high: float) -> float:
+        return low + (high - low) * self._drawn
+
 
 class FakeTransport:
     """The transport of a body."""

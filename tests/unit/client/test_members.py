@@ -13,8 +13,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import KVClient, aio, sync
-from raftkv.client.programs import address_checks
+from raftkv.client import KVClient, aio, retry, sync
 from raftkv.client.retry import Refusals, Route
 from raftkv.errors import AnonymousRefused
 from raftkv.server import replica
@@ -27,6 +26,7 @@ from tests.unit.client.onenode import OneNode
 
 C, D = "c:8081", "d:8081"
 PROXY = "192.0.2.100:80"
+QUIET_SECONDS, FIRST_CHECK_SECONDS = 10, 60  # the first check begins between these times
 
 
 class SimulatedTestCase(SynchronousTestCase):
@@ -50,9 +50,9 @@ class SimulatedTestCase(SynchronousTestCase):
             cluster.streams, "client", lambda address, clock: self.dialed.append(address) or dial(address, clock)
         )
 
-    def make(self, *addresses: str, **options: Any) -> KVClient:
+    def make(self, *addresses: str, seed: int = 1, **options: Any) -> KVClient:
         urls = [f"http://{address}" for address in addresses]
-        client = KVClient(urls, reactor=ClientReactor(self.cluster), random=Random(1), **options)
+        client = KVClient(urls, reactor=ClientReactor(self.cluster), random=Random(seed), **options)
         self.addCleanup(lambda: self.result(client.close()))
         return client
 
@@ -70,6 +70,10 @@ class SimulatedTestCase(SynchronousTestCase):
             self.result(client.set("k", "v"))
             self.clock.advance(1)
 
+    def await_first_check(self, client: KVClient) -> None:
+        self.result(client.get("k"))
+        self.clock.advance(FIRST_CHECK_SECONDS + 1)
+
     def known(self, client: KVClient) -> set[str]:
         return {url.removeprefix("http://") for url in client._runner.core.route.addresses}
 
@@ -84,6 +88,7 @@ class LearningTests(SimulatedTestCase):
     def test_all_move(self) -> None:
         """A client survives the loss of its only address, and forgets the learned ones that have left."""
         client = self.make(ADDRESSES["n1"])
+        self.await_first_check(client)
         for name in 2 * self.cluster.names:
             self.use(client)
             self.cluster.move(name)
@@ -105,7 +110,7 @@ class LearningTests(SimulatedTestCase):
         """A member that was down at the first check is used after a later one."""
         self.cluster.fail("n2", "unplugged")
         client = self.make(ADDRESSES["n1"])
-        self.use(client)
+        self.await_first_check(client)
         self.assertNotIn(ADDRESSES["n2"], self.known(client))
         self.cluster.recover("n2")
         self.use(client, 10)
@@ -113,7 +118,7 @@ class LearningTests(SimulatedTestCase):
 
     def test_switched_off(self) -> None:
         """Without ``follow_leader``, the client opens no further connection."""
-        self.use(self.make(ADDRESSES["n1"], follow_leader=False))
+        self.await_first_check(self.make(ADDRESSES["n1"], follow_leader=False))
         self.assertEqual(self.dialed, [ADDRESSES["n1"]])
 
     def test_short_client(self) -> None:
@@ -121,12 +126,35 @@ class LearningTests(SimulatedTestCase):
         client = self.make(leader := ADDRESSES[self.cluster.leader()])
         self.result(client.set("k", "v"))
         self.result(client.close())
-        self.clock.advance(2)
+        self.clock.advance(FIRST_CHECK_SECONDS + 1)
         self.assertEqual(self.dialed, [leader])
+
+    def test_crowd(self) -> None:
+        """Clients that start together connect only for their calls at first, and then spread their checks."""
+        leader = ADDRESSES[self.cluster.leader()]
+        clients = [self.make(leader, seed=seed) for seed in range(20)]
+        for _ in range(QUIET_SECONDS - 1):
+            for client in clients:
+                self.result(client.get("k"))
+            self.clock.advance(1)
+        self.assertEqual(self.dialed, len(clients) * [leader])
+        for _ in range(FIRST_CHECK_SECONDS):
+            self.dialed.clear()
+            self.clock.advance(1)
+            self.assertLess(self.dialed.count(leader), 5)
+        self.assertEqual([self.known(client) for client in clients], len(clients) * [{*ADDRESSES.values()}])
+
+    def test_early_change(self) -> None:
+        """A client that hears of a change does not wait for its first check."""
+        client = self.make(ADDRESSES[leader := self.cluster.leader()])
+        self.use(client, 1)
+        self.cluster.move(next(name for name in self.cluster.names if name != leader))
+        self.use(client, 5)
+        self.assertEqual(self.known(client), {*self.cluster.addresses.values()})
 
     def test_all_given(self) -> None:
         """A client that was given the advertised addresses only compares them."""
-        self.use(self.make(*sorted(ADDRESSES.values(), key=ADDRESSES[self.cluster.leader()].__ne__)))
+        self.await_first_check(self.make(*sorted(ADDRESSES.values(), key=ADDRESSES[self.cluster.leader()].__ne__)))
         self.assertCountEqual(self.dialed, ADDRESSES.values())
 
     def test_behind_a_proxy(self) -> None:
@@ -136,6 +164,7 @@ class LearningTests(SimulatedTestCase):
         for address in ADDRESSES.values():
             del listening[address]
         client = self.make(PROXY)
+        self.await_first_check(client)
         self.use(client, 60)
         self.assertEqual(self.known(client), {PROXY})
         self.assertEqual(self.dialed.count(PROXY), 2)  # one for the calls, and one for the list
@@ -147,7 +176,7 @@ class LearningTests(SimulatedTestCase):
         node = self.cluster.nodes[follower].life.replica
         self.patch(node, "leadership", lambda own=node.leadership: replace(own(), history_id="theirs"))
         client = self.make(ADDRESSES[self.cluster.leader()])
-        self.use(client)
+        self.await_first_check(client)
         self.assertEqual(self.known(client), {*ADDRESSES.values()} - {ADDRESSES[follower]})
 
 
@@ -159,15 +188,14 @@ class SourceTests(SimulatedTestCase):
         """The client learns the members of nodes that do not serve etcd's API."""
         self.start(etcd_api=False)
         client = self.make(ADDRESSES["n1"])
-        self.use(client)
+        self.await_first_check(client)
         self.assertEqual(self.known(client), {*ADDRESSES.values()})
 
     def test_only_reads(self) -> None:
         """Learning changes nothing in an empty store."""
         self.start()
         client = self.make(ADDRESSES["n1"])
-        self.result(client.get("k"))
-        self.clock.advance(3)
+        self.await_first_check(client)
         self.assertEqual(self.known(client), {*ADDRESSES.values()})
         self.assertEqual(self.result(client.page()).revision, 0)
 
@@ -175,7 +203,7 @@ class SourceTests(SimulatedTestCase):
         """A node that reports no changes, as of 0.11.0, is not asked: former addresses would delay each failover."""
         self.patch(replica, "members_id", lambda _: "")
         self.start()
-        self.use(self.make(leader := ADDRESSES[self.cluster.leader()]))
+        self.await_first_check(self.make(leader := ADDRESSES[self.cluster.leader()]))
         self.assertEqual(self.dialed, [leader])
 
 
@@ -183,7 +211,7 @@ class PauseTests(SynchronousTestCase):
     """A client has made one call, and its request for the members is not due yet."""
 
     def setUp(self) -> None:
-        self.patch(address_checks, "_LIST_DELAY_SECONDS", 3600)
+        self.patch(retry, "_FIRST_CHECK_SECONDS", (3600, 3600))
         self.cluster = FakeCluster(1)
         self.addCleanup(self.cluster.close)
 
@@ -250,11 +278,28 @@ class NativeTests(native_cases.NativeTestCase):
         self.network.nodes[C].history = "theirs"
         self.client = self.make(A, namespace="default")
         self.run_call(self.client.set("k", "v"))
-        self.clock.advance(1)
-        self.turns()
+        self.elapse(QUIET_SECONDS)
+
+    def elapse(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self.clock.advance(1)
+            self.turns()
+
+    def test_start(self) -> None:
+        """The client opens no further connection at first, and leaves no timer for that when it is closed."""
+        self.assertEqual([wire.address for wire in self.network.wires], [A])
+        self.run_call(self.client.close())
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_early_change(self) -> None:
+        """A client that hears of a change does not wait for its first check."""
+        self.node.rpc_addrs = (A, B)
+        self.elapse(3)
+        self.assertEqual(self.client._dispatcher.pipeline.connector._route.addresses, (A, B))
 
     def test_learned(self) -> None:
         """The client continues at a member, and skips the unreachable address and that of another cluster."""
+        self.elapse(FIRST_CHECK_SECONDS)
         self.assertEqual(self.client._dispatcher.pipeline.connector._route.addresses, (A, B))
         self.network.kill(A)
         self.turns()
@@ -262,8 +307,9 @@ class NativeTests(native_cases.NativeTestCase):
 
     def test_no_login(self) -> None:
         """The check sends only a hello, and closes its connection."""
+        self.elapse(FIRST_CHECK_SECONDS)
         checks = [wire for wire in self.network.wires if wire.address != A]
-        self.assertCountEqual([wire.address for wire in checks], [B, C])
+        self.assertEqual({wire.address for wire in checks}, {B, C})
         self.assertNotIn(b"login", b"".join(data for wire in checks for data in wire.client.written))
         self.assertFalse(any(wire.is_open for wire in checks))
 
