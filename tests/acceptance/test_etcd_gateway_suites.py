@@ -77,6 +77,7 @@ class GatewaySuiteTests(FunctionalTestCase):
     def run_pytest(self, module: str, *, at_least: int, **variables: str) -> None:
         """Run the tests of an installed module, of which none may fail and enough must pass."""
         self.start_nodes()
+        variables["PYTHONPATH"] = ""  # or pytest loads our plugin, for which the system's Python may be too old
         output = self.check(f"{self.suite}/bin/pytest", "-q", "-pno:cacheprovider", "--pyargs", module, **variables)
         (self.folder / "suite.out").write_text(output)
         self.assertGreaterEqual(int(re.findall(r"(\d+) passed", output)[-1]), at_least, output)
