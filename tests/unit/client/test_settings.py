@@ -12,7 +12,7 @@ from datetime import date
 from decimal import Decimal
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, Literal, Optional
+from typing import Annotated, Any, Literal, Optional
 from unittest import mock
 
 import pydantic
@@ -209,6 +209,8 @@ class MeaningTests(SynchronousTestCase):
         """An alias means its type, also within another type."""
         type Mode = Literal["a", "b"]
         type Modes = list[Mode] | None
+        type Port = Annotated[int, "a note"]
+        self.check(Port, {"80": 80, "http": INVALID})
         self.check(Mode, {"a": "a", "c": INVALID})
         self.check(Modes, {'["b"]': ["b"], "null": None, '["c"]': INVALID})
 
@@ -276,8 +278,14 @@ class MeaningTests(SynchronousTestCase):
         self.check(Any, {"{}": {}, "text": "text"})
 
 
-class RecursiveAliasTests(SynchronousTestCase):
-    def test_refused(self) -> None:
+class DataclassAliasTests(SynchronousTestCase):
+    def test_reason(self) -> None:
+        """The error for a wrong value shows what the alias stands for."""
+        type Mode = Literal["a", "b"]
+        build = SettingsModel(make_dataclass("Settings", [("x", Mode, "a")])).build
+        self.assertIn("Literal['a', 'b']", str(self.assertRaises(InvalidValue, build, {"x": b"c"})))
+
+    def test_recursive(self) -> None:
         """A dataclass cannot have an alias that contains itself."""
         type Tree = list[Tree] | int
         error = self.assertRaises(TypeError, SettingsModel, make_dataclass("Settings", [("x", Tree, 0)]))
