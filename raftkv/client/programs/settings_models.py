@@ -12,7 +12,7 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
 from types import NoneType
-from typing import Annotated, Any, Final, Literal, TypeAliasType, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
 from raftkv.client.number_text import json_number
 from raftkv.common.json_library import orjson
@@ -128,7 +128,9 @@ def _build_dataclass[T](
         for key, value in values.items()
     }
     if mistyped := [key for key in values if not fitting[key]]:
-        hint = _meant_type(hints[key := mistyped[0]])
+        hint = hints[key := mistyped[0]]
+        while isinstance(hint, TypeAliasType):
+            hint = hint.__value__
         expected = hint.__name__ if isinstance(hint, type) else hint
         raise InvalidValue(f"{key}: found {values[key].decode()!r:.80}, expected {expected}", mistyped)
     return model(**arguments | {key: found[0] for key, found in fitting.items()})
@@ -142,8 +144,6 @@ def _is_supported(hint: Any, aliases: tuple[TypeAliasType, ...] = ()) -> bool:
     if isinstance(hint, TypeAliasType):
         return hint not in aliases and _is_supported(hint.__value__, (*aliases, hint))
     kind, parts = get_origin(hint) or hint, get_args(hint)
-    if kind is Annotated:
-        return _is_supported(parts[0], aliases)
     if kind is Literal:
         return all(type(part) in _SCALARS for part in parts)
     if kind is tuple:
@@ -153,16 +153,10 @@ def _is_supported(hint: Any, aliases: tuple[TypeAliasType, ...] = ()) -> bool:
     return kind in (*_SCALARS, None, Any, list, dict, Union) and all(_is_supported(each, aliases) for each in parts)
 
 
-def _meant_type(hint: Any) -> Any:
-    """Return the type behind aliases, in which ``get_type_hints`` also leaves ``Annotated``."""
-    if isinstance(hint, TypeAliasType):
-        return _meant_type(hint.__value__)
-    return _meant_type(get_args(hint)[0]) if get_origin(hint) is Annotated else hint
-
-
 def _fits(value: Any, hint: Any) -> list[Any]:
     """Return a list with a parsed value as its type needs it; an empty one if it has another type."""
-    hint = _meant_type(hint)
+    if isinstance(hint, TypeAliasType):
+        return _fits(value, hint.__value__)
     kind, parts = get_origin(hint) or hint or NoneType, get_args(hint)
     if kind is Union:
         return [each for part in parts for each in _fits(value, part)][:1]

@@ -209,8 +209,6 @@ class MeaningTests(SynchronousTestCase):
         """An alias means its type, also within another type."""
         type Mode = Literal["a", "b"]
         type Modes = list[Mode] | None
-        type Port = Annotated[int, "a note"]
-        self.check(Port, {"80": 80, "http": INVALID})
         self.check(Mode, {"a": "a", "c": INVALID})
         self.check(Modes, {'["b"]': ["b"], "null": None, '["c"]': INVALID})
 
@@ -284,6 +282,12 @@ class DataclassAliasTests(SynchronousTestCase):
         type Mode = Literal["a", "b"]
         build = SettingsModel(make_dataclass("Settings", [("x", Mode, "a")])).build
         self.assertIn("Literal['a', 'b']", str(self.assertRaises(InvalidValue, build, {"x": b"c"})))
+
+    def test_annotated(self) -> None:
+        """An alias with constraints is refused, since only pydantic would check them."""
+        type Port = Annotated[int, pydantic.Field(ge=1)]
+        error = self.assertRaises(TypeError, SettingsModel, make_dataclass("Settings", [("x", Port, 1)]))
+        self.assertIn("use a model of pydantic", str(error))
 
     def test_recursive(self) -> None:
         """A dataclass cannot have an alias that contains itself."""
