@@ -279,8 +279,8 @@ class Deployment:
         found = {self.machines[host].keys for host in hosts if host in self.machines} - {""}
         path = self._folder.path / KEY_FILE
         if len(found) != 1:
-            creation = f"only if no machine has one, run: raftkv keys create {path}"
-            advice = f"merge them into {path}" if found else creation
+            remedy = f"copy it from another machine or a backup; for a first key, run: raftkv keys create {path}"
+            advice = f"merge them into {path}" if found else remedy
             problem = "the machines have different key files" if found else "no machine that answers has it"
             raise Failure(f"encryption.keyFile needs {path}, and {problem}", "failed", advice=advice)
         self._folder.keys = found.pop().encode("latin-1")
