@@ -2,7 +2,7 @@
 
 PYTHONS := 3.14 3.15
 SUPPORTED := import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(PYTHONS)".split())
-# Python 3.14 comes first, since 3.15 has no wheels of orjson and rocksdict.
+# Python 3.14 comes first, since 3.15 has no wheels of rocksdict, and those of orjson need glibc 2.39.
 CANDIDATES := $(addprefix python,$(PYTHONS)) python3
 PYTHON ?= $(shell for python in $(CANDIDATES); do \
 	$$python -c 'import ensurepip; $(SUPPORTED)' >/dev/null 2>&1 && { echo $$python; exit; }; done; echo python3)
@@ -16,13 +16,9 @@ PIP := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check >$(VENV)/install.log 2>&1
 # Installs its argument. After a failure, the last lines say what to do.
 install = echo "installing $(subst ',,$(lastword $(1))) into $(VENV)"; $(PIP) $(1) || { tail -n 25 $(VENV)/install.log; echo; \
-	if $(BIN)/python -c '$(SUPPORTED)'; then \
-		echo "The installation has failed; see $(VENV)/install.log. It needs access to a package index. If a package"; \
-		echo "has no wheel for this machine, install a C compiler, Rust and Python's headers (gcc, cargo, python3-dev)."; \
-	else \
-		echo "Some packages cannot be installed for $$($(BIN)/python -V), which raftkv does not support yet."; \
-		echo "Remove $(VENV). $(OTHER_PYTHON)"; \
-	fi; exit 1; }
+	echo "The installation has failed with $$($(BIN)/python -V); see $(VENV)/install.log. It needs access to a package index."; \
+	echo "If a package has no wheel for this Python, install a C compiler, Rust and Python's headers (gcc, cargo, python3-dev)."; \
+	echo "Or remove $(VENV), which keeps its Python. $(OTHER_PYTHON)"; exit 1; }
 APT_INSTALL := env DEBIAN_FRONTEND=noninteractive apt-get install -yqq --no-install-recommends
 
 SEED ?= 1

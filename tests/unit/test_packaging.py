@@ -79,13 +79,13 @@ class PackagingTests(SynchronousTestCase):
         self.assertIn("apt install python3-venv", self.make("cluster")[-1])
 
     def test_failed_installation(self) -> None:
-        """If pip fails, its error is followed by advice that depends on the version of Python."""
-        for version, advice in (((3, 16), "Install Python 3.14"), ((3, 14), "install a C compiler")):
-            self.fake_python("python", version)
-            self.fake_python("pip", version)
-            lines = self.make("cluster", f"BIN={self.programs}")
-            self.assertIn("no wheel of orjson", lines)
-            self.assertIn(advice, lines[-1])
+        """If pip fails, its error is followed by both remedies: compilers, or a new environment with Python 3.14."""
+        self.fake_python("python", (3, 15))
+        self.fake_python("pip", (3, 15))
+        lines = self.make("cluster", f"BIN={self.programs}")
+        self.assertIn("no wheel of orjson", lines)
+        self.assertIn("install a C compiler, Rust", lines[-2])
+        self.assertRegex(lines[-1], r"^Or remove /.*Install Python 3\.14")
 
     def test_constraints(self) -> None:
         """Each requirement is pinned to a version in its range, and the file has only pins, so it names no index."""
