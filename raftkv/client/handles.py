@@ -16,9 +16,7 @@ from collections.abc import Awaitable, Callable, ItemsView, Iterable, Iterator, 
 from datetime import time, timedelta
 from functools import partial, update_wrapper
 from random import Random
-from threading import get_ident
 from typing import Any, ClassVar, Concatenate, Final, Self, get_args
-from weakref import WeakKeyDictionary
 
 from raftkv.client.call_hook import OnCall
 from raftkv.client.calls import Calls
@@ -28,7 +26,6 @@ from raftkv.client.environment import client_keywords
 from raftkv.client.fencing import Scope
 from raftkv.client.http_call import Core
 from raftkv.client.model import Fence, FenceLike
-from raftkv.client.process import is_importing
 from raftkv.client.programs.cache_program import CacheProgram, OnChange
 from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
@@ -45,8 +42,6 @@ from raftkv.client.runtime import Runtime
 from raftkv.client.unstarted import warn_unless_started
 from raftkv.common.tls import ClientTls, FilePath
 
-#: Of each ``lead`` and ``run``: its election, and its caller's thread; ``None`` for an import. The fixtures read it.
-CAMPAIGNS: Final[WeakKeyDictionary[object, tuple[bytes, int | None]]] = WeakKeyDictionary()
 #: For the fixtures: called for each new HTTP client.
 RUNNER_OBSERVERS: Final[list[Callable[[CallRunner], None]]] = []
 
@@ -350,9 +345,7 @@ class ElectionHandle(Handle[ElectionProgram]):
     _leadership_class: ClassVar[type[LeadershipHandle]]
 
     def _campaigning(self, value: str | bytes | None, **options: Any) -> Callable[[], CampaignProgram]:
-        campaign = partial(self._program.campaign, socket.gethostname() if value is None else value, **options)
-        CAMPAIGNS[campaign] = self._program.name, None if is_importing() else get_ident()
-        return campaign
+        return partial(self._program.campaign, socket.gethostname() if value is None else value, **options)
 
     def _lead[T](
         self, work: Callable[[Any], Awaitable[T] | T], value: str | bytes | None, **options: Any

@@ -11,7 +11,6 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
-from traceback import walk_stack
 from typing import Any, Protocol
 from weakref import ref
 
@@ -102,8 +101,3 @@ def refuse_if_uwsgi_will_fork() -> None:
             "raftkv: a client is used before uWSGI forks, so workers would hang; "
             "set the option lazy-apps, and use clients only in workers"
         )
-
-
-def is_importing() -> bool:
-    """Return whether the caller runs as part of an import."""
-    return any(frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in walk_stack(sys._getframe()))

@@ -7,19 +7,21 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 import warnings
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from traceback import walk_stack
 from types import NoneType
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 import pytest
 
-from raftkv.client.handles import CAMPAIGNS, RUNNER_OBSERVERS
+from raftkv.client.handles import RUNNER_OBSERVERS, ElectionHandle
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.programs.call_runner import CallRunner
 from raftkv.common.node_urls import TEST_CLUSTERS, nodes_in
@@ -29,7 +31,7 @@ from raftkv.testing.temporary_cluster import TemporaryCluster, is_test_node, own
 
 type _Cluster = TemporaryCluster[Any]
 type _Fixture = pytest.FixtureDef[Any]
-type _Locks = set[tuple[str, object]]  # names, each with its token or with a key of CAMPAIGNS
+type _Locks = set[tuple[str, object]]  # names, each with its token or with a campaign
 
 _NO_NODE: Final = "http://pytest-has-stopped-its-nodes:0"  # invalid, so clients and commands fail at once, and show it
 _WITHOUT_CLEANUP: Final = (
@@ -60,7 +62,9 @@ class RunRedirection(Redirection):
     def __init__(self, config: pytest.Config, cluster: _Cluster, guard: RequestGuard) -> None:
         super().__init__(config, guard)
         self._cluster = self._resources.enter_context(cluster)
-        self._resources.enter_context(pytest.MonkeyPatch.context()).setenv(TEST_CLUSTERS, "")
+        patch = self._resources.enter_context(pytest.MonkeyPatch.context())
+        patch.setenv(TEST_CLUSTERS, "")
+        self._campaigns = _Campaigns(patch)
         self._resources.enter_context(guard.refusing(any_cluster=True))
         self._resources.enter_context(cluster.environment())
         self._lasting_locks: dict[_Fixture | None, _Locks] = {}  # by their fixture; None for the imports
@@ -79,8 +83,9 @@ class RunRedirection(Redirection):
         self._cluster.nodes[0].start()  # an earlier test may have killed it
         lasting = {lock for locks in self._lasting_locks.values() for lock in locks}
         threads = {None, *(each.ident for some in self._lasting_threads.values() for each in some if each.is_alive())}
+        campaigns = self._campaigns.current()
         # By name, since a candidate may win later, and each term has another token.
-        elections = {lock[0] for lock, thread in _campaigns().items() if lock in lasting or thread in threads}
+        elections = {lock[0] for lock, thread in campaigns.items() if lock in lasting or thread in threads}
         with self._cluster.client() as client:
             client.delete_range(all_keys=True)
             held = [each for each in client.locks() if each.name not in elections]
@@ -109,7 +114,7 @@ class RunRedirection(Redirection):
         if not self._cluster.nodes[0].is_running:
             return set()
         with self._cluster.client() as client:
-            return {*((lock.name, lock.token) for lock in client.locks()), *_campaigns()}
+            return {*((lock.name, lock.token) for lock in client.locks()), *self._campaigns.current()}
 
 
 @dataclass
@@ -216,10 +221,26 @@ class SingleRedirection(Redirection):
             self._of_this_test.add(runner)
 
 
-def _campaigns() -> dict[tuple[str, object], int | None]:
-    """Return the lock and the thread of each ``lead`` and ``run``. Other threads may add some meanwhile."""
-    found = {key: CAMPAIGNS[key] for weak in CAMPAIGNS.keyrefs() if (key := weak()) is not None}
-    return {(ELECTIONS + name.decode(), key): thread for key, (name, thread) in found.items()}
+class _Campaigns:
+    """Notes each call of ``lead``, ``run`` and ``every``, for as long as it can campaign."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self._callers: WeakKeyDictionary[object, tuple[str, int | None]] = WeakKeyDictionary()
+        campaigning = ElectionHandle._campaigning
+
+        def noted(election: ElectionHandle, value: str | bytes | None, **options: Any) -> object:
+            campaign = campaigning(election, value, **options)
+            files = (frame.f_code.co_filename for frame, _ in walk_stack(sys._getframe()))
+            thread = None if any(file.startswith("<frozen importlib") for file in files) else threading.get_ident()
+            self._callers[campaign] = ELECTIONS + election._program.name.decode(), thread
+            return campaign
+
+        patch.setattr(ElectionHandle, "_campaigning", noted)
+
+    def current(self) -> dict[tuple[str, object], int | None]:
+        """Return the caller's thread by lock and campaign; ``None`` for an import. Other threads may add some."""
+        found = {key: self._callers[key] for weak in self._callers.keyrefs() if (key := weak()) is not None}
+        return {(name, key): thread for key, (name, thread) in found.items()}
 
 
 def _addresses(runner: CallRunner) -> set[str]:
