@@ -304,7 +304,7 @@ def _hold(
         except RaftKVError:
             calls.note(f"The lock {name!r} could not be released; it ends with its lease.")
         finally:
-            marker.close(has_ended_well=status == 0 and is_confirmed)
+            marker.close(has_succeeded=status == 0, is_released=is_confirmed)
     if status is None:
         message = f"the lock {name!r} could not be renewed, so {program[0]} was stopped"
     elif not was_held:

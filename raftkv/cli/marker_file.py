@@ -9,7 +9,8 @@ from contextlib import suppress
 
 from raftkv.client.lock_marker import MARKER_VARIABLE, marker_text
 
-_MODE = stat.S_ISVTX | stat.S_IRUSR | stat.S_IWUSR  # systemd's cleaner skips files with the sticky bit
+_MODE = stat.S_IRUSR | stat.S_IWUSR
+_KEPT_MODE = _MODE | stat.S_ISVTX  # systemd's cleaner skips files with the sticky bit
 
 
 class MarkerFile:
@@ -42,16 +43,21 @@ class MarkerFile:
             with suppress(OSError):  # then they fail
                 os.ftruncate(self._file, 1)
 
-    def close(self, *, has_ended_well: bool) -> None:
-        """End the fence, or leave it for good."""
+    def close(self, *, has_succeeded: bool, is_released: bool) -> None:
+        """End the fence of a command that has succeeded, and leave that of a failed one to the system's cleaner.
+
+        :param is_released: whether the cluster has confirmed the release. Otherwise the fence stays for good.
+        """
         self.keep()
         if self._file is not None:
             with suppress(OSError):  # then the fence stays
-                if has_ended_well:
+                if has_succeeded and is_released:
                     os.unlink(self._path)
+                elif is_released:
+                    os.fchmod(self._file, _MODE)
                 else:
                     os.ftruncate(self._file, 0)
             os.close(self._file)
 
     def _open(self) -> None:
-        self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _MODE)
+        self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEPT_MODE)

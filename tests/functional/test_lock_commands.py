@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 import signal
+import stat
 import sys
 
 from raftkv.client.sync import KVClient
@@ -57,6 +58,10 @@ class DaemonTests(CommandTestCase):
         self.assertEqual(done.returncode, status, done)
         return done.stderr
 
+    def is_kept_from_cleaner(self) -> bool:
+        (marker,) = self.temporary.iterdir()
+        return bool(marker.stat().st_mode & stat.S_ISVTX)
+
     def test_success(self) -> None:
         """No write of the daemon fails, even during the release. Its commands write too, unless they name the lock."""
         self.start("elect", "e")
@@ -71,12 +76,14 @@ class DaemonTests(CommandTestCase):
         self.assertEqual(list(self.temporary.iterdir()), [])
 
     def test_failure(self) -> None:
-        """After a script's failure, the daemon and its commands stay fenced, and their errors name the variable."""
+        """After a script's failure, the daemon and its commands stay fenced until a cleaner takes the file."""
         self.start("lock", "deploy")
+        self.assertTrue(self.is_kept_from_cleaner())
         (self.folder / "end").write_text("7")
         self.assertEqual(self.holder.wait(60), 7)
         self.assertRegex(self.holder.stdout.readline(), "'deploy'.*RAFTKV_LOCK.*lock=False")
         self.assertIn("RAFTKV_LOCK", self.call_in_daemon("set k v", status=3))
+        self.assertFalse(self.is_kept_from_cleaner())
 
     def test_frozen_holder(self) -> None:
         """The fence stays if the script succeeds while the command is frozen, also after a cleaner of its folder."""
@@ -92,6 +99,7 @@ class DaemonTests(CommandTestCase):
         self.holder.send_signal(signal.SIGCONT)
         self.assertEqual(self.holder.wait(60), 3)
         self.call_in_daemon("set k v", status=3)
+        self.assertTrue(self.is_kept_from_cleaner())
 
 
 class LockCommandTests(CommandTestCase):

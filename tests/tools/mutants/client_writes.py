@@ -116,6 +116,13 @@ MUTANTS = (
         edits=(Edit("raftkv/client/lock_marker.py", "marker_text(self.token, path) != self.marker", "False"),),
         hints=("tests.unit.cli.test_marker_file",),
     ),
+    Mutant(
+        name="marker-of-lost-lock-is-cleaned",
+        rule="The file of a command whose release was not confirmed is kept from the system's cleaner.",
+        reference="our design",
+        edits=(Edit("raftkv/cli/marker_file.py", "elif is_released:", "elif not has_succeeded:"),),
+        hints=("tests.unit.cli.test_marker_file",),
+    ),
     _mutant(
         "foreign-lock-from-environment",
         "RAFTKV_LOCK counts only for its own cluster and namespace.",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pickle
 import socket
+import stat
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -47,7 +48,7 @@ class DaemonTests(FlavouredTestCase):
 
     def test_ended_well(self) -> None:
         """Each kind of write succeeds, and only a client's first one needs a second request."""
-        self.marker.close(has_ended_well=True)
+        self.marker.close(has_succeeded=True, is_released=True)
         self.daemon().increment("n")
         self.daemon().update("n", lambda old: f"{old}0")
         self.daemon().put_many({"a": "1", "b": "2"})
@@ -63,13 +64,13 @@ class DaemonTests(FlavouredTestCase):
 
     def test_required(self) -> None:
         """The fence of ``lock=True`` does not end."""
-        self.marker.close(has_ended_well=True)
+        self.marker.close(has_succeeded=True, is_released=True)
         self.assert_refused(self.daemon(lock=True))
 
     def test_not_ended_well(self) -> None:
         """The error names the variable and the remedy. A client that has got it stays fenced without the file."""
         self.marker.releasing()
-        self.marker.close(has_ended_well=False)
+        self.marker.close(has_succeeded=True, is_released=False)
         client = self.daemon()
         self.assertRegex(self.assert_refused(client), "RAFTKV_LOCK .*lock=False")
         self.clean()
@@ -81,7 +82,7 @@ class DaemonTests(FlavouredTestCase):
         self.marker.releasing()
         client = self.daemon()
         self.assert_refused(client)
-        self.marker.close(has_ended_well=True)
+        self.marker.close(has_succeeded=True, is_released=True)
         client.set("k", "v")
         self.assertEqual(self.client.get("k"), "v")
 
@@ -91,12 +92,24 @@ class DaemonTests(FlavouredTestCase):
         self.marker.keep()
         self.assert_refused(self.daemon())
         self.clean()
-        self.marker.close(has_ended_well=False)
+        self.marker.close(has_succeeded=False, is_released=True)
         self.assert_refused(self.daemon())
+
+    def test_failure_is_left_to_cleaner(self) -> None:
+        """The file of a failed command loses the sticky bit after a confirmed release."""
+        self.marker.close(has_succeeded=False, is_released=True)
+        (file,) = self.folder.iterdir()
+        self.assertEqual(stat.filemode(file.stat().st_mode), "-rw-------")
+
+    def test_loss_is_kept(self) -> None:
+        """It keeps the bit without that confirmation."""
+        self.marker.close(has_succeeded=False, is_released=False)
+        (file,) = self.folder.iterdir()
+        self.assertEqual(stat.filemode(file.stat().st_mode), "-rw------T")
 
     def test_elsewhere(self) -> None:
         """A missing file means nothing on another machine, in another folder with that path, or for another token."""
-        self.marker.close(has_ended_well=True)
+        self.marker.close(has_succeeded=True, is_released=True)
         with mock.patch.object(socket, "gethostname", return_value="another"):
             self.assert_refused(self.daemon())
         with mock.patch.dict(self.variables, RAFTKV_LOCK="deploy=99"):
@@ -108,10 +121,10 @@ class DaemonTests(FlavouredTestCase):
 
     def test_no_folder(self) -> None:
         """If no file can be created, the fence stays, and the marker of an outer command does not count."""
-        self.marker.close(has_ended_well=True)
+        self.marker.close(has_succeeded=True, is_released=True)
         self.folder.rmdir()
         marker = MarkerFile()
         self.variables |= marker.create(1)
-        marker.close(has_ended_well=True)
+        marker.close(has_succeeded=True, is_released=True)
         self.assertEqual(self.variables[MARKER_VARIABLE], "")
         self.assert_refused(self.daemon())
