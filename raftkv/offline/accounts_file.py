@@ -54,9 +54,13 @@ def read_accounts_file(
             if section not in SECTIONS:
                 raise BadRequest(f"unknown section; expected any of {', '.join(SECTIONS)}")
             where = f"{section}: "
-            for name, line, node in _entries(objects):  # noqa: B007  # likewise
+            for name, line, node in _entries(objects):  # likewise
                 where = f"{section}.{name:.80}: " if name.isprintable() else f"{section}: "
                 document = {field: _value(each, field, 1, warn_at) for field, _, each in _entries(node)}
+                for field, field_line, each in _entries(node):
+                    if field in NAMESPACE_FIELDS and document[field] is None and not each.value:
+                        line = field_line
+                        raise BadRequest(f"{field}: found no value, expected a number, or null for no limit")
                 if "password" in document:
                     raise BadRequest("password: expected password_hash, as 'raftkv user hash' prints it")
                 if any("$" in field for field in document):  # the message for an unknown field would show the hash

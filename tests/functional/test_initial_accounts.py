@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from base64 import b64encode
 
 from raftkv.access.passwords import hash_password
@@ -44,6 +45,21 @@ class InitialAccountsTests(ClusterTestCase):
         self.wait_ready(node)
         self.assertEqual(node.request("GET", "/v1/kv/k").status, 401)
         self.assertEqual(node.request("POST", "/v1/auth/login", login).json["user"], "alice")
+
+    def test_quota_without_value(self) -> None:
+        """A quota without a value prevents the first start, but no restart of a node that has the accounts."""
+        path = self.folder.resolve() / "accounts.yaml"
+        path.write_text("users: {alice: {roles: [admin]}}\n")
+        (node,) = self.make_cluster(1, auth={"initial": str(path)})
+        node.stop()
+        path.write_text(path.read_text() + "namespaces:\n  shop:\n    max_bytes:\n")
+        node.start()
+        self.wait_ready(node)
+        node.stop()
+        shutil.rmtree(node.data_dir)
+        node.start()
+        self.assertEqual(node.wait(), 1)
+        self.assertIn("line 4: namespaces.shop: max_bytes: found no value", node.log())
 
     def test_login_without_users(self) -> None:
         """Nobody can log in to a cluster without users."""

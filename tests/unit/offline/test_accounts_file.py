@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli import main
 from raftkv.errors import ConfigurationError
+from raftkv.kvstore.account_commands import NAMESPACE_FIELDS
 from raftkv.offline.accounts_file import initial_commands, read_accounts_file
 
 
@@ -48,6 +49,23 @@ class AccountsFileTests(SynchronousTestCase):
         ):
             found = read_accounts_file(self.file(f"namespaces: {{a: {{{field}: {text}}}}}"))
             self.assertEqual(repr(found["namespaces"]["a"][field]), repr(value))
+
+    def test_quota_without_value(self) -> None:
+        """Each quota whose value was left out is refused with its own line."""
+        places = [*(("namespaces", field) for field in NAMESPACE_FIELDS), ("users", "requests_per_second")]
+        for section, field in places:
+            for entry in (f"\n    {field}:\n", f"\n    {field}:  # 5\n\n", f" {{\n{field}: }}", f" {{\n{field}\n}}"):
+                path = self.file(f"{section}:\n  a:{entry}")
+                message = str(self.assertRaises(ConfigurationError, read_accounts_file, path))
+                self.assertIn(f"{path}, line 3: {section}.a: {field}: found no value", message)
+
+    def test_no_limit(self) -> None:
+        """An explicit ``null`` or 0 means no limit, and an empty list of roles needs no value."""
+        for text, value in (("null", None), ("~", None), ("0", 0)):
+            found = read_accounts_file(
+                self.file(f"namespaces: {{a: {{max_bytes: {text}}}}}\nusers: {{a: {{roles: }}}}")
+            )
+            self.assertEqual(found["namespaces"], {"a": {"max_bytes": value}})
 
     def test_warnings(self) -> None:
         """A star in a prefix and an octal number are accepted with a warning; a star in a key needs none."""
