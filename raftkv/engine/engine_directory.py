@@ -43,7 +43,7 @@ def load_engine(name: str, root: str, **limits: int) -> StorageEngine:
     """Return the engine ``rocksdb`` or ``lmdb`` for a data directory.
 
     :param limits: of RocksDB's cache and files; LMDB has one file, which the operating system caches.
-    :raises raftkv.errors.ConfigurationError: its package, which is optional, is not installed.
+    :raises raftkv.errors.ConfigurationError: its package, which is optional, cannot be imported.
     """
     try:
         if name == "lmdb":
@@ -54,7 +54,8 @@ def load_engine(name: str, root: str, **limits: int) -> StorageEngine:
     except ImportError as error:
         package = "rocksdict" if name == "rocksdb" else name
         raise ConfigurationError(
-            f"raft.engine: {name} needs the package {package}: pip install 'raftkv[{name}]'"
+            f"raft.engine: {name} needs the package {package}, which cannot be imported: {error}. "
+            f"If it is missing: pip install 'raftkv[{name}]'"
         ) from error
     return RocksEngine(root, **limits)
 

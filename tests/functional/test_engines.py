@@ -47,11 +47,11 @@ class EngineTests(EngineNodesTestCase):
             self.assertEqual(each.control("PUT", "/ns/team/v1/kv/b", b"v").json["error"]["code"], "quota_exceeded")
 
     def test_missing_package(self) -> None:
-        """A start without the engine's package says what to install."""
-        (self.folder / f"{self.package}.py").write_text("raise ImportError")
+        """A start without the engine's package names the cause, and says what to install."""
+        (self.folder / f"{self.package}.py").write_text("raise ImportError('libstdc++.so.6: no such file')")
         node = self.make_node(engine=self.engine)
         done = self.run_twistd("-n", "raftkv", f"--config={node.path}", first_path=str(self.folder))
-        self.assert_refused(done, f"pip install 'raftkv[{self.engine}]'")
+        self.assert_refused(done, "libstdc++.so.6: no such file", f"pip install 'raftkv[{self.engine}]'")
 
 
 class LmdbEngineTests(EngineTests):
