@@ -322,5 +322,5 @@ def refuse_loss_of_quorum(target: Configuration, healthy: Collection[str]) -> No
     if len(target.voters) - len(silent) < needed:
         raise Conflict(
             f"the quorum would be lost: of {len(target.voters)} voters {needed} are needed, and {', '.join(silent)} "
-            "do not respond; use force to make the change anyway"
+            "do not respond; first start them, or remove those that will not return"
         )

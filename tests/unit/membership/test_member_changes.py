@@ -230,5 +230,6 @@ class QuorumTests(SynchronousTestCase):
         refuse_loss_of_quorum(FIVE, "ab")
         refuse_loss_of_quorum(FIVE, "abc")
         error = str(self.assertRaises(Conflict, refuse_loss_of_quorum, FIVE, "al"))
-        self.assertIn("of 3 voters 2 are needed, and b, c do not respond", error)
+        self.assertIn("of 3 voters 2 are needed, and b, c do not respond; first start them, or remove", error)
+        self.assertNotIn("force", error)
         self.assertRaises(Conflict, refuse_loss_of_quorum, replace(FIVE, voters=frozenset("ab")), "a")
