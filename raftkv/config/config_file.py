@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from raftkv.common.file_kinds import NOT_CONTENT, NotUtf8, decode_text, is_content, may_quote, read_yaml_file
+from raftkv.config.data_mark import DATA_MARK
 from raftkv.config.node_config import Limits, NodeConfig
 from raftkv.config.settings_table import SETTINGS
 from raftkv.config.yaml_document import FileMistake, YamlDocument, expand_variables
@@ -81,7 +82,8 @@ def check_file(path: str) -> CheckedFile:
     if checked.mistakes and not may_quote(text, "configuration"):
         mistake = FileMistake(path, 1, found="no section 'raft'", expected="the configuration of a node")
         return CheckedFile(config=None, mistakes=(mistake,))
-    return checked
+    mark = os.path.join(os.path.dirname(os.path.abspath(path)), DATA_MARK)
+    return replace(checked, config=checked.config and replace(checked.config, data_mark_path=mark))
 
 
 def _without_mistakes(checked: CheckedFile, name: str) -> NodeConfig:

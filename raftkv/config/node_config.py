@@ -218,6 +218,7 @@ class NodeConfig:
     warnings: tuple[str, ...] = ()
     guessed_http_addr: str = field(default="", compare=False)  # the advertised one, if no setting names it
     states_history_bytes: bool = field(default=False, compare=False)  # the file sets it, perhaps to the default
+    data_mark_path: str = field(default="", compare=False)  # where the file has-data would be; empty without a file
 
     def __post_init__(self) -> None:
         bind, is_guessed = self.raft_bind_addr, not (self.raft_advertised_addr or self.http_advertised_addr)

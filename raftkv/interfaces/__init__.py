@@ -94,7 +94,7 @@ class FoundingReport:
 
     :ivar seen: the cluster id of the complete set of founders that it sees; else empty.
     :ivar promised: the cluster id of the set that it has promised in this attempt; else empty.
-    :ivar abstains: whether it knows of data elsewhere, so that others must not count it as a founder.
+    :ivar abstains: whether it knows of data elsewhere or has had data, so that others must not count it as a founder.
     :ivar encrypts: whether it has an active key for its files; ``None`` if it has not said so.
     """
 

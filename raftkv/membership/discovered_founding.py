@@ -23,7 +23,16 @@ from twisted.internet.task import deferLater
 
 from raftkv.interfaces import FoundingReport, Identity, Joined, Standing
 from raftkv.membership.discovery_services import QUERY_SECONDS, NodeFinder, NodeSurvey
-from raftkv.membership.founding import ClusterSearch, Found, Rejoin, Wait, by_history, join_one, wait_for_key
+from raftkv.membership.founding import (
+    ClusterSearch,
+    Found,
+    Rejoin,
+    Wait,
+    by_history,
+    join_one,
+    wait_for_data,
+    wait_for_key,
+)
 from raftkv.raft.configuration import Configuration, Member
 
 _ROUND_SECONDS: Final = 0.1  # after the report of this node has changed, since those of the others are about to
@@ -50,6 +59,7 @@ class FoundingAgreement:
 
     :param expect: the number of founders; 0 if the node only joins.
     :param encrypts: whether the node has a key for its files.
+    :param reason_to_abstain: returns why it must not found a cluster at present; empty if it may.
     :param stored: the last argument of ``store``, if there was one.
     :param store: writes a JSON object to disk, durably.
     :ivar report: the response to the probes of other nodes.
@@ -62,6 +72,7 @@ class FoundingAgreement:
         *,
         expect: int,
         encrypts: bool,
+        reason_to_abstain: Callable[[], str],
         stored: Mapping[str, Any] | None,
         store: Callable[[dict[str, Any]], None],
     ) -> None:
@@ -71,6 +82,7 @@ class FoundingAgreement:
             self.report = replace(self.report, attempt=stored["attempt"], promised=stored["promised"])
         self.founders = tuple(Founder(**each) for each in stored["founders"]) if stored else ()
         self._expect = expect
+        self._reason_to_abstain = reason_to_abstain
         self._store = store
         self._has_seen_cluster = False
         self._declined: set[str] = set()
@@ -87,12 +99,14 @@ class FoundingAgreement:
         if clusters := by_history(members):
             self._has_seen_cluster |= len(clusters) == 1  # then this node asks to join it
             return join_one(clusters, "discovery.source")
+        found = survey.problem or f"no member answers at {_described(survey.listed, survey)}"
         if self._has_seen_cluster or not self._expect:
             why = "one has existed" if self._expect else "discovery.expect is not set"
-            found = survey.problem or f"no member answers at {_described(survey.listed, survey)}"
             return Wait(reason=f"waiting for a cluster to join, since {why}: {found}")
         if self.report.promised:
             return self._collect_promises(survey)
+        if reason := self._reason_to_abstain():  # it reports no set, so no set with it is promised
+            return wait_for_data(reason, found)
         waiting = self._choose_set(survey)
         self._decline_other_sets(survey)
         return waiting

@@ -4,7 +4,8 @@ An empty data directory does not prove that a node is new: it may have voted and
 (B24). So the node asks the others in ``raft.peers``. If any of them has data (a term, a vote or a log), the cluster
 exists, and this node joins it as a learner. Otherwise it founds the cluster together with all of them, or with a
 majority if that is allowed, and records the incarnations of all that it has met. A node that refuses to answer may have
-data, so it prevents the founding. Nodes with and without a key for their files found no cluster together.
+data, so it prevents the founding. Nodes with and without a key for their files found no cluster together. A node that
+is known to have had data abstains: it may join, but neither founds a cluster nor counts for the others.
 """
 
 from __future__ import annotations
@@ -94,6 +95,15 @@ def wait_for_key(own: Identity, encrypting: Iterable[str]) -> Wait:
     )
 
 
+def wait_for_data(reason_to_abstain: str, found: str) -> Wait:
+    """Return the decision of a node that has had data, and finds no cluster.
+
+    :param found: the result of its search, as a text for operators.
+    """
+    reason, _, advice = reason_to_abstain.partition(TO_DO)
+    return Wait(reason=f"{reason}: {found}", advice=advice)
+
+
 def decide(
     own: Identity,
     peers: Mapping[str, str],
@@ -103,6 +113,7 @@ def decide(
     patient: bool,
     needs_all: bool,
     encrypts: bool,
+    reason_to_abstain: str,
     encrypting: Collection[str] = (),
     obstacles: Mapping[str, str] = MappingProxyType({}),
 ) -> Found | Rejoin | Wait:
@@ -114,6 +125,7 @@ def decide(
     :param patient: whether to wait for the other nodes even if a majority has no data.
     :param needs_all: whether a majority is never enough.
     :param encrypts: whether this node has a key for its files.
+    :param reason_to_abstain: why it must not found a cluster, with advice; empty if it may.
     :param encrypting: the nodes whose latest response without data, in any round, has reported such a key.
     :param obstacles: the nodes whose latest response, in any round, was a refusal or reported data; with its text.
     """
@@ -125,6 +137,10 @@ def decide(
         return join_one(inviting, "raft.peers")
     if obstacles := {**obstacles, **{node.node_id: _STRANGER for nodes in clusters for node in nodes}}:
         return _wait_for_operator(own, peers, obstacles)
+    if reason_to_abstain:
+        others = sorted(peers.keys() - {own.node_id})
+        asked = ", ".join(f"{peers[name]} ({silent.get(name, 'empty data directory')})" for name in others)
+        return wait_for_data(reason_to_abstain, f"no member answers at {asked}")
     if encrypting and not encrypts:
         return wait_for_key(own, encrypting)
     # A node that is founding the cluster itself, and has not met this one, counts neither for founding nor for joining:
@@ -318,6 +334,7 @@ class Founding(ClusterSearch):
     :param patience_seconds: how long to wait for all peers, although a majority would do.
     :param needs_all: whether to wait for them without a limit.
     :param encrypts: whether this node has a key for its files.
+    :param reason_to_abstain: returns why it must not found a cluster at present; empty if it may.
     """
 
     def __init__(
@@ -330,6 +347,7 @@ class Founding(ClusterSearch):
         patience_seconds: float,
         needs_all: bool,
         encrypts: bool,
+        reason_to_abstain: Callable[[], str],
         founded: Callable[[Joined], None],
         rejoin: Callable[[], None],
         failed: Callable[[Exception], None],
@@ -340,13 +358,15 @@ class Founding(ClusterSearch):
         self._patience_seconds = patience_seconds
         self._needs_all = needs_all
         self._encrypts = encrypts
+        self._reason_to_abstain = reason_to_abstain
         # These outlast a silence, since the operator restarts such a node to change its settings.
         self._obstacles: dict[str, str] = {}
         self._encrypting: set[str] = set()
 
     def report(self) -> FoundingReport:
         """Return the response to the probes of other nodes."""
-        return FoundingReport(abstains=bool(self._obstacles or self.addresses), encrypts=self._encrypts)
+        abstains = bool(self._obstacles or self.addresses or self._reason_to_abstain())
+        return FoundingReport(abstains=abstains, encrypts=self._encrypts)
 
     def _probe(self, name: str) -> Deferred[Standing]:
         def note(outcome: Standing | Failure) -> Standing | Failure:
@@ -387,6 +407,7 @@ class Founding(ClusterSearch):
                 patient=patient,
                 needs_all=self._needs_all,
                 encrypts=self._encrypts,
+                reason_to_abstain=self._reason_to_abstain(),
                 encrypting=self._encrypting,
                 obstacles=self._obstacles,
             )

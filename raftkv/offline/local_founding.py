@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 from raftkv.config import NodeConfig, cluster_id_of_peers
+from raftkv.config.data_mark import refuse_marked
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import Joined
 from raftkv.persistence.data_directory import (
@@ -39,7 +40,7 @@ class _StoredCluster(NamedTuple):
 def ensure_one_cluster(configs: Sequence[NodeConfig]) -> None:
     """Found a cluster if several files name no other nodes and have no data. Otherwise change nothing.
 
-    :raises raftkv.errors.ConfigurationError: the nodes would run as separate clusters.
+    :raises raftkv.errors.ConfigurationError: the nodes would run as separate clusters, or have lost their data.
     :raises raftkv.errors.StorageError: a directory is damaged, or cannot be written.
     """
     if len(configs) == 1:
@@ -48,6 +49,8 @@ def ensure_one_cluster(configs: Sequence[NodeConfig]) -> None:
     _refuse_equal("raft.dataDir", (os.path.realpath(config.data_dir) for config in configs))
     _refuse_equal("raft.advertisedAddr", (config.raft_advertised_addr for config in configs))
     if all(config.is_alone and not _has_started(config) for config in configs):
+        for config in configs:
+            refuse_marked(config)
         found_cluster(configs)
         return
     stored = {config.node_id: cluster for config in configs if (cluster := _stored_cluster(config))}

@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig
+from raftkv.config.data_mark import reason_to_abstain
 from raftkv.errors import CorruptData, DamagedLog
 from raftkv.interfaces import FoundingReport, Identity, IDisk, IForwarder, Joined, Standing
 from raftkv.membership import Founding, Joining, join_request
@@ -225,6 +226,7 @@ class Bootstrap:
                 patience_seconds=3 * config.election_timeout_seconds,
                 needs_all=config.founding_needs_all_peers,
                 encrypts=environment.encrypts(),
+                reason_to_abstain=lambda: reason_to_abstain(config),
                 founded=found,
                 rejoin=rejoin,
                 failed=self._fatal,

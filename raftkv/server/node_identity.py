@@ -10,6 +10,7 @@ from collections.abc import Callable
 from twisted.logger import Logger
 
 from raftkv.config import NodeConfig, cluster_id_of_peers
+from raftkv.config.data_mark import reason_to_abstain, refuse_marked
 from raftkv.config.file_warnings import more_nodes_advice
 from raftkv.errors import ConfigurationError, CorruptData
 from raftkv.interfaces import Identity, IDisk, Joined, Recovered
@@ -64,6 +65,7 @@ def founding_agreement(config: NodeConfig, identity: Identity, disk: IDisk, *, e
         identity,
         expect=config.discovery_expect,
         encrypts=encrypts,
+        reason_to_abstain=lambda: reason_to_abstain(config),
         stored=note.get("agreement"),
         store=lambda agreement: write_note(disk, JOINED_FILE, {**note, "agreement": agreement}),
     )
@@ -113,7 +115,8 @@ def load_or_create_identity(
     """Read the identity of a data directory, or create one.
 
     :param joined: how the node joined its cluster.
-    :raises raftkv.errors.ConfigurationError: it belongs to another node, or the node has to join first.
+    :raises raftkv.errors.ConfigurationError: it belongs to another node, or the node has to join first, or has lost
+        its data.
     :raises raftkv.errors.CorruptData: it cannot be trusted.
     """
 
@@ -126,6 +129,7 @@ def load_or_create_identity(
             write_note(disk, JOINING_FILE, {})
         if joined is not None:
             return joined.cluster_id, joined.incarnation
+        refuse_marked(config)
         cluster_id = make_id() if config.is_alone else cluster_id_of_peers(config.initial_peers())
         return cluster_id, make_id()
 

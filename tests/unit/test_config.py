@@ -165,7 +165,7 @@ class TableTests(SynchronousTestCase):
     def test_every_field_has_a_setting(self) -> None:
         """Every field of the dataclasses can be set, once, and nothing else can."""
         fields = sorted(entry.name for owner in (NodeConfig, Limits) for entry in dataclasses.fields(owner))
-        others = ["limits", "warnings", "guessed_http_addr", "states_history_bytes"]
+        others = ["limits", "warnings", "guessed_http_addr", "states_history_bytes", "data_mark_path"]
         self.assertCountEqual(
             [*(setting.field for setting in SETTINGS), *others],
             fields,

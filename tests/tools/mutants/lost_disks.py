@@ -14,6 +14,7 @@ SERVICE = "raftkv/membership/membership_service.py"
 ORIGIN = "raftkv/server/node_identity.py"
 
 FOUNDING_TESTS = ("tests.unit.membership.test_founding",)
+MARK_TESTS = ("tests.unit.starts.test_data_mark",)
 CLUSTER_TESTS = ("tests.unit.membership.test_cluster",)
 
 MUTANTS = (
@@ -106,6 +107,36 @@ MUTANTS = (
         reference="B24",
         edits=(Edit(FOUNDING, "if missing and (patient or len(answers) + 1 < needed):", "if missing and patient:"),),
         hints=FOUNDING_TESTS,
+    ),
+    Mutant(
+        name="marked-node-founds",
+        rule="An empty node that has had data founds no cluster with its peers.",
+        reference="our design",
+        edits=(Edit(FOUNDING, "    if reason_to_abstain:", "    if False:"),),
+        hints=MARK_TESTS,
+    ),
+    Mutant(
+        name="marked-node-counts",
+        rule="An empty node that has had data does not count for the founding of its peers.",
+        reference="our design",
+        edits=(Edit(FOUNDING, " or self._reason_to_abstain())", ")"),),
+        hints=MARK_TESTS,
+    ),
+    Mutant(
+        name="marked-node-promises",
+        rule="An empty node that has had data founds no cluster by discovery.",
+        reference="our design",
+        edits=(
+            Edit("raftkv/membership/discovered_founding.py", "if reason := self._reason_to_abstain():", "if False:"),
+        ),
+        hints=MARK_TESTS,
+    ),
+    Mutant(
+        name="marked-node-founds-alone",
+        rule="An empty node that has had data founds no cluster of one.",
+        reference="our design",
+        edits=(Edit(ORIGIN, "        refuse_marked(config)\n", ""),),
+        hints=MARK_TESTS,
     ),
     Mutant(
         name="incarnations-of-founders-forgotten",

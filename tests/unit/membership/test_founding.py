@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from functools import partial
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -33,20 +34,23 @@ def standing(name: str, *, holds: bool = False, encrypts: bool | None = None) ->
     return Standing(identity=identity(name), holds=holds, founding=FoundingReport(encrypts=encrypts))
 
 
+decide_for_a = partial(decide, identity("a"), PEERS, silent={}, needs_all=False, reason_to_abstain="")
+
+
 class DecideTests(SynchronousTestCase):
     """The decision, from what the others have said."""
 
     def decide(self, *answers: Standing, patient: bool = False) -> Found | Rejoin | Wait:
         """Decide for node a of three."""
         given = {answer.identity.node_id: answer for answer in answers}
-        return decide(identity("a"), PEERS, given, silent={}, patient=patient, needs_all=False, encrypts=False)
+        return decide_for_a(given, patient=patient, encrypts=False)
 
     def test_peer_without_key(self) -> None:
         """A node with a key does not count a founder without one, but counts one that says nothing about it."""
         answers = {"b": standing("b"), "c": standing("c", encrypts=False)}
-        waiting = decide(identity("a"), PEERS, answers, silent={}, patient=True, needs_all=False, encrypts=True)
+        waiting = decide_for_a(answers, patient=True, encrypts=True)
         self.assertIn("answer of c at c:1 (it has no active key in encryption.keyFile", waiting.reason)
-        found = decide(identity("a"), PEERS, answers, silent={}, patient=False, needs_all=False, encrypts=True)
+        found = decide_for_a(answers, patient=False, encrypts=True)
         self.assertEqual([member.incarnation for member in found.configuration.members.values()], ["A", "B", ""])
 
     def test_all_empty(self) -> None:
@@ -124,6 +128,7 @@ class FoundingTests(SynchronousTestCase):
             patience_seconds=3.0,
             needs_all=False,
             encrypts=False,
+            reason_to_abstain=lambda: "",
             founded=self.founded.append,
             rejoin=lambda: self.rejoined.append(self.service.addresses),
             failed=self.failed.append,
