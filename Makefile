@@ -170,9 +170,10 @@ lint: $(VENV)/.installed ## Run ruff and mypy
 format: $(VENV)/.installed ## Format the source
 	@$(BIN)/ruff format .
 
-upgrade: $(VENV)/.installed ## Write constraints.txt again, with the newest versions that setup.cfg allows
+upgrade: $(VENV)/.installed ## Write constraints.txt and the pins of a bundle's Python again, with the newest versions
 	@echo setuptools | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version $(firstword $(PYTHONS)) --no-annotate \
 		--custom-compile-command "make upgrade" --all-extras --output-file constraints.txt setup.cfg -
+	@$(BIN)/python -m tests.tools.bundle_pins
 
 clean: ## Remove files of tests and builds; keeps the nodes' data
 	rm -rf _trial_temp* docs/_build build dist .mypy_cache .ruff_cache .hypothesis

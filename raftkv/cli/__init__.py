@@ -65,6 +65,7 @@ COMMANDS = {
         "cluster": ("cluster_command", "Run a local cluster in the foreground until Ctrl-C."),
         "init": ("init_command", "Write the files for a secure cluster on several machines."),
         "deploy": ("deploy_command", "Make those machines equal to these files, through ssh."),
+        "bundle": ("bundle_command", "Write one file with Python and raftkv, for machines without them."),
         "run": ("run_command", "Run a node in the foreground."),
         "config": ("config_command", "Check a configuration file, or show its settings."),
         "certs": ("certs_command", "Create, renew and revoke certificates for TLS."),
@@ -87,7 +88,7 @@ COMMANDS = {
 _BY_NAME = {name: entry for section in COMMANDS.values() for name, entry in section.items()}
 #: They work on a node's files, or manage processes.
 NOT_ON_WINDOWS = {
-    *("bench", "certs", "cluster", "config", "deploy", "doctor"),
+    *("bench", "bundle", "certs", "cluster", "config", "deploy", "doctor"),
     *("init", "keys", "recover", "run", "snapshot", "wal"),
 }
 #: Their standard output is only a log, so they also run if it is closed.

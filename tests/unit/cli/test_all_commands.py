@@ -54,6 +54,7 @@ class DashTests(SynchronousTestCase):
         """Every parameter for a file has a type that knows the dash, or belongs to a command that handles it."""
         handled = {"keys create", "keys add", "keys use", "snapshot save", "snapshot status", "snapshot restore"}
         handled = {(name, "file") for name in (*handled, "set")}
+        handled |= {("bundle", "source")}  # refused: a wheel needs its name
         handled |= {("export", "output"), ("run", "logfile"), ("cluster", "configs")}
         handled |= {("snapshot to-etcd", "file"), ("snapshot to-etcd", "output")}
         handled |= {("deploy", "wheel"), ("deploy", "backup")}  # refused: each machine reads the file again

@@ -1,0 +1,54 @@
+"""Installs the pinned conda packages of Python and its libraries, for any architecture. It runs none of their code."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from pathlib import Path
+from typing import Final, Literal
+
+from rattler import BuildString, Channel, Config, PackageRecord, RepoDataRecord, Subdir, install
+from rattler.exceptions import InstallerError, InvalidChannelError
+
+from raftkv.cli.failures import Failure
+
+CHANNEL: Final = "conda-forge"
+SUBDIRS: Final[dict[str, Literal["linux-64", "linux-aarch64"]]] = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+# OpenSSL looks for its configuration and the CAs below this path, so only root may be able to create it. With /etc, it
+# would read the system's configuration, which can be invalid for this OpenSSL.
+_PREFIX: Final = "/opt/raftkv"
+
+
+def install_python(root: Path, pins: str, architecture: str, mirror: str | None) -> None:
+    """Install the packages of a ``conda.txt`` in ``root``, and their licences and recipes in its ``licenses``."""
+    rows = [line.split()[1:] for line in pins.splitlines() if line.startswith(f"{architecture} ")]
+    try:
+        address = Channel(mirror or CHANNEL).base_url.rstrip("/")
+        records = [_record(address, file, sha256) for file, sha256 in rows]
+        settings = Config.from_toml("allow-hard-links = false")  # the files are changed, and the cache's must not be
+        subdir = Subdir(SUBDIRS[architecture])
+        asyncio.run(install(records, root, platform=subdir, alternative_target_prefix=_PREFIX, config=settings))
+    except (InstallerError, InvalidChannelError) as error:
+        advice = f"this needs access to {CHANNEL}, or its mirror in --conda-mirror"
+        raise Failure(f"cannot fetch Python: {error}", "failed", advice=advice) from None
+    for path in (root / "conda-meta").glob("*.json"):
+        info = Path(json.loads(path.read_bytes())["extracted_package_dir"], "info")
+        for name in ("licenses", "recipe"):
+            if (info / name).exists():
+                shutil.copytree(info / name, root / "licenses" / path.stem / name)
+    (root / "share/licenses/gcc-libs").move(root / "licenses/gcc")
+    # GCC's packages lack the text of their licence. readline is pinned only for that text, and stays out of the bundle.
+    (readline,) = root.glob("licenses/readline-*")
+    (readline / "licenses/COPYING").move(root / "licenses/GPL-3.txt")
+    shutil.rmtree(readline)
+    shutil.rmtree(root / "ssl/certs")
+    (root / "ssl/certs").symlink_to("/etc/ssl/certs")  # Debian's CAs
+    (root / "ssl/cert.pem").symlink_to("/etc/pki/tls/cert.pem")  # Red Hat's
+
+
+def _record(address: str, file: str, sha256: str) -> RepoDataRecord:
+    subdir, file_name = file.split("/")
+    name, version, build = file_name.removesuffix(".conda").removesuffix(".tar.bz2").rsplit("-", 2)
+    package = PackageRecord(name, version, BuildString(build), 0, subdir, sha256=bytes.fromhex(sha256))
+    return RepoDataRecord(package, file_name, f"{address}/{file}", address)
