@@ -21,6 +21,7 @@ MODULES = {
     "raftkv": {"__init__", "errors"},
     "raftkv.testing": {
         "__init__",
+        "fork_server",
         "process_cluster",
         "pytest_plugin",
         "pytest_redirection",

@@ -127,6 +127,12 @@ class ThreadNode:
         """Whether it knows a leader and has caught up."""
         return bool(self._ask(lambda replica: replica.is_ready()[0]))
 
+    def _end_faults(self) -> None:
+        self.start()
+        self.delay(0)
+        if self._disk.is_full:
+            self.free_disk()
+
     def _cut_and_stop(self) -> None:
         self._reactor.cut_and_stop()
         for replica in (part for part in self._node if isinstance(part, Replica)):

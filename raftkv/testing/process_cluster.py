@@ -48,6 +48,9 @@ class ProcessNode:
             process.kill()
             process.wait()
 
+    def _end_faults(self) -> None:
+        self.start()
+
     def status(self) -> dict[str, Any]:
         """Return the response to ``GET /v1/status``; empty if the node does not answer."""
         return dict(json.loads(self._get("/v1/status") or "{}"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, cast
@@ -14,14 +14,14 @@ import pytest
 from raftkv import testing
 
 if TYPE_CHECKING:
-    from raftkv.testing.pytest_redirection import RunRedirection, SingleRedirection
+    from raftkv.testing.pytest_redirection import Redirection
     from raftkv.testing.pytest_requests import RequestGuard
 
 type _Cluster = testing.LocalCluster | testing.ProcessCluster
 
 _SESSION_OPTION: Final = "raftkv_session"
-_REDIRECTION: Final = pytest.StashKey["RunRedirection | SingleRedirection"]()
-_GUARD: Final = pytest.StashKey["RequestGuard"]()
+_REDIRECTION: Final[pytest.StashKey[Redirection]] = pytest.StashKey()
+_GUARD: Final[pytest.StashKey[RequestGuard]] = pytest.StashKey()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -33,25 +33,32 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Start the node for the whole run, if the option is set."""
     if early_config.getini(_SESSION_OPTION):
-        from raftkv.testing.pytest_redirection import RunRedirection
+        from raftkv.testing.pytest_redirection import NO_NODE, Redirection
 
         try:
             cluster = _make_cluster(1)
         except pytest.fail.Exception as error:
-            raise pytest.UsageError(f"{_SESSION_OPTION}: {error}") from None
-        early_config.stash[_REDIRECTION] = redirection = RunRedirection(early_config, cluster, _guard(early_config))
+            if not (early_config.known_args_namespace.help or early_config.known_args_namespace.version):
+                raise pytest.UsageError(f"{_SESSION_OPTION}: {error}") from None
+            os.environ.update(NO_NODE)  # pytest still imports conftest.py
+            return
+        early_config.stash[_REDIRECTION] = redirection = Redirection(early_config, cluster, _guard(early_config))
         early_config.pluginmanager.register(redirection)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Refuse a run in which the option has had no effect."""
+    if session.config.getini(_SESSION_OPTION) and _REDIRECTION not in session.config.stash:
+        raise pytest.UsageError(f"{_SESSION_OPTION}: conftest.py loads the plugin too late; use '-p {__name__}'")
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Run ``raftkv_env`` before a test's other fixtures, and register the hooks that the tests need."""
-    users = [names for item in session.items if "raftkv_env" in (names := getattr(item, "fixturenames", []))]
-    for names in users:
-        names.sort(key=lambda name: name != "raftkv_env")  # another one may start the application
-    if users:
-        _redirection(session.config)  # now, to see the wider fixtures of earlier tests
+    for item in session.items:
+        if "raftkv_env" in (names := getattr(item, "fixturenames", [])):
+            names.sort(key=lambda name: name != "raftkv_env")  # another one may write keys, or start the application
     if any(map(_has_nodes, session.items)):
-        _guard(session.config)  # likewise for their clients
+        _guard(session.config)  # now, to see the clients of earlier tests
         if find_spec("msgpack"):
             import_module("msgpack")  # under freezegun, its import warns of the replaced class datetime
 
@@ -68,12 +75,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 @pytest.fixture(autouse=True)
 def _raftkv_guard(request: pytest.FixtureRequest) -> Iterator[None]:
     """Protect the real cluster also from a test's fixtures that precede ours, such as one that deletes all keys."""
-    with ExitStack() as resources:
-        if _has_nodes(request.node):
-            resources.enter_context(_guard(request.config).refusing(any_cluster=False))
-        if request.config.getini(_SESSION_OPTION):  # an outage that a test simulates ends with it
-            patch = resources.enter_context(pytest.MonkeyPatch.context())
-            patch.setenv("RAFTKV_ADDRESSES", os.environ.get("RAFTKV_ADDRESSES", ""))
+    with _guard(request.config).refusing() if _has_nodes(request.node) else nullcontext():
         yield
 
 
@@ -81,8 +83,9 @@ def _raftkv_guard(request: pytest.FixtureRequest) -> Iterator[None]:
 def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     """A running cluster without keys, which ``from_env()`` and the command ``raftkv`` use during the test.
 
-    It is that of ``raftkv_cluster``, or with the option ``raftkv_session`` that of the whole run. With an indirect
-    parameter, it is a new one with so many nodes.
+    It needs the option ``raftkv_session``, and is the cluster of the whole run. Revisions continue from test to test.
+    Faults, and the clients of its ``client()``, end with the test. With an indirect parameter, it is a new cluster with
+    so many nodes; older clients and the running workers of older process pools stay with that of the run.
 
     A request to any other running cluster is not sent. It fails the test even if the error is caught, unless an earlier
     test has created the client. To distinguish a node from a mock, the fixture gets ``/health/live`` at such an
@@ -90,11 +93,7 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
 
     All fixtures import Twisted's default reactor, so install any other one first.
 
-    Without ``raftkv_session``: if a test also uses a fixture with module or session scope, ``from_env()`` connects to
-    an empty node during that fixture's teardown. So do not share that fixture with tests of your real cluster.
-    A cache, settings or a watch that an import has started still show the real cluster's keys.
-
-    With ``raftkv_session``:
+    Limits:
 
     - For an outage or a mock, a test can point ``RAFTKV_ADDRESSES`` at a loopback port without a node. Other addresses
       are ignored, and so are the default ones and those that the variable had before the first test.
@@ -104,22 +103,13 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     - A ``run`` or ``lead`` that an import or a wider-scoped fixture has started keeps its leadership. A test that
       campaigns in that election must resign by itself.
     """
-    from raftkv.testing.pytest_redirection import SingleRedirection
-
-    redirection = _redirection(request.config)
-    with ExitStack() as resources:
-        if isinstance(redirection, SingleRedirection):
-            resources.enter_context(redirection.during_test(request))
-            resources.enter_context(_guard(request.config).refusing(any_cluster=True))
-        if hasattr(request, "param"):
-            cluster = _make_cluster(request.param)
-            resources.enter_context(cluster)
-        elif isinstance(redirection, SingleRedirection):
-            cluster = request.getfixturevalue("raftkv_cluster")
-        else:
-            cluster = cast("_Cluster", redirection.emptied_cluster())
-        with cluster.environment():
-            yield cluster
+    if _REDIRECTION not in request.config.stash:
+        message = f"raftkv_env needs the line '{_SESSION_OPTION} = true' in pytest's configuration"
+        pytest.fail(f"{message}, such as under [tool.pytest.ini_options] in pyproject.toml", pytrace=False)
+    shared = request.config.stash[_REDIRECTION]
+    nodes = _make_cluster(request.param) if hasattr(request, "param") else shared.emptied_cluster()
+    with nodes as cluster, cluster.environment():
+        yield cast("_Cluster", cluster)
 
 
 @pytest.fixture
@@ -129,7 +119,7 @@ def raftkv_cluster(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
     It is a ``LocalCluster``, or a ``ProcessCluster`` if only raftkv-client is installed. A request to the addresses
     that ``from_env()`` would use fails the test, and is not sent.
     """
-    with _make_cluster(getattr(request, "param", 1)) as cluster, _guard(request.config).refusing(any_cluster=False):
+    with _make_cluster(getattr(request, "param", 1)) as cluster, _guard(request.config).refusing():
         yield cluster
 
 
@@ -138,7 +128,7 @@ def raftkv_store(request: pytest.FixtureRequest) -> Iterator[testing.MemoryStore
     """An empty ``MemoryStore``. It does not affect ``from_env()``, but a request to its addresses fails the test."""
     with _failing_in_one_line():
         store = testing.MemoryStore()
-    with _guard(request.config).refusing(any_cluster=False):
+    with _guard(request.config).refusing():
         yield store
 
 
@@ -156,18 +146,9 @@ def _guard(config: pytest.Config) -> RequestGuard:
     from raftkv.testing.pytest_requests import RequestGuard
 
     if _GUARD not in config.stash:
-        config.stash[_GUARD] = guard = RequestGuard(config)
+        config.stash[_GUARD] = guard = RequestGuard(config, any_cluster=config.getini(_SESSION_OPTION))
         config.pluginmanager.register(guard)
     return config.stash[_GUARD]
-
-
-def _redirection(config: pytest.Config) -> RunRedirection | SingleRedirection:
-    from raftkv.testing.pytest_redirection import SingleRedirection
-
-    if _REDIRECTION not in config.stash:
-        config.stash[_REDIRECTION] = redirection = SingleRedirection(config, lambda: _make_cluster(1), _guard(config))
-        config.pluginmanager.register(redirection)
-    return config.stash[_REDIRECTION]
 
 
 @contextmanager

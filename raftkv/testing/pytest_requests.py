@@ -26,21 +26,24 @@ from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.retry import GiveUp, Route
 from raftkv.common.node_urls import DEFAULT_ADDRESSES, REAL_CLUSTER, endpoint, is_node, nodes_in
 from raftkv.errors import BadRequest
+from raftkv.testing.fork_server import retire_fork_server
 from raftkv.testing.temporary_cluster import is_test_node
 
-_ADVICE: Final = (
-    "use the fixture's client(), or from_env() with raftkv_env. If from_env() runs at import, or tests share its "
-    "client, set 'raftkv_session = true' in pytest's configuration"
-)
+_ADVICE: Final = "use the fixture's client(), or from_env() with 'raftkv_session = true' in pytest's configuration"
 
 
 class RequestGuard:
-    """A plugin of pytest."""
+    """A plugin of pytest.
 
-    def __init__(self, config: pytest.Config) -> None:
-        self._original = nodes_in(os.environ)
+    :param any_cluster: whether to refuse requests also to any other running cluster that is not the tests'.
+    """
+
+    def __init__(self, config: pytest.Config, *, any_cluster: bool) -> None:
+        self._any_cluster = any_cluster
+        # In a worker of pytest-xdist, the main process has hidden the real addresses already.
+        self._original = nodes_in(os.environ).union(os.environ.get(REAL_CLUSTER, "").split()[1:])
         self._refused: set[tuple[str, bool]] = set()  # since the last report: messages, and whether they fail the test
-        self._blocks: list[bool] = []  # the argument of each active one; fixtures need not end in reverse order
+        self._blocks = 0  # the active ones; fixtures need not end in reverse order
         self._patches = pytest.MonkeyPatch()
         self._real: set[str] = set()  # endpoints
         self._is_discovered = False
@@ -52,28 +55,27 @@ class RequestGuard:
         config.add_cleanup(partial(RUNNER_OBSERVERS.remove, self._note_client))
 
     @contextmanager
-    def refusing(self, *, any_cluster: bool) -> Iterator[None]:
-        """Refuse requests to the addresses of the environment during a block.
-
-        :param any_cluster: also those to any other running cluster that is not the tests'.
-        """
+    def refusing(self) -> Iterator[None]:
+        """Refuse requests to the addresses of the environment during a block."""
         if not self._blocks:
             self._begin()
         self._is_node.cache_clear()
-        self._blocks.append(any_cluster)
+        self._blocks += 1
         try:
             yield
         finally:
-            self._blocks.remove(any_cluster)
+            self._blocks -= 1
             if not self._blocks:
                 self._patches.undo()
                 RPC_OBSERVERS.remove(self._check_native)
+                retire_fork_server()
 
     def note_variables(self) -> None:
         """During a block, count the present addresses of the environment as real too, as those of a ``.env`` file."""
         named = self._original | nodes_in(os.environ) or DEFAULT_ADDRESSES
         self._real = self._real | {endpoint(address) for address in named if not is_test_node(address)}
         self._patches.setenv(REAL_CLUSTER, " ".join([str(os.getpid()), *sorted(self._real)]))
+        retire_fork_server()
 
     def _begin(self) -> None:
         self._real = set()
@@ -104,11 +106,11 @@ class RequestGuard:
             return True
         if self._is_discovered and isinstance(route, DiscoveredRoute):
             return True
-        return any(self._blocks) and self._is_node(address)
+        return self._any_cluster and self._is_node(address)
 
     def _check_native(self, addresses: set[str]) -> None:
         for address in sorted(addresses):
-            if any(self._blocks) and not is_test_node(address) and is_node(f"rpc://{address}", if_silent=False):
+            if self._any_cluster and not is_test_node(address) and is_node(f"rpc://{address}", if_silent=False):
                 raise self._refusal(address, fails=True)
 
     def _refusal(self, address: str, *, fails: bool) -> BadRequest:

@@ -17,6 +17,7 @@ from raftkv.client import sync
 from raftkv.client.runtime import monotonic_clock
 from raftkv.common.free_ports import reserve_port
 from raftkv.common.node_urls import TEST_CLUSTERS, endpoint
+from raftkv.testing.fork_server import retire_fork_server
 
 PATIENCE_SECONDS: Final = 30.0
 MEMORY_ADDRESS: Final = "http://localhost:1"  #: of the clients of a ``MemoryStore``, which connect to nothing
@@ -39,6 +40,8 @@ class ClusterNode(Protocol):
 
     def kill(self) -> None: ...
 
+    def _end_faults(self) -> None: ...
+
     def status(self) -> dict[str, Any]: ...
 
     @property
@@ -54,6 +57,7 @@ class TemporaryCluster[Node: ClusterNode](ABC):
         self._names = [f"node{number}" for number in range(1, nodes + 1)]
         self._settings = {**_SETTINGS, **(settings or {})}
         self._resources = ExitStack()
+        self._clients = ExitStack()
         self.nodes: list[Node] = []
 
     def start(self) -> Self:
@@ -80,6 +84,7 @@ class TemporaryCluster[Node: ClusterNode](ABC):
             wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
             _TEST_ENDPOINTS.update(map(endpoint, self.addresses))
             resources.enter_context(self._listed(is_current=False))
+            resources.push(self._clients)
             self._resources = resources.pop_all()
         return self
 
@@ -100,13 +105,13 @@ class TemporaryCluster[Node: ClusterNode](ABC):
 
     def client(self, **options: Any) -> sync.KVClient:
         """Return a new blocking client, which is closed with the cluster."""
-        return self._resources.enter_context(sync.KVClient(self.addresses, **options))
+        return self._clients.enter_context(sync.KVClient(self.addresses, **options))
 
     @contextmanager
     def environment(self) -> Iterator[Self]:
         """Point ``from_env()`` and the command ``raftkv`` at these nodes during a ``with`` block.
 
-        All other variables ``RAFTKV_*`` are hidden. A client that exists already keeps its addresses.
+        All other variables ``RAFTKV_*`` are hidden. A client or a process that exists already keeps its addresses.
         """
         if not self.nodes:  # an empty variable would select the default addresses
             raise RuntimeError("the cluster is not running; use 'with', or start() first")
@@ -114,10 +119,12 @@ class TemporaryCluster[Node: ClusterNode](ABC):
         os.environ["RAFTKV_ADDRESSES"] = ",".join(self.addresses)
         try:
             with self._listed(is_current=True):
+                retire_fork_server()
                 yield self
         finally:
             _remove_variables()
             os.environ.update(hidden)
+            retire_fork_server()
 
     def leader(self) -> Node:
         """Wait until there is exactly one leader, and return it."""
@@ -134,12 +141,14 @@ class TemporaryCluster[Node: ClusterNode](ABC):
         own = ",".join(self.addresses)
         if (others := os.environ.get(TEST_CLUSTERS)) is not None:
             os.environ[TEST_CLUSTERS] = f"{own} {others}" if is_current else f"{others} {own}"
+            retire_fork_server()
         try:
             yield
         finally:
             if own in (clusters := os.environ.get(TEST_CLUSTERS, "").split()):
                 clusters.remove(own)
                 os.environ[TEST_CLUSTERS] = " ".join(clusters)
+                retire_fork_server()
 
     def _start_nodes(self) -> None:
         for node in self.nodes:
@@ -160,14 +169,9 @@ def is_test_node(address: str) -> bool:
     return endpoint(address) in _TEST_ENDPOINTS
 
 
-def own_variables() -> dict[str, str]:
-    """Return the variables of raftkv in the environment."""
-    return {name: os.environ[name] for name in list(os.environ) if name.startswith("RAFTKV_")}
-
-
 def _remove_variables() -> dict[str, str]:
     """Remove the variables of raftkv from the environment, and return them."""
-    return {name: os.environ.pop(name) for name in own_variables()}
+    return {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("RAFTKV_")}
 
 
 def wait_for[T](what: str, find: Callable[[], T | None]) -> T:

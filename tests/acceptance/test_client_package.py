@@ -14,6 +14,8 @@ from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 from raftkv import __version__
+from raftkv.testing import LocalCluster
+from tests.functional.example_suite import SUITE, counted_requests
 from tests.functional.processes import ROOT, FunctionalTestCase, free_port
 
 EXAMPLES = ROOT / "docs" / "examples"
@@ -74,6 +76,7 @@ def test_job(raftkv_env):
         assert client.get("shop/mailer") != "0"
 """
 NATIVE_IMPORT = "from raftkv.client import NativeClient"
+PYTEST_WITH_NODE = ("-Bm", "pytest", "-c", os.devnull, "--rootdir=.", "-oraftkv_session=true")
 UV = (sys.executable, "-m", "uv")
 
 
@@ -202,7 +205,20 @@ class ClientPackageTests(FunctionalTestCase):
         self.pip("install", str(self.source / CLIENT), "pytest")
         (self.folder / "test_it.py").write_text(JOB_AND_SETTINGS_TEST)
         self.variables["PATH"] = f"{os.defpath}:{Path(sys.executable).parent}"
-        self.assertIn("1 passed", self.call(self.python, "-m", "pytest", "-c", os.devnull, "--rootdir=.", "test_it.py"))
+        self.assertIn("1 passed", self.call(self.python, *PYTEST_WITH_NODE, "test_it.py"))
+
+    def test_examples_with_xdist(self) -> None:
+        """The manual's examples pass in the workers of pytest-xdist, and the real cluster receives no request."""
+        self.pip("install", str(self.source / CLIENT), "pytest-xdist", "fastapi", "httpx2", "django", "celery")
+        for name, text in SUITE.items():
+            (self.folder / f"{name}.py").write_text(text)
+        real = self.enterContext(LocalCluster()).addresses[0]
+        before = counted_requests(real)
+        self.variables |= {"PATH": os.defpath, "PYTHONPATH": str(EXAMPLES), "RAFTKV_ADDRESSES": real}
+        self.assertIn("raftkv_session (bool)", self.call(self.python, *PYTEST_WITH_NODE, "--help"))
+        self.variables["PATH"] += f":{Path(sys.executable).parent}"
+        self.assertIn("= 5 passed", self.call(self.python, *PYTEST_WITH_NODE, "-n2", *(f"{name}.py" for name in SUITE)))
+        self.assertEqual(counted_requests(real), before)
 
     def test_beside_raftkv(self) -> None:
         """Both install from a git URL and work together. Different versions are an error at the import."""

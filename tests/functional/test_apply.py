@@ -147,7 +147,7 @@ class ManualTests(CommandTestCase):
         """The manual's test accepts its file and one of 1,000 names, but no typo, value out of range or wrong name."""
         require_package("pytest")
         (file,), (test,) = (blocks("commands.md", "Keys from a file", language) for language in ("yaml", "python"))
-        (self.folder / "pytest.ini").touch()
+        (self.folder / "pytest.ini").write_text("[pytest]\nraftkv_session = true\n")
         (self.folder / "shop.py").write_text(_APPLICATION)
         (self.folder / "test_shop.py").write_text(test)
         (self.folder / "conftest.py").write_text(_IN_EACH_FOLDER)

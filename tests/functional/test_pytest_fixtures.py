@@ -7,8 +7,10 @@ import subprocess
 import sys
 
 from raftkv.testing import LocalCluster
-from tests.functional.processes import ROOT, FunctionalTestCase, environment, require_package
+from tests.functional.example_suite import EXAMPLES, SUITE, counted_requests
+from tests.functional.processes import FunctionalTestCase, environment, require_package
 
+_OFF = "-oraftkv_session=false"
 _ORDINARY = """
 import os, subprocess, sys
 import pytest
@@ -23,7 +25,8 @@ def test_application(application, raftkv_env, raftkv_cluster):
     assert [name for name in os.environ if name.startswith("RAFTKV_")] == ["RAFTKV_ADDRESSES"]
     application.set("order", "1")
     subprocess.run([sys.executable, "-m", "raftkv.cli", "set", "command", "2"], check=True)
-    assert [record.text for record in raftkv_cluster.client().range(prefix="")] == ["2", "1"]
+    assert [record.text for record in raftkv_env.client().range(prefix="")] == ["2", "1"]
+    assert raftkv_cluster.client().page().revision == 0
     os.environ["RAFTKV_NAMESPACE"] = "left-behind"
 
 @pytest.mark.parametrize("raftkv_env", [3], indirect=True)
@@ -31,9 +34,154 @@ def test_three_nodes(raftkv_env, application):
     raftkv_env.leader().kill()
     assert application.increment("order").value == 1
 
-def test_released_fixtures(raftkv_cluster, raftkv_store):
+def test_after():
+    assert [name for name in os.environ if name.startswith("RAFTKV_")] == ["RAFTKV_ADDRESSES"]
+"""
+_WITHOUT_OPTION = """
+import os
+import pytest
+
+@pytest.fixture(scope="session")
+def application():
+    print("has", "run")
+
+def test_env(application, raftkv_env):
+    print("has", "run")
+
+def test_other_fixtures(raftkv_cluster, raftkv_store):
     assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
-    assert os.environ["RAFTKV_LOCK"] == "real=1" and "RAFTKV_NAMESPACE" not in os.environ
+    assert os.environ["RAFTKV_LOCK"] == "real=1"
+"""
+_UNTOUCHED = """
+import os, sys
+
+def test_plain():
+    assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
+    assert not [name for name in os.environ if name.startswith("PYTEST_RAFTKV")]
+    assert "raftkv.client" not in sys.modules
+"""
+_FAULTS = """
+import pytest
+from shop import client
+
+kept = []
+
+def assert_healthy():
+    node = kept[0].nodes[0]
+    assert node.is_running
+    client.set("order", "1")
+    assert "disk_full" not in node.status()["alarms"]
+
+@pytest.mark.parametrize("has_fixture", [True, False])
+@pytest.mark.parametrize("faults", ["fill_disk", "delay", "kill", "fill_disk delay kill"])
+class TestFault:
+    def test_fault(self, raftkv_env, faults, has_fixture):
+        kept.append(raftkv_env)
+        for fault in faults.split():
+            getattr(raftkv_env.nodes[0], fault)(*[3600] * (fault == "delay"))
+
+    def test_next(self, request, faults, has_fixture):
+        if has_fixture:
+            request.getfixturevalue("raftkv_env")
+        assert_healthy()
+"""
+_IN_PAIRS = """
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: item.callspec.id)
+"""
+_LEFT_CLIENTS = """
+import pytest
+
+kept = []
+
+def test_first(raftkv_env):
+    kept.append(raftkv_env.client())
+    kept[0].set("order", "1")
+
+def test_second(raftkv_env):
+    assert raftkv_env.client().set("order", "1").revision > 1
+    with pytest.raises(Exception, match="closed"):
+        kept[0].get("order")
+"""
+_POOL = """
+from concurrent.futures import ProcessPoolExecutor
+from raftkv.client.sync import KVClient
+
+def count():
+    with KVClient.from_env(timeout=5) as client:
+        return client.increment("order").value
+
+def in_child(function, *arguments):
+    with ProcessPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
+"""
+_CHILDREN = """
+import os
+from concurrent.futures import ProcessPoolExecutor
+import pytest
+import loader
+from pool import count, in_child
+
+older = ProcessPoolExecutor(1)
+older.submit(abs, 0).result()
+
+@pytest.mark.parametrize("raftkv_env", [1, 1], indirect=True)
+def test_own_nodes(raftkv_env):
+    assert in_child(count) == 1
+    assert raftkv_env.client().get("order") == "1"
+
+def test_outage(monkeypatch):
+    monkeypatch.setenv("RAFTKV_ADDRESSES", dead := loader.dead_address())
+    assert in_child(os.getenv, "RAFTKV_ADDRESSES") == dead
+
+def test_after_the_outage():
+    assert in_child(count) == 1
+
+def test_older_pool(raftkv_env):
+    assert (in_child(count), older.submit(count).result()) == (1, 2)
+    assert raftkv_env.client().get("order") == "2"
+
+def test_environment(raftkv_env, raftkv_cluster):
+    assert in_child(count) == 1
+    with raftkv_cluster.environment():
+        assert in_child(count) == 1
+    assert in_child(count) == 2
+
+def test_chosen_cluster(request, monkeypatch):
+    in_child(abs, 0)
+    cluster = request.getfixturevalue("raftkv_cluster")
+    monkeypatch.setenv("RAFTKV_ADDRESSES", cluster.addresses[0])
+    in_child(count)
+    assert cluster.client().get("order") == "1"
+"""
+_CHILDREN_WITHOUT_OPTION = """
+import os
+import pytest
+from pool import count, in_child
+from raftkv.testing import LocalCluster
+
+def test_before():
+    in_child(abs, 0)
+
+def test_refused(raftkv_cluster):
+    with pytest.raises(ValueError, match="needs-raftkv_env"):
+        in_child(count)
+
+def test_after():
+    assert in_child(os.getenv, "PYTEST_RAFTKV_REFUSED") is None
+
+def test_environment():
+    in_child(abs, 0)
+    with LocalCluster() as cluster, cluster.environment():
+        assert in_child(count) == 1
+        assert cluster.client().get("order") == "1"
+    assert in_child(os.getenv, "RAFTKV_ADDRESSES") == os.environ["REAL"]
+"""
+_OWN_START_METHOD = """
+import multiprocessing
+
+def test_start_method(raftkv_env, raftkv_cluster):
+    multiprocessing.set_start_method("spawn")
 """
 _SHOP = """
 from raftkv.client.sync import KVClient
@@ -49,36 +197,6 @@ def test_order(raftkv_env, turn):
     assert client.increment("order").value == 1
     assert raftkv_env.client().get("order") == "1"
     raftkv_env.leader().kill()
-"""
-_LATE = """
-from raftkv.client.sync import KVClient
-
-kept = []
-
-def test_forgets_its_client(raftkv_env):
-    kept.append(KVClient.from_env())
-
-def test_closes_its_client():
-    kept.append(KVClient.from_env())
-    kept[-1].close()
-
-def test_unaffected(raftkv_env):
-    pass
-
-def test_imports():
-    import shop
-
-def test_order(raftkv_env):
-    import shop
-    shop.client.increment("order")
-"""
-_DJANGO = """
-from django.test import Client
-from django_flags import flags
-
-def test_theme(raftkv_env):
-    flags.wait_for(raftkv_env.client().set("shop/flags/dark", "on").revision)
-    assert Client(headers={"host": "localhost"}).get("/theme").text == "dark"
 """
 _SLOW_SETTINGS = """
 import time
@@ -112,22 +230,10 @@ def shop():
 def factory(request):
     return lambda: request.addfinalizer(write)
 
-@pytest.fixture(scope="session")
-def of_real_cluster():
-    KVClient.from_env().close()
-    yield
-    assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
-
-def test_before(factory, of_real_cluster):
-    assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
-
-def test_open(raftkv_env, shop, factory, of_real_cluster):
-    assert raftkv_env.client().page().revision == 1
+def test_open(shop, factory, raftkv_env):
+    assert raftkv_env.client().get("shop/open") == "no"
     factory()
     atexit.register(write)
-
-def test_after():
-    assert os.environ["RAFTKV_ADDRESSES"] == os.environ["REAL"]
 """
 _DOTENV = """
 import os, subprocess, sys
@@ -354,13 +460,13 @@ def test_without_fixture():
 def test_bad_client(raftkv_store):
     KVClient.from_env().get("order")
 
-@pytest.mark.parametrize("fixture", ["raftkv_env", "raftkv_store"])
+@pytest.mark.parametrize("fixture", ["raftkv_cluster", "raftkv_store"])
 def test_innocent(request, fixture):
     request.getfixturevalue(fixture).client().set("order", "1")
     with pytest.raises(Exception, match="nothing was sent"):
         kept[0].set("order", "1")  # as its background work would
 
-def test_unaffected(raftkv_env):
+def test_unaffected(raftkv_cluster):
     pass
 """
 _RETRYING_CACHE = """
@@ -396,18 +502,6 @@ async def elapse(runtime, timer):
     for ended in list(runtime._spawned):
         await runtime.wait(ended, 60)
 """
-_OLD_CLEANUP = """
-import pytest
-from shop import client
-
-@pytest.fixture(scope="module")
-def keys():
-    yield []
-    client.set("order", "")
-
-def test_nothing(raftkv_env, keys):
-    pass
-"""
 _COST = """
 import sys
 from raftkv.testing import LocalCluster, pytest_plugin
@@ -426,41 +520,6 @@ def test_cost(raftkv_env, request):
         with LocalCluster() as cluster:
             assert calls_of_guard(request, cluster.client()) == first
 """
-_MIXED_FIXTURES = """
-import os
-import pytest
-from raftkv.client.sync import KVClient
-
-def clean_up(keys):
-    with KVClient.from_env() as client:
-        client.set(keys.pop(), "")
-
-@pytest.fixture(scope="session")
-def with_client():
-    KVClient.from_env().close()
-    yield (keys := [])
-    clean_up(keys)
-
-@pytest.fixture(scope="session")
-def with_variable():
-    os.environ["RAFTKV_TOKEN"] = "own"
-    yield (keys := [])
-    clean_up(keys)
-    del os.environ["RAFTKV_TOKEN"]
-
-@pytest.fixture(scope="session")
-def with_dotenv():
-    yield (keys := [])
-    os.environ["RAFTKV_ADDRESSES"] = os.environ["REAL"]
-    clean_up(keys)
-
-def test_before(with_client, with_variable):
-    pass
-
-def test_keys(raftkv_env, with_client, with_variable, with_dotenv):
-    for keys in with_client, with_variable, with_dotenv:
-        keys.append("order")
-"""
 _NATIVE = """
 import loader
 from raftkv.client.native import NativeClient
@@ -470,13 +529,12 @@ def test_native(raftkv_env):
     NativeClient(loader.dead_address())
 """
 _REAL_REQUESTS = """
-import contextlib, http.server, os, subprocess, sys, threading
+import contextlib, os, subprocess, sys
 import pytest
-from raftkv.client.native import NativeClient
 from raftkv.client.sync import KVClient
 
-def write(*addresses):
-    with contextlib.suppress(Exception), KVClient(addresses) if addresses else KVClient.from_env() as client:
+def write():
+    with contextlib.suppress(Exception), KVClient.from_env() as client:
         client.set("order", "1")
 
 @pytest.fixture
@@ -491,15 +549,6 @@ def test_bad_variables(request, fixture):
 def test_bad_earlier_fixture(earlier, raftkv_store):
     pass
 
-def test_bad_address(raftkv_env):
-    write(os.environ["REAL"].replace("127.0.0.1", "localhost"))
-
-def test_bad_other_cluster(raftkv_env):
-    write(os.environ["OTHER"])
-
-def test_bad_native(raftkv_env):
-    NativeClient(os.environ["OTHER_RPC"])
-
 def test_command(raftkv_cluster):
     command = [sys.executable, "-m", "raftkv.cli", "set", "order", "1"]
     assert "needs-raftkv_env" in subprocess.run(command, capture_output=True, text=True).stderr
@@ -513,31 +562,31 @@ def test_other_cluster(raftkv_store):
     with KVClient(os.environ["OTHER"]) as client:
         assert client.get("order") is None
 
+def test_without_fixture():
+    with KVClient.from_env() as client:
+        assert client.get("order") is None
+"""
+_OTHER_CLUSTERS = """
+import contextlib, http.server, os, threading
+import pytest
+from raftkv.client.native import NativeClient
+from raftkv.client.sync import KVClient
+
+@pytest.mark.parametrize("name", ["REAL", "OTHER"])
+@pytest.mark.parametrize("raftkv_env", [1], indirect=True)
+def test_bad_address(raftkv_env, name):
+    with contextlib.suppress(Exception), KVClient(os.environ[name].replace("127.0.0.1", "localhost")) as client:
+        client.set("order", "1")
+
+def test_bad_native(raftkv_env):
+    NativeClient(os.environ["OTHER_RPC"])
+
 def test_mock(raftkv_env):
     with http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         with KVClient(f"http://127.0.0.1:{server.server_port}") as client, pytest.raises(Exception, match="501"):
             client.get("order", timeout=1)
         server.shutdown()
-
-def test_without_fixture():
-    with KVClient.from_env() as client:
-        assert client.get("order") is None
-"""
-_SHARED = """
-import functools
-from raftkv.client.sync import KVClient
-
-kv = functools.cache(lambda: KVClient.from_env(timeout=0.2))
-
-def test_other_failure(raftkv_env):
-    assert raftkv_env.client().get("order")
-
-def test_first(raftkv_env):
-    kv().set("order", "1", timeout=30)
-
-def test_second(raftkv_env):
-    kv().set("order", "1")
 """
 _LOCKS = """
 import pytest
@@ -685,60 +734,111 @@ class FixtureTests(FunctionalTestCase):
         with LocalCluster() as real:
             variables = {"RAFTKV_ADDRESSES": real.addresses[0], "REAL": real.addresses[0], "RAFTKV_LOCK": "real=1"}
             variables["PATH"] = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
-            variables = environment({**variables, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, str(ROOT / "docs/examples"))
+            variables = environment({**variables, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, str(EXAMPLES))
             command = [sys.executable, "-B", *arguments]
+            before = counted_requests(real.addresses[0])
             done = subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, text=True, check=False)
+            self.has_reached_real = counted_requests(real.addresses[0]) != before
             self.assertEqual(real.client().page().revision, 0, done.stdout)
         return done.stdout + done.stderr
 
     def pytest(self, *arguments: str, **modules: str) -> str:
-        (self.folder / "pytest.ini").touch()
+        """Run pytest with the option in its file."""
+        (self.folder / "pytest.ini").write_text("[pytest]\nraftkv_session = true\n")
         return self.python("-mpytest", "-praftkv.testing.pytest_plugin", "-pno:cacheprovider", *arguments, **modules)
 
     def test_redirection(self) -> None:
-        """Clients, commands and earlier fixtures use the test's nodes. Other tests see the variables unchanged."""
+        """Clients, commands and earlier fixtures use the nodes of raftkv_env, which are not those of raftkv_cluster."""
         self.assertIn(" 3 passed in", self.pytest(test_it=_ORDINARY))
 
-    def test_real_requests(self) -> None:
-        """A request to the real cluster is not sent, and fails the test. With raftkv_env, so does any other cluster."""
+    def test_without_option(self) -> None:
+        """Without the option, neither a test with raftkv_env nor its fixtures run. The other fixtures work."""
+        output = self.pytest(_OFF, "-s", test_it=_WITHOUT_OPTION)
+        self.assertRegex(output, "_\nraftkv_env needs the line 'raftkv_session = true' .*\n=")
+        self.assertNotIn("has run", output)
+        self.assertIn(" 1 passed, 1 error in", output)
+
+    def test_untouched_run(self) -> None:
+        """A run without the option and the fixtures keeps its variables, and does not import the client."""
+        self.assertIn("= 1 passed in", self.pytest(_OFF, test_it=_UNTOUCHED))
+
+    def test_late_plugin(self) -> None:
+        """No test runs if the option cannot act, since only conftest.py loads the plugin."""
+        (self.folder / "pytest.ini").write_text("[pytest]\nraftkv_session = true\n")
+        output = self.python("-mpytest", conftest="pytest_plugins = 'raftkv.testing.pytest_plugin'", test_it=_UNTOUCHED)
+        self.assertIn("too late; use '-p raftkv.testing.pytest_plugin'", output)
+        self.assertNotIn("passed", output)
+
+    def test_missing_command(self) -> None:
+        """Without the server and its command, a run fails in one line. --help works, and reaches no cluster."""
+        client_only = "import os, sys; os.environ['PATH'] = ''; sys.modules['raftkv.testing.local_cluster'] = None"
+        modules = {"client_only": client_only, "shop": _SHOP, "conftest": "import shop; shop.client.set('order', '1')"}
+        self.assertRegex(self.pytest("-pclient_only", **modules), r"\AERROR: .*raftkv is not on the path.*\s*\Z")
+        self.assertIn("raftkv_session (bool)", self.pytest("-pclient_only", "--help"))
+
+    def test_faults(self) -> None:
+        """A fault ends with its test, also if the next test does not have the fixture."""
+        self.assertIn("= 16 passed in", self.pytest("-x", shop=_SHOP, conftest=_IN_PAIRS, test_it=_FAULTS))
+
+    def test_left_clients(self) -> None:
+        """The clients of the fixture are closed after their test, and the revisions continue."""
+        self.assertIn("= 2 passed in", self.pytest(test_it=_LEFT_CLIENTS))
+
+    def test_stopped_shared_cluster(self) -> None:
+        """The error says what to do if a test stops the cluster of the run."""
+        output = self.pytest(test_it="def test_outage(raftkv_env): raftkv_env.stop()")
+        self.assertIn("has stopped the cluster that all tests share; use kill()", output)
+
+    def test_children(self) -> None:
+        """A child of the default start method gets the variables of its moment, and an older pool still works."""
+        self.assertIn("= 7 passed in", self.pytest(loader=_LOADER, pool=_POOL, test_it=_CHILDREN))
+
+    def test_children_without_option(self) -> None:
+        """Such a child is refused the real cluster only during raftkv_cluster, and follows ``environment()``."""
+        self.assertIn("= 4 passed in", self.pytest(_OFF, pool=_POOL, test_it=_CHILDREN_WITHOUT_OPTION))
+
+    def test_own_start_method(self) -> None:
+        """The fixtures leave the choice of the start method to the program."""
+        self.assertIn("= 1 passed in", self.pytest(test_it=_OWN_START_METHOD))
+
+    def with_other_cluster(self, *arguments: str, **modules: str) -> str:
+        """Run pytest beside a second cluster, which must get no write either."""
         with LocalCluster() as other:
             setup = f"import os; os.environ.update(OTHER={other.addresses[0]!r}, OTHER_RPC={other.rpc_addresses[0]!r})"
-            output = self.pytest(conftest=setup, test_it=_REAL_REQUESTS)
+            output = self.pytest(*arguments, conftest=setup, **modules)
             self.assertEqual(other.client().page().revision, 0, output)
-        self.assertIn(" 5 failed, 5 passed, 1 error in", output)
         self.assertNotRegex(output, r"(FAILED|ERROR) test_it.py::test_(?!bad)")
-        self.assertRegex(output, r"real cluster at http://127.0.0.1:\d+, so nothing was sent; use the fixture's")
+        self.assertRegex(output, r"real cluster at http://\S+:\d+, so nothing was sent; use the fixture's")
+        return output
 
-    def test_client_at_import(self) -> None:
-        """A test fails if it uses a client that was created before the fixture. The error names the option."""
-        output = self.pytest(shop=_SHOP, test_it=_AT_IMPORT)
-        self.assertIn("set 'raftkv_session = true'", output)
-        self.assertIn(" 2 failed in", output)
+    def test_real_requests(self) -> None:
+        """Without the option, a fixture's test cannot send a request to the environment's cluster, and fails."""
+        self.assertIn(" 2 failed, 4 passed, 1 error in", self.with_other_cluster(_OFF, test_it=_REAL_REQUESTS))
 
-    def test_client_of_an_earlier_test(self) -> None:
-        """So does one that uses a client of an earlier test, as from views that Django has imported late."""
-        output = self.pytest(shop=_SHOP, test_it=_LATE)
-        self.assertIn("FAILED test_it.py::test_order", output)
-        self.assertIn(" 1 failed, 4 passed in", output)
+    def test_other_clusters(self) -> None:
+        """With the option, that applies to any other running cluster, but not to a mock."""
+        self.assertIn(" 3 failed, 1 passed in", self.with_other_cluster(test_it=_OTHER_CLUSTERS))
 
     def test_innocent_tests(self) -> None:
         """No test fails because another one's client exists, or is refused meanwhile."""
-        output = self.pytest(test_it=_OLDER_CLIENTS)
+        output = self.pytest(_OFF, test_it=_OLDER_CLIENTS)
         self.assertIn("FAILED test_it.py::test_bad_client", output)
         self.assertIn(" 1 failed, 4 passed in", output)
 
     def test_retries_without_a_node(self) -> None:
         """No test fails because a cache retries at an address where nothing listens."""
         setup = "import loader; loader.load(loader.dead_address())"
-        self.assertIn("= 1 passed in", self.pytest(loader=_LOADER, conftest=setup, test_it=_RETRYING_CACHE))
+        self.assertIn("= 1 passed in", self.pytest(_OFF, loader=_LOADER, conftest=setup, test_it=_RETRYING_CACHE))
 
     def test_no_list_of_members(self) -> None:
         """The client of an import does not ask the real cluster for its members during a test."""
-        self.assertIn("= 1 passed in", self.pytest(test_it=_LEARNING_CLIENT))
+        self.assertIn("= 1 passed in", self.pytest(_OFF, test_it=_LEARNING_CLIENT))
 
-    def test_cleanup_with_an_older_client(self) -> None:
-        """A fixture that outlives its test does not reach the real cluster with a client of an import."""
-        self.assertRegex(self.pytest(shop=_SHOP, test_it=_OLD_CLEANUP), "(?s)nothing was sent.* 1 passed, 1 error in")
+    def test_real_cluster(self) -> None:
+        """With the option turned off on the command line, a test reaches the real cluster."""
+        test = "from shop import client\ndef test_real(): assert client.get('order') is None"
+        self.assertIn("= 1 passed in", self.pytest(_OFF, shop=_SHOP, test_it=test))
+        self.assertTrue(self.has_reached_real)
 
     def test_cost(self) -> None:
         """The check of a request does not grow with the nodes of earlier tests."""
@@ -746,60 +846,48 @@ class FixtureTests(FunctionalTestCase):
 
     def test_session(self) -> None:
         """With the option, even a client of conftest.py uses the node, which runs without keys for each test."""
-        (self.folder / "pytest.ini").write_text("[pytest]\nraftkv_session = true\n")
         self.assertIn(" 2 passed in", self.pytest(shop=_SHOP, conftest="import shop", test_it=_AT_IMPORT))
 
     def test_long_fixtures(self) -> None:
         """A fixture that outlives its test is cleaned up on a test node, and an exit handler gets an error."""
         output = self.pytest(test_it=_LONG_FIXTURES)
-        self.assertIn(" 4 passed in", output)
+        self.assertIn(" 2 passed in", output)
         self.assertIn("pytest-has-stopped-its-nodes", output)
 
     def test_overwritten_variables(self) -> None:
         """With the option, the variables lead only to the tests' nodes."""
-        output = self.pytest("-o", "raftkv_session=true", test_it=_DOTENV)
+        output = self.pytest(test_it=_DOTENV)
         self.assertRegex(output, "(?s)nothing was sent.*FAILED test_it.py::test_own_settings.* 1 failed, 3 passed in")
 
     def test_chosen_addresses(self) -> None:
         """A test may point the variables at a dead port or a mock, without a warning."""
-        options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
-        self.assertIn("= 6 passed", self.pytest(*options, loader=_LOADER, test_it=_CHOSEN + _NATIVE))
+        self.assertIn(
+            "= 6 passed", self.pytest("-Werror::pytest.PytestWarning", loader=_LOADER, test_it=_CHOSEN + _NATIVE)
+        )
 
     def test_outages(self) -> None:
         """A test may choose a loopback port without a node, except that of an import. Its choice ends with it."""
-        options = "-oraftkv_session=true", "-Werror::pytest.PytestWarning"
         with LocalCluster() as other:
             setup = f"{_OUTAGE_FIXTURE}\nos.environ['OTHER'] = {other.addresses[0]!r}"
-            output = self.pytest(*options, loader=_LOADER, conftest=setup, test_it=_OUTAGES)
+            output = self.pytest("-Werror::pytest.PytestWarning", loader=_LOADER, conftest=setup, test_it=_OUTAGES)
             self.assertEqual(other.client().page().revision, 0, output)
         self.assertIn("= 25 passed in", output)
-
-    def test_mixed_fixtures(self) -> None:
-        """A fixture that has served both clusters is cleaned up on a test node; one with a real client warns."""
-        output = self.pytest(test_it=_MIXED_FIXTURES)
-        self.assertRegex(output, "(?s)the fixture with_client .* 2 passed, 1 warning in")
 
     def test_address_in_the_code(self) -> None:
         """Even with the option, the request of such a client is refused."""
         shop = "import os" + _SHOP.replace(".from_env()", '(os.environ["REAL"])')
         using = "from conftest import client\ndef test_write(): client.set('order', '1')"
-        failed = self.pytest("-o", "raftkv_session=true", conftest=shop, test_it=using)
+        failed = self.pytest(conftest=shop, test_it=using)
         self.assertRegex(failed, r"(?s)real cluster at http://127.0.0.1:\d+.* 1 failed in")
-
-    def test_shared_client(self) -> None:
-        """The failure of a shared client names the option; another failure does not."""
-        other, _, shared = self.pytest("--tb=short", test_it=_SHARED).partition("_ test_second _")
-        self.assertNotIn("raftkv_session", other)
-        self.assertRegex(shared, "(?s)set 'raftkv_session = true'.* 2 failed, 1 passed in")
 
     def test_left_locks(self) -> None:
         """With the option, a test's locks end before the next test. A longer fixture keeps what it holds."""
-        self.assertIn(" 2 passed in", self.pytest("-o", "raftkv_session=true", shop=_SHOP, test_it=_LOCKS))
+        self.assertIn(" 2 passed in", self.pytest(shop=_SHOP, test_it=_LOCKS))
 
     def test_shared_leaders(self) -> None:
         """A candidate of an import or of a longer fixture keeps a leadership that it wins later; a test's does not."""
         late = "import test_it; test_it.start('late')"
-        self.assertIn("= 6 passed", self.pytest("-oraftkv_session=true", shop=_SHOP, late=late, test_it=_LEADERS))
+        self.assertIn("= 6 passed", self.pytest(shop=_SHOP, late=late, test_it=_LEADERS))
 
     def test_frozen_time(self) -> None:
         """Nodes and clients keep the real time under freezegun and time-machine."""
@@ -807,21 +895,17 @@ class FixtureTests(FunctionalTestCase):
         require_package("time_machine")
         self.assertIn("= 8 passed in", self.pytest("--tb=short", test_it=_FROZEN))
 
-    def test_fastapi(self) -> None:
-        """The manual's first example passes."""
-        require_package("fastapi")
-        require_package("httpx2")
-        self.assertIn(" 1 passed", self.pytest(test_it=(ROOT / "docs/examples/test_theme.py").read_text()))
-
-    def test_django(self) -> None:
-        """The manual's application for Django can be tested with the option."""
-        require_package("django")
-        self.assertIn(" 1 passed", self.pytest("-o", "raftkv_session=true", test_it=_DJANGO))
+    def test_examples(self) -> None:
+        """The manual's examples for FastAPI, Django and Celery pass, and the real cluster receives no request."""
+        for name in ("fastapi", "httpx2", "django", "celery"):
+            require_package(name)
+        self.assertIn("= 5 passed", self.pytest(**SUITE))
+        self.assertFalse(self.has_reached_real)
 
     def test_own_settings(self) -> None:
         """With the manual's fixture, a test does not see the settings of the previous one."""
-        tests = (ROOT / "docs/examples/test_page_size.py").read_text() + _SLOW_SETTINGS
-        self.assertIn("= 3 passed in", self.pytest("-oraftkv_session=true", test_it=tests))
+        tests = SUITE["test_settings"] + _SLOW_SETTINGS
+        self.assertIn("= 3 passed in", self.pytest(test_it=tests))
 
     def test_other_runner(self) -> None:
         """``environment()`` redirects the tests of ``manage.py test``."""

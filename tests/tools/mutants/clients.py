@@ -345,30 +345,24 @@ MUTANTS = (
     ),
     Mutant(
         name="fixture-runs-after-the-application",
-        rule="The fixture raftkv_env sets the variables before another fixture can create a client.",
+        rule="The fixture raftkv_env runs before another fixture can write a key or create a client.",
         reference="our design",
         edits=(Edit(PYTEST_PLUGIN, 'name != "raftkv_env"', "0"),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
-        name="fixture-cleans-up-the-real-cluster",
-        rule="A fixture that outlives a test with raftkv_env is cleaned up on a test node.",
+        name="fixture-runs-without-its-option",
+        rule="A run in which raftkv_session could not act has no tests.",
         reference="our design",
-        edits=(Edit("raftkv/testing/pytest_redirection.py", "if cleanup.has_begun:", "if True:"),),
+        edits=(Edit(PYTEST_PLUGIN, "and _REDIRECTION not in session.config.stash:", "and False:"),),
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
-        name="fixture-cleans-up-with-older-client",
-        rule="The cleanup of a fixture that outlives a test with raftkv_env sends nothing to the real cluster.",
+        name="fork-server-keeps-real-addresses",
+        rule="A child of multiprocessing gets the variables of its moment.",
         reference="our design",
-        edits=(
-            Edit(
-                "raftkv/testing/pytest_redirection.py",
-                "cleanup.environment.enter_context(self._guard.",
-                "(self._guard.",
-            ),
-        ),
-        hints=("tests.functional.test_pytest_fixtures",),
+        edits=(Edit("raftkv/testing/fork_server.py", "if module is None:", "if True:"),),
+        hints=("tests.unit.test_fork_server",),
     ),
     Mutant(
         name="repeated-password-displaces-penalty",
