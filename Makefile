@@ -100,7 +100,7 @@ components: ## Install programs that some tests need (as root)
 
 # One process more than cores, since most modules wait for much of their time.
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites that are due: upgrades, other programs, browsers (FLAGS="test_way_back", FLAGS=--all)
-	@$(APT_INSTALL) e2fsprogs gcc libc6-dev postgresql qemu-system-common wine wine64 xfsprogs >/dev/null
+	@$(APT_INSTALL) e2fsprogs gcc libc6-dev postgresql qemu-system-common qemu-user wine wine64 xfsprogs >/dev/null
 	@test -d .components/image-root || tests/bootstrap_debian.sh .components/image-root
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
 		--platform win-64 --override-channels -c conda-forge python=$(firstword $(PYTHONS))
@@ -111,6 +111,9 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 		--override-channels -c conda-forge "nginx>=1.29.7"
 	@test -x .components/actionlint/bin/actionlint || micromamba create -qy -p "$(CURDIR)/.components/actionlint" \
 		--override-channels -c conda-forge actionlint
+	@for platform in linux-64 linux-aarch64; do test -d .components/glibc-2.28-$$platform || \
+		micromamba create -qy -p "$(CURDIR)/.components/glibc-2.28-$$platform" --platform $$platform \
+		--override-channels -c conda-forge sysroot_$$platform=2.28 || exit 1; done
 	@test -x .components/yq/bin/yq || micromamba create -qy -p "$(CURDIR)/.components/yq" \
 		--override-channels -c conda-forge go-yq
 	@test -x .components/rclone/bin/rclone || micromamba create -qy -p "$(CURDIR)/.components/rclone" \

@@ -32,6 +32,12 @@ jobs:
           name: image
           path: ${{ runner.temp }}/image.tar
           if-no-files-found: error
+      - run: .ci/packages bundles
+      - uses: actions/upload-artifact@v7
+        with:
+          name: bundles
+          path: dist/bundles
+          if-no-files-found: error
 
   # A job for each name, so that a failed upload can be repeated alone.
   distribution:

@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import ClassVar
 
 from raftkv import __version__
+from raftkv.cli.bundle import ARCHITECTURES
 from tests.functional.processes import ROOT, FunctionalTestCase, free_port
+from tests.support.bundles import bundle
 
 LINK = re.compile(r"\]\((?!https?:)([^)]*)\)")
 # Its container is a process. It shows the order of the calls, and nothing about Docker.
@@ -104,6 +106,12 @@ class PackageTests(FunctionalTestCase):
         for written, source in (("a.example/raftkv.service", "systemd"), ("alerts.yml", "prometheus")):
             path = self.folder / "raftkv-cluster" / written
             self.assertEqual(path.read_text(), (ROOT / "deploy" / source / path.name).read_text())
+
+    def test_without_the_extra(self) -> None:
+        """``raftkv bundle`` names the extra that it needs."""
+        command = [self.installed("raftkv"), "bundle", next((self.home / "dist").glob("*.whl"))]
+        done = subprocess.run(command, cwd=self.folder, env=self.environment(), capture_output=True, text=True)
+        self.assertRegex(done.stderr, r"^Error: building a bundle needs the extra 'deploy'.*\n$")
 
     def test_one_node(self) -> None:
         """``raftkv run --data-dir`` runs a node, although the command ``twistd`` is not on the path."""
@@ -207,6 +215,13 @@ class PublicationTests(FunctionalTestCase):
             self.assertIn(f"\n\n# {name}\n", metadata)
             self.assertEqual(LINK.findall(metadata), [])
         self.assertIn(f"both wheels of {__version__} work", self.step("start"))
+
+    def test_bundles(self) -> None:
+        """Both bundles are built from the wheel of the source archive, and have the ids of a clone's."""
+        self.step("build")
+        self.assertIn(f"the bundle of {__version__} works", self.step("bundles"))
+        built = {each.name for each in self.source.glob("dist/bundles/*")}
+        self.assertEqual(built, {bundle(architecture=each).path.name for each in ARCHITECTURES})
 
     def test_image(self) -> None:
         """The step for the image writes to its container, and removes it. A failed build fails the step."""

@@ -12,6 +12,8 @@ import shutil
 import subprocess
 import sys
 import zipfile
+import zlib
+from contextlib import suppress
 from importlib.metadata import distributions
 from importlib.util import find_spec
 from pathlib import Path
@@ -50,11 +52,13 @@ _REMOVED: Final = """
     lib/**/*.dist-info/RECORD lib/**/*.dist-info/WHEEL lib/**/*.dist-info/direct_url.json
 """
 _NOTICE: Final = """\
-Each folder here belongs to a package of conda-forge. It has the licence, and in "recipe" the address of the source, the
-patches and the scripts of the build. libgcc and libstdcxx are under GPL-3.txt, with the runtime exception in "gcc".
+Each folder with a version belongs to a package of conda-forge. It has the licence, and in "recipe" the address of the
+source, the patches and the scripts of the build. libgcc and libstdcxx are under GPL-3.txt, with the runtime exception
+in "gcc". SQLite is in the public domain.
 
-The packages below are unchanged wheels. Each has its licence in {site}/NAME-VERSION.dist-info, and its
-source under the same name and version on the Python Package Index. raftkv is its own source.
+The packages below come unchanged from wheels. Each has its licences in {site}/NAME-VERSION.dist-info.
+Its source has the same name and version on the Python Package Index; that of raftkv is in this bundle. Some have other
+libraries compiled in, whose notices come with their source, such as RocksDB in rocksdict and OpenSSL in cryptography.
 
 """
 
@@ -96,10 +100,11 @@ def build_bundle(wheel: Path, architecture: str, folder: Path, *, mirror: str | 
     _require_extra()
     from raftkv.cli.bundle.python_runtime import install_python
 
-    with cleanup_at_sigterm(), TemporaryDirectory(prefix="raftkv-") as scratch:
+    # After a download has failed, others may still write.
+    with cleanup_at_sigterm(), TemporaryDirectory(prefix="raftkv-", ignore_cleanup_errors=True) as scratch:
         root, constraints = Path(scratch, "root"), Path(scratch, "constraints.txt")
         click.echo(f"fetching Python for {architecture}", err=True)
-        install_python(root, _pins(wheel, "conda.txt"), architecture, mirror)
+        install_python(root, Path(scratch, "downloads"), _pins(wheel, "conda.txt"), architecture, mirror)
         (site,) = root.glob("lib/python3.??/site-packages")
         constraints.write_text(_pins(wheel, constraints.name))
         # pip does not derive the older tags from the newest one.
@@ -125,17 +130,16 @@ def _finish(root: Path, site: Path) -> None:
     (root / "pyvenv.cfg").write_text("include-system-site-packages = false\n")  # which also excludes the user's
     for name, code in _PROGRAMS.items():
         (root / "bin" / name).write_text(_LAUNCHER.format(code))
-        (root / "bin" / name).chmod(0o755)
     packages = sorted(f"{each.name} {each.version}\n" for each in distributions(path=[str(site)]))
     (root / "licenses/README.txt").write_text("".join([_NOTICE.format(site=site.relative_to(root)), *packages]))
 
 
 def _version_of(wheel: Path) -> str:
-    if not (name := _WHEEL_NAME.fullmatch(wheel.name)) or not zipfile.is_zipfile(wheel):
-        raise Failure(
-            f"expected an intact wheel with a name such as raftkv-1.0-py3-none-any.whl, got {wheel}", "failed"
-        )
-    return name[1]
+    if name := _WHEEL_NAME.fullmatch(wheel.name):
+        with suppress(zipfile.BadZipFile, zlib.error, EOFError), zipfile.ZipFile(wheel) as archive:
+            if archive.testzip() is None:
+                return name[1]
+    raise Failure(f"expected an intact wheel with a name such as raftkv-1.0-py3-none-any.whl, got {wheel}", "failed")
 
 
 def _pins(wheel: Path, name: str) -> str:

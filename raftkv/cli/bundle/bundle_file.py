@@ -52,7 +52,7 @@ def read_bundle(path: Path) -> Bundle:
 
 
 def pack(root: Path, version: str, architecture: str, folder: Path) -> Bundle:
-    """Write the files below ``root`` as a bundle in ``folder``, without their times, owners and order."""
+    """Write the files below ``root`` as a bundle in ``folder``, without their times, owners, modes and order."""
     members = [_member(root, name) for name in sorted(each.relative_to(root).as_posix() for each in root.rglob("*"))]
     digest = hashlib.sha256()
     for each in members:
@@ -91,5 +91,5 @@ def _member(root: Path, name: str) -> tarfile.TarInfo:
         member.type = tarfile.DIRTYPE
     else:
         member.size = path.stat().st_size
-        member.mode = 0o755 if path.stat().st_mode & 0o100 else 0o644
+        member.mode = 0o755 if name.startswith("bin/") else 0o644
     return member

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import Final, Literal
 
-from rattler import BuildString, Channel, Config, PackageRecord, RepoDataRecord, Subdir, install
+from rattler import BuildString, Channel, PackageRecord, RepoDataRecord, Subdir, install
 from rattler.exceptions import InstallerError, InvalidChannelError
 
 from raftkv.cli.failures import Failure
@@ -20,18 +21,21 @@ SUBDIRS: Final[dict[str, Literal["linux-64", "linux-aarch64"]]] = {"x86_64": "li
 _PREFIX: Final = "/opt/raftkv"
 
 
-def install_python(root: Path, pins: str, architecture: str, mirror: str | None) -> None:
-    """Install the packages of a ``conda.txt`` in ``root``, and their licences and recipes in its ``licenses``."""
+def install_python(root: Path, downloads: Path, pins: str, architecture: str, mirror: str | None) -> None:
+    """Install the packages of a ``conda.txt`` in ``root``, and their licences and recipes in its ``licenses``.
+
+    :param downloads: a new folder. The user's cache is not checked again, and other programs can change its files.
+    """
     rows = [line.split()[1:] for line in pins.splitlines() if line.startswith(f"{architecture} ")]
     try:
         address = Channel(mirror or CHANNEL).base_url.rstrip("/")
         records = [_record(address, file, sha256) for file, sha256 in rows]
-        settings = Config.from_toml("allow-hard-links = false")  # the files are changed, and the cache's must not be
         subdir = Subdir(SUBDIRS[architecture])
-        asyncio.run(install(records, root, platform=subdir, alternative_target_prefix=_PREFIX, config=settings))
+        asyncio.run(install(records, root, downloads, platform=subdir, alternative_target_prefix=_PREFIX))
     except (InstallerError, InvalidChannelError) as error:
-        advice = f"this needs access to {CHANNEL}, or its mirror in --conda-mirror"
-        raise Failure(f"cannot fetch Python: {error}", "failed", advice=advice) from None
+        advice = f"if {CHANNEL} cannot be reached, name a mirror with --conda-mirror"
+        reason = re.sub(r"/t/[^/\s]+", "/t/TOKEN", str(error))  # a channel's address may have one
+        raise Failure(f"cannot fetch Python: {reason}", "failed", advice=advice) from None
     for path in (root / "conda-meta").glob("*.json"):
         info = Path(json.loads(path.read_bytes())["extracted_package_dir"], "info")
         for name in ("licenses", "recipe"):
