@@ -10,11 +10,11 @@ import _thread
 import math
 import select
 import sys
+import threading
 import time
 from _queue import Empty, SimpleQueue  # gevent replaces queue.SimpleQueue
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from types import ModuleType
 from typing import Any, Final, Protocol
@@ -95,7 +95,23 @@ def make_mailbox(is_worker_here: Callable[[], bool]) -> Mailbox:
     """
     if _green_library() is not None:
         return _GreenMailbox(is_worker_here)
-    return _WindowsMailbox() if sys.platform == "win32" else SimpleQueue()
+    return SimpleQueue()
+
+
+def next_item(mailbox: Mailbox) -> Any:
+    """Wait for an item. In the main thread, signal handlers run meanwhile.
+
+    A signal does not end the wait if it arrives just before the thread sleeps, or in another thread, or on Windows.
+    Python then runs its handler only after the wait. So the main thread waits for a short time, again and again.
+    """
+    seconds: float | None = _SIGNAL_CHECK_SECONDS
+    while True:
+        try:
+            return mailbox.get(timeout=seconds)
+        except Empty:
+            pass  # a call here could run the handler, whose exception would have this one as its context
+        if threading.get_ident() != threading.main_thread().ident:
+            seconds = None
 
 
 def wake_callers(callers: list[Mailbox], *, may_block: bool) -> None:
@@ -121,16 +137,6 @@ def _wake_next(callers: list[Mailbox], index: int, last_has_run: _thread.LockTyp
         callers[index + 1].put(partial(_wake_next, callers, index + 1, last_has_run))
     else:
         last_has_run.release()
-
-
-class _WindowsMailbox(SimpleQueue[Any]):
-    """On Windows, Ctrl-C does not interrupt the wait for a queue. So a wait without a limit consists of short ones."""
-
-    def get(self, block: bool = True, timeout: float | None = None) -> Any:
-        while block and timeout is None:
-            with suppress(Empty):
-                return super().get(timeout=_SIGNAL_CHECK_SECONDS)
-        return super().get(block, timeout)
 
 
 class _GreenMailbox:

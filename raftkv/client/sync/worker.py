@@ -40,6 +40,7 @@ from raftkv.client.sync.waiting import (
     is_green,
     make_mailbox,
     make_poll,
+    next_item,
     sleep_natively,
     wake_callers,
 )
@@ -342,7 +343,7 @@ class Job[T]:
             while True:
                 if not is_started:
                     worker.run_until(self._for_caller)
-                function = self._for_caller.get()
+                function = next_item(self._for_caller)
                 if function is None:
                     break
                 function()

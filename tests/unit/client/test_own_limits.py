@@ -273,8 +273,15 @@ class OtherFlavourTests(SynchronousTestCase):
 
     def test_blocking(self):
         """The call after one that a signal handler has ended goes to the next address."""
+        self.interrupt_in(threading.main_thread)
+
+    def test_signal_that_ends_no_wait(self):
+        """A signal also ends the call if it arrives in another thread, or just before the main thread sleeps."""
+        self.interrupt_in(threading.current_thread)
+
+    def interrupt_in(self, thread):
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: interrupt()))
-        self.cancel_on_arrival(lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1))
+        self.cancel_on_arrival(lambda: signal.pthread_kill(thread().ident, signal.SIGUSR1))
         with sync.KVClient(*self.cluster.addresses) as client:
             self.assertRaises(Interrupt, client.get, "first")
             client.get("second")
