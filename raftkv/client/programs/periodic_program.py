@@ -12,6 +12,7 @@ from __future__ import annotations
 import inspect
 import json
 import math
+import signal
 import socket
 import sys
 import time
@@ -23,6 +24,7 @@ from datetime import time as time_of_day
 from functools import partial
 from itertools import pairwise
 from traceback import walk_tb
+from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from raftkv.client import operations
@@ -275,13 +277,21 @@ def _unread_settings(error: BaseException) -> list[SettingsProgram[Any]]:
 def _is_exit_of_job(ending: BaseException) -> bool:
     """Return whether the job has called ``sys.exit()``, as a command of click does, and not a signal handler.
 
-    With an event loop or green threads, a handler can run within the job. It gets the interrupted frame as an argument.
+    With an event loop or green threads, a handler can run within the job.
     """
-    for (outer, _), (inner, _) in pairwise(walk_tb(ending.__traceback__)):
-        for value in inner.f_locals.values():
-            if any(each is outer for each in (value if type(value) is tuple else (value,))):
-                return False
-    return isinstance(ending, SystemExit)
+    frames = (frame for frame, _ in walk_tb(ending.__traceback__))
+    return isinstance(ending, SystemExit) and not any(_is_handler(inner, outer) for outer, inner in pairwise(frames))
+
+
+def _is_handler(frame: FrameType, caller: FrameType) -> bool:
+    """Return whether a function has the arguments of a signal handler: a number, and then the interrupted frame."""
+    names, rest, _, values = inspect.getargvalues(frame)
+    arguments = [values.get(name) for name in names[: frame.f_code.co_argcount]]
+    if rest and type(more := values.get(rest)) is tuple:
+        arguments += more
+    # A handler may have replaced the number, as by the signal's name.
+    is_set = any(getattr(signal.getsignal(each), "__code__", None) is frame.f_code for each in signal.valid_signals())
+    return any(second is caller and (is_set or isinstance(first, int)) for first, second in pairwise(arguments))
 
 
 def _now_text() -> str:

@@ -159,4 +159,16 @@ MUTANTS = (
         Edit("raftkv/client/programs/periodic_program.py", " and not _is_exit_of_job(ending)", " and False"),
         "test_every",
     ),
+    _mutant(
+        "exit-beside-frame-ends-candidate",
+        "A job's own exit ends only its run, whatever its variables hold.",
+        Edit(PERIODIC_PROGRAM, " and (is_set or isinstance(first, int))", ""),
+        "test_every",
+    ),
+    _mutant(
+        "signal-waits-for-call",
+        "A signal that has not woken the main thread still ends its call.",
+        Edit("raftkv/client/sync/waiting.py", "float | None = _SIGNAL_CHECK_SECONDS", "float | None = None"),
+        "test_own_limits",
+    ),
 )

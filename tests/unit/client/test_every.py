@@ -214,11 +214,39 @@ class RunTests(EveryTestCase):
             self.assertEqual(self.last_run()["state"], state)
         self.assertEqual([error.code for _, error in self.errors], [3, "no disk"])
 
-    def test_exit_of_a_signal_handler(self) -> None:
-        """That exit ends the candidate, and leaves the run to the next leader."""
+    def test_exit_beside_a_frame(self) -> None:
+        """A function that keeps its caller's frame in a variable is no signal handler."""
+
+        def fail(message: str, frame: object = None) -> None:
+            frame = caller = sys._getframe(1)
+            _found = signal.SIGTERM, caller, frame
+            sys.exit(message)
 
         async def end(_: object) -> None:
-            (lambda *_: sys.exit(3))(signal.SIGTERM, sys._getframe())  # as Python calls a handler
+            fail("no disk")
+
+        self.start(self.job(end))
+        self.cluster.wait_for(lambda: self.warnings or self.stored("report") == str(MIDNIGHT + self.now))
+        self.assertEqual(self.warnings, [])
+        self.assertEqual(self.last_run()["state"], "failed")
+
+    def test_exit_of_a_signal_handler(self) -> None:
+        """That exit ends the candidate, and leaves the run to the next leader."""
+        self.check_handler(lambda *_: sys.exit(3))
+
+    def test_handler_that_names_its_signal(self) -> None:
+        """An installed handler counts, even if it has replaced the signal's number."""
+
+        def handler(number: Any, frame: object) -> None:
+            number = signal.Signals(number).name
+            sys.exit(3)
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler))
+        self.check_handler(handler)
+
+    def check_handler(self, handler: Any) -> None:
+        async def end(_: object) -> None:
+            handler(signal.SIGTERM, sys._getframe())  # as Python calls a handler
 
         self.start(self.job(end))
         self.cluster.wait_for(lambda: bool(self.warnings))
