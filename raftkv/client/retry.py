@@ -52,7 +52,7 @@ _RETRIED_STATUSES: Final = frozenset({502, 503, 504})  # from a proxy whose node
 AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it failed
 _UNPROVEN_SECONDS: Final = 30.0  # likewise for an advertised address that has never worked, as behind a tunnel
 _SILENT_SECONDS: Final = 1.0  # without a response, after which a cancellation counts as a failure of the address
-NOT_VERIFIED: Final = "the server at this advertised address did not show that it belongs to the cluster"
+NOT_VERIFIED: Final = "the server at this address did not show that it belongs to the cluster"
 _ATTEMPTS: Final = 3  # that have to fit into a short call
 _MAX_HANDSHAKE_DOUBLINGS: Final = 3
 # The checks of the members need new connections. The first ones must not delay clients that start together, so they
@@ -137,6 +137,7 @@ class Route:
 
     An address that a node advertises may lead elsewhere from the client's machine. So the given addresses define the
     cluster, and each connection to another one has to show the same history first; see :meth:`history_to_verify`.
+    So does a given address after its member has left, since any cluster can get that address next.
     A member's address joins the given ones only after it has responded, since each unreachable one would delay calls.
 
     :param addresses: those that the user gave; at least one.
@@ -145,6 +146,8 @@ class Route:
     :param may_be_empty: for a subclass that finds addresses itself.
     :ivar source_problem: why it has found none, or no newer ones.
     :ivar history: the identity of the cluster's history; empty until a given address has reported one.
+    :ivar foreign: an address that has led to the cluster earlier, and has failed that check since a leader was last
+        named; empty if there is none.
     :ivar replacements: how often another history has replaced it.
     :ivar named: the leader of the highest term that was heard, even if it has failed since; ``None`` at first.
     :ivar warn: called with a message when another history replaces it.
@@ -168,6 +171,7 @@ class Route:
         self._leader_term = 0
         self._avoided_until: dict[str, float] = {}
         self.history = ""
+        self.foreign = ""
         self.replacements = 0
         self.named: NamedLeader | None = None
         self.late_handshakes = LateHandshakes()
@@ -183,12 +187,17 @@ class Route:
         self.proven: set[str] = set()  #: addresses that have responded
 
     def is_given(self, address: str) -> bool:
-        """Return whether an address comes from the user, or from the user's source of addresses."""
-        return address in self.addresses and address not in self._advertised
+        """Return whether an address comes from the user or the user's source, and its member has not left."""
+        return address in self.addresses and address not in self._advertised and address not in self._former
 
     def history_to_verify(self, address: str) -> str:
         """Return the history that the server at an address has to show before it gets a request; empty for any."""
         return "" if self.is_given(address) else self.history
+
+    def not_verified(self, address: str) -> None:
+        """Note that the server at an address has not shown that history."""
+        if address in self.addresses:
+            self.foreign = address
 
     def add_advertised(self, addresses: Iterable[str]) -> None:
         """Also use the advertised addresses of members, if they can be verified."""
@@ -199,7 +208,7 @@ class Route:
 
     @property
     def given(self) -> list[str]:
-        """The addresses for which :meth:`is_given` is true."""
+        """The addresses from the user or the user's source, including those of former members."""
         return [address for address in self.addresses if address not in self._advertised]
 
     @property
@@ -211,7 +220,7 @@ class Route:
         """Note the addresses of all members. Each client puts them into another order, to spread the watches."""
         left = set(self.members.listed).difference(listed)
         self.proven -= left
-        self._former = (self._former | left).difference(listed).intersection(self.given)
+        self._former = (self._former | left).difference(listed)
         self.members.listed, self.members.is_outdated = sorted(listed, key=lambda _: random.random()), False
         self._use(self.given)
 
@@ -226,6 +235,7 @@ class Route:
         current = self.addresses[self._current] if self.addresses else None
         learned = [each for each in dict.fromkeys(self.members.listed) if each in self.proven and each not in given]
         self.addresses, self._advertised = (*given, *learned), frozenset(learned)
+        self._former.intersection_update(given)
         self._current = self.addresses.index(current) if current in self.addresses else len(self.addresses) - 1
         if current in self._former:
             self._rotate()
@@ -326,6 +336,7 @@ class Route:
         self._leader_term = term
         if leader is not None and history and members_id and self._follow_leader:
             self.members.heard(address, members_id)
+            self.foreign = ""
 
     def _adopt(self, address: str, history: str, *, has_leader: bool) -> bool:
         """Continue with another history if this address may introduce it; return whether it may."""
@@ -358,7 +369,7 @@ class Route:
     def failed(self, address: str, now: float) -> None:
         """Note that an address failed. Others are tried first for a while."""
         self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
-        is_plausible = self.is_given(address) or address in self.proven
+        is_plausible = address in self.given or address in self.proven
         self._avoided_until[address] = now + (AVOIDED_SECONDS if is_plausible else _UNPROVEN_SECONDS)
         if address == self._leader:
             self._leader = None
@@ -725,6 +736,11 @@ class RetryState:
             reason = f"; the last answer, from {address}: {cause}{reason}"
         if self._route.source_problem:
             reason += f"; no addresses from {self._route.source_problem}"
+        if self._route.foreign:
+            reason += (
+                f"; {self._route.foreign} does not lead to the client's cluster: "
+                "if that was restored there, restart the program with its present addresses"
+            )
         kind = OverloadTimeout if isinstance(cause, Overloaded) and not self._maybe_received else RequestTimeout
         timeout = kind(message + reason, "unknown" if self._maybe_received else "not_applied")
         timeout.__cause__ = cause
@@ -758,6 +774,8 @@ class RetryState:
         if str(error) == LOOKUP_PENDING:  # the attempt has waited already, and has cost no node anything
             self._route.failed(address, now)
             return
+        if str(error) == NOT_VERIFIED:
+            self._route.not_verified(address)
         if str(error) == NO_HANDSHAKE:
             # Concurrent calls that fail together double the limit only once.
             self._late = self._late or LateHandshakes({**self._route.late_handshakes, address: 0})

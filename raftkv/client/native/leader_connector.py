@@ -322,6 +322,7 @@ class LeaderConnector:
 
     def _handshake_done(self, connection: RpcClientProtocol, address: str) -> None:
         if self._route.history_to_verify(address) not in ("", _history_of(connection)):
+            self._route.not_verified(address)
             connection.refusal = NOT_VERIFIED
             connection.close()
             return

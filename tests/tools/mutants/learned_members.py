@@ -23,6 +23,13 @@ MUTANTS = (
         hints=HINTS,
     ),
     Mutant(
+        name="former-address-introduces-history",
+        rule="A given address whose member has left has to show the client's history.",
+        reference="our design",
+        edits=(Edit(RETRY, " and address not in self._former\n", "\n"),),
+        hints=HINTS,
+    ),
+    Mutant(
         name="starting-client-checks-members",
         rule="A client's first check of the members does not compete with the start of other clients.",
         reference="our design",

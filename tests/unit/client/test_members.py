@@ -15,16 +15,17 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio, retry, sync
 from raftkv.client.retry import Refusals, Route
-from raftkv.errors import AnonymousRefused
+from raftkv.errors import AnonymousRefused, RequestTimeout
 from raftkv.server import replica
 from tests import marks
-from tests.support.client_network import ADDRESSES, ClientReactor, ListeningCluster
+from tests.support.client_network import ADDRESSES, CLIENT_HOST, ClientReactor, ListeningCluster
 from tests.unit.client import native_cases
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.native_cases import A, B
 from tests.unit.client.onenode import OneNode
 
 C, D = "c:8081", "d:8081"
+ADVICE = "does not lead to the client's cluster: .* restart the program"
 PROXY = "192.0.2.100:80"
 QUIET_SECONDS, FIRST_CHECK_SECONDS = 10, 60  # the first check begins between these times
 
@@ -245,6 +246,44 @@ class PauseTests(SynchronousTestCase):
 
 
 @marks.long
+class RetiredAddressTests(SimulatedTestCase):
+    """A client has learned the members from its only address. Then another cluster appears there."""
+
+    def setUp(self) -> None:
+        self.start()
+        self.client = self.make(ADDRESSES["n1"])
+        self.await_first_check(self.client)
+
+    def replace_cluster(self) -> None:
+        """Stop two nodes, and let the given address lead to one that shows another history with a leader."""
+        listening, node = self.cluster.streams.listening, self.cluster.nodes["n1"].life.replica
+        shown = replace(node.leadership(), history_id="theirs")
+        self.patch(node, "leadership", lambda: shown)
+        listening[ADDRESSES["n1"]] = listening.pop(self.cluster.addresses["n1"])
+        for end in list(self.cluster.streams.ends):
+            if end.clock.name == CLIENT_HOST:
+                end.abortConnection()
+        self.hidden = {address: listening.pop(address) for address in (ADDRESSES["n2"], ADDRESSES["n3"])}
+
+    def test_former_member(self) -> None:
+        """During an outage, calls fail with advice. Afterwards they continue in the client's cluster."""
+        self.cluster.move("n1")
+        self.use(self.client)
+        self.replace_cluster()
+        error = self.failureResultOf(self.settled(self.client.set("k", "lost")), RequestTimeout).value
+        self.assertRegex(str(error), f"{ADDRESSES['n1']} {ADVICE}")
+        self.cluster.streams.listening.update(self.hidden)
+        self.assertEqual(self.result(self.client.get("k")), "v")
+        self.assertEqual(self.client._runner.core.route.foreign, "")
+
+    def test_present_member(self) -> None:
+        """The client continues there, as after a restore."""
+        self.replace_cluster()
+        self.use(self.client, 1)
+        self.assertEqual(self.client._runner.core.route.history, "theirs")
+
+
+@marks.long
 class AnonymousTests(SimulatedTestCase):
     """An open cluster in which some nodes lack ``auth.anonymous``."""
 
@@ -305,6 +344,38 @@ class NativeTests(native_cases.NativeTestCase):
         self.turns()
         self.run_call(self.client.set("k", "v"))
 
+    def replace_cluster(self) -> OneNode:
+        """Stop all nodes, and start another cluster at the given address."""
+        for address in (A, B):
+            self.network.kill(address)
+        self.network.nodes[A] = other = OneNode()
+        other.history, other.leader_rpc_addr = "new", A
+        self.turns()
+        return other
+
+    def test_other_cluster_at_a_former_address(self) -> None:
+        """During an outage, calls fail with advice. Afterwards they continue in the client's cluster."""
+        self.node.rpc_addrs, self.node.leader_rpc_addr = (B, D), B
+        self.elapse(3)
+        self.replace_cluster()
+        sent = len(self.network.wires)
+        call = self.client.set("k", "lost")
+        self.elapse(11)
+        self.assertRegex(str(self.failureResultOf(call, RequestTimeout).value), f"{A} {ADVICE}")
+        self.assertNotIn(b"login", b"".join(data for wire in self.network.wires[sent:] for data in wire.client.written))
+        self.network.nodes[B] = self.node
+        call = self.client.get("k")
+        self.elapse(5)
+        self.assertEqual(self.successResultOf(call), "v")
+
+    def test_restore_at_a_present_address(self) -> None:
+        """The client continues there."""
+        self.elapse(FIRST_CHECK_SECONDS)
+        self.replace_cluster()
+        call = self.client.get("k")
+        self.elapse(5)
+        self.assertIsNone(self.successResultOf(call))
+
     def test_no_login(self) -> None:
         """The check sends only a hello, and closes its connection."""
         self.elapse(FIRST_CHECK_SECONDS)
@@ -341,6 +412,23 @@ class RouteTests(SynchronousTestCase):
         for now in (0, 10, 20):
             self.assertEqual(self.route.candidates(now, prefer_leader=False)[-1], A)
             self.route.failed(self.route.choose(now, prefer_leader=False), now)
+
+    def test_former_introduces_no_history(self) -> None:
+        """A given address has to show the history while its member is not listed."""
+        self.list(B, C)
+        self.route.heard(A, leader=A, term=1, history="new")
+        self.assertEqual(self.route.history_to_verify(A), "ours")
+        self.list(A, B, C)
+        self.assertEqual(self.route.history_to_verify(A), "")
+
+    def test_proxy_introduces_a_history(self) -> None:
+        """A given address that was never listed can do that after any change of the members."""
+        self.route = Route([PROXY])
+        self.route.heard(PROXY, leader=A, term=1, history="ours", members_id="1")
+        self.list(A, B)
+        self.list(C, D)
+        self.route.heard(PROXY, leader=A, term=1, history="new")
+        self.assertEqual(self.route.history, "new")
 
     def test_second_name(self) -> None:
         """After a failure, another address of the same node is not the next one."""
