@@ -7,7 +7,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.programs import cache_program
+from raftkv.client.programs import cache_program, settings_program
 from raftkv.client.programs.settings_program import SettingsProgram
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.settings_simulation import run_settings_seed
@@ -23,6 +23,7 @@ class SeedTests(SynchronousTestCase):
         self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
         self.assertLessEqual({"fallbacks_read", "reads_refused", "starts_from_history", "values_read"}, set(+counts))
+        self.assertLessEqual({"second_typos", "corrected_typos", "deleted_typos"}, set(+counts))
 
     def test_default_after_a_typo(self) -> None:
         """A new worker that takes the default for an invalid value is caught."""
@@ -31,13 +32,15 @@ class SeedTests(SynchronousTestCase):
         assert_caught(self, run_settings_seed, "^Violation: wrong setting:")
 
     def test_split_transaction(self) -> None:
-        """A new worker that undoes only the mistyped key of a transaction is caught."""
-        read = SettingsProgram._read_earlier
+        """A worker that takes the rest of a transaction after a second typo is caught."""
+        needed = settings_program._needed
 
-        async def undo_one(program, records, read_at):
-            return {**await read(program, records, read_at), "shop/copy": records["shop/copy"]}
+        def of_one_revision(keys, pending):
+            found = needed(keys, pending)
+            oldest = min(pending[key].revision for key in found)
+            return frozenset(key for key in found if pending[key].revision == oldest)
 
-        self.patch(SettingsProgram, "_read_earlier", undo_one)
+        self.patch(settings_program, "_needed", of_one_revision)
         assert_caught(self, run_settings_seed, "^Violation: split transaction:")
 
     def test_endless_refusals(self) -> None:

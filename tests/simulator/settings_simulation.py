@@ -1,6 +1,7 @@
 """Simulates one seed of workers with settings and caches that restart and are cut off, while an operator makes typos.
 
-The key always exists, so no worker may see its default. Each transaction also writes a copy, for which a typo is valid.
+The key always exists, so no worker may see its default. Each transaction also writes a copy and an unknown key, and
+creates or deletes an extra key. A typo is in the key or in a note; the operator may repeat, correct or delete it.
 At the end, a proxy refuses all workers for over a minute.
 """
 
@@ -16,7 +17,7 @@ from typing import Any, Final
 from twisted.internet.protocol import Protocol
 from twisted.internet.task import deferLater
 
-from raftkv.client import Put, StaleCache
+from raftkv.client import Compare, Delete, Put, StaleCache
 from raftkv.errors import OutcomeUnknown, RequestTimeout
 from raftkv.interfaces import Result
 from raftkv.raft.messages import Entry
@@ -30,6 +31,8 @@ from tests.simulator.shrinking import COMPLETE, Reduction
 _FAULT_SECONDS: Final = 12.0
 _KEY: Final = "shop/limit"
 _COPY: Final = "shop/copy"
+_EXTRA: Final = "shop/extra"  # exists beside a value that ends with "+"
+_NOTE: Final = "shop/note"
 _DEFAULT: Final = "default"
 _FALLBACK: Final = "fallback"
 _TYPO: Final = "typo"
@@ -40,15 +43,28 @@ _KINDS: Final = (("settings", False), ("settings", True), ("cache", False), ("ca
 class _Settings:
     limit: str = _DEFAULT
     copy: str = _DEFAULT
+    extra: str = _DEFAULT
+    note: int = 0
 
     def __post_init__(self) -> None:
-        if self.limit == _TYPO:
+        if self.limit.startswith(_TYPO):
             raise ValueError("mistyped")
 
     def checked_limit(self) -> str:
-        if self.limit not in (self.copy, _FALLBACK, _DEFAULT):  # the last is checked as a wrong setting
+        is_whole = (self.copy, self.extra) == (self.limit, self.limit if self.limit.endswith("+") else _DEFAULT)
+        if not is_whole and self.limit not in (_FALLBACK, _DEFAULT):  # the last is checked as a wrong setting
             raise Violation("split transaction", f"a worker has {self}")
         return self.limit
+
+
+def _changes(value: str, mistyped: str | None = None) -> list[Put | Delete]:
+    return [
+        Put(_KEY, _TYPO if mistyped == _KEY else value),
+        Put(_COPY, value),
+        Put(_EXTRA, value) if value.endswith("+") else Delete(_EXTRA),
+        Put(_NOTE, _TYPO) if mistyped == _NOTE else Delete(_NOTE),
+        Put("shop/unknown", value),
+    ]
 
 
 class _RefusingProxy(Protocol):
@@ -95,6 +111,7 @@ class SettingsSimulation(ClientScenario):
         self.counts: Counter[str] = Counter()
         self._reduction = reduction
         self._values: list[str] = []  # the valid ones, in the order of the log
+        self._stored: set[str] = set()  # also those of refused transactions
         self._first_index = 0  # of the entry that has created the key
         self._holders: set[str] = set()  # the nodes that have applied it
         self._is_mistyped = False
@@ -123,12 +140,13 @@ class SettingsSimulation(ClientScenario):
         self._require_new_value()
 
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
-        if (record := self.cluster.replay.reference.records.get(_KEY.encode())) is not None:
-            value = record[0].decode()
+        records = self.cluster.replay.reference.records
+        if (record := records.get(_KEY.encode())) is not None:
+            self._stored.add(value := record[0].decode())
             if entry.index >= (first := self._first_index or entry.index):
                 self._first_index = first
                 self._holders.add(name)
-            self._is_mistyped = value == _TYPO
+            self._is_mistyped = value.startswith(_TYPO) or _NOTE.encode() in records
             if not self._is_mistyped and value not in self._values[-1:]:
                 self._values.append(value)
 
@@ -152,6 +170,9 @@ class SettingsSimulation(ClientScenario):
         clock = self.cluster.clock
         while True:
             worker = _Worker(self._machine(), kind, has_fallback, len(self._values) - 1)
+            # That error is right while a refused transaction has created a key; any other one fails the run.
+            reporter: Any = worker.machine.client._runner.reporter
+            reporter.new_workers_fail = lambda _: self.counts.update(["errors_for_new_workers"])
             if rng.random() < 0.3:
                 worker.machine.cut_until = clock.seconds() + rng.uniform(0, 2)
             is_after_typo = self._is_mistyped
@@ -171,27 +192,37 @@ class SettingsSimulation(ClientScenario):
             self.counts["fallbacks_read" if worker.has_fallback else "reads_refused"] += 1
         elif value in self._values[worker.oldest :]:
             self.counts["values_read"] += 1
-        elif (kind, value) != ("cache", _TYPO):
+        elif kind != "cache" or value not in self._stored:
             raise Violation("wrong setting", f"{kind}: read {value!r}, expected one of {self._values[worker.oldest :]}")
 
     async def _operate(self, rng: Random) -> None:
         while not self._is_over:
-            await self._write(_TYPO if rng.random() < 0.5 else f"v{next(self._numbers)}", _KEY, _COPY)
+            value = f"v{next(self._numbers)}{rng.choice(['', '+'])}"
+            mistyped = rng.choice([None, _KEY, _NOTE])
+            await self._write(_changes(value, mistyped))
             await deferLater(self.cluster.clock, rng.expovariate(2))
+            if mistyped is None:
+                continue
+            repairs: dict[str, Put | Delete] = {"second_typos": Put(mistyped, f"{_TYPO} again")}
+            repairs |= {"corrected_typos": Put(_KEY, value)} if mistyped == _KEY else {"deleted_typos": Delete(_NOTE)}
+            for kind, change in repairs.items():
+                if rng.random() < 0.6:
+                    self.counts[kind] += 1
+                    await self._write([change], Compare(_COPY, "value", "=", value))  # the typo may have been lost
+                    await deferLater(self.cluster.clock, rng.expovariate(2))
 
     async def _set_valid(self) -> None:
-        value = f"v{next(self._numbers)}"
-        await self._operator.transaction(success=[Put(_KEY, value), Put(_COPY, value)], timeout=60)
+        await self._operator.transaction(success=_changes(f"v{next(self._numbers)}"), timeout=60)
 
-    async def _write(self, value: str, *keys: str) -> None:
+    async def _write(self, changes: Sequence[Put | Delete], *compare: Compare) -> None:
         try:
-            await self._operator.transaction(success=[Put(key, value) for key in keys])
+            await self._operator.transaction(compare=compare, success=changes)
         except RequestTimeout, OutcomeUnknown:
             self.counts["failed_calls"] += 1
 
     def _burst(self, node: str, calls: int) -> None:
         for _ in range(min(calls, 4)):
-            self._start(self._write("", "other"))
+            self._start(self._write([Put("other", "")]))
 
     def _machine(self) -> ClientMachine:
         return ClientMachine(self.cluster, self._accept, Random(self._rng.getrandbits(64)), label="c", timeout=2)

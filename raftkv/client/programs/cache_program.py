@@ -16,7 +16,7 @@ import codecs
 import math
 import time
 from base64 import b64encode
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -52,6 +52,7 @@ from raftkv.errors import (
 
 OnChange = Callable[[tuple[Event, ...]], object]
 ReadAt = Callable[[int], Awaitable[Mapping[str, Record]]]  #: returns the range at a revision
+type Changes = Mapping[str, Record | None]  # None for a delete
 
 _PAGE_RECORDS: Final = 1_000
 _FILLS: Final = 3  # attempts at the start: with very many writes, the range can be compacted while it is read
@@ -70,7 +71,7 @@ class _Copy:
     :ivar read_at: when the range was requested, on the clock of the runtime.
     :ivar failed_at: when a request for the copy last failed.
     :ivar streams: how many streams of the watch are known to be of this cluster.
-    :ivar earlier: the result of :meth:`CacheProgram._read_earlier`.
+    :ivar history: the result of :meth:`CacheProgram._read_earlier`; empty in a copy that a fork has inherited.
     :ivar refused_since: the time of the first refusal since the cluster was last heard.
     :ivar problem: why it must not be read; empty if it may.
     :ivar is_stored: false for a fallback, and for the empty copy in its place.
@@ -85,7 +86,7 @@ class _Copy:
     failed_at: float = -math.inf
     streams: int = 0
     changes: int = field(default=0)
-    earlier: Mapping[str, Record] = field(default_factory=dict)
+    history: Sequence[Changes] = ()
     refused_since: float = math.inf
     problem: str = ""
     is_stored: bool = True
@@ -346,7 +347,7 @@ class CacheProgram:
             if stale is not None and (inherited is None or stale.revision >= inherited.revision):
                 copy, source = stale, "a node's stale copy"
             elif inherited is not None:
-                copy = _Copy(records=inherited.records, revision=inherited.revision, earlier=inherited.earlier)
+                copy = _Copy(records=inherited.records, revision=inherited.revision)
                 # Otherwise each new worker of a refused parent would serve its old copy for another minute.
                 copy.refused_since, copy.problem = inherited.refused_since, inherited.problem
                 source = "its parent's copy"
@@ -534,7 +535,7 @@ class CacheProgram:
             return (await self._read(reading._replace(revision=revision), stop, deadline, authorization))[0]
 
         records, revision = await self._read(reading, stop, deadline, authorization)
-        return _Copy(records=records, revision=revision, earlier=await self._read_earlier(records, read_at))
+        return _Copy(records=records, revision=revision, history=await self._read_earlier(records, read_at))
 
     async def _fill(self, stop: Flag, start: Start | None = None) -> None:
         """Read the whole range through the leader, and begin to watch it after that."""
@@ -566,7 +567,7 @@ class CacheProgram:
             copy.close()
             return
         if copy.is_stored:
-            self._before_copy(copy.records, copy.earlier)
+            self._before_copy(copy.history)
         before, self._copy = self._copy, copy
         if before is not None:
             before.close()
@@ -626,11 +627,11 @@ class CacheProgram:
         copy.changes += 1
         await self._announce(lambda: events)
 
-    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Mapping[str, Record]:
-        """For a subclass: return the records from the history that it needs beside those of a new copy."""
-        return {}
+    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Sequence[Changes]:
+        """For a subclass: return changes that lead from no keys to the records of a new copy."""
+        return [records]
 
-    def _before_copy(self, records: Mapping[str, Record], earlier: Mapping[str, Record]) -> None:
+    def _before_copy(self, history: Sequence[Changes]) -> None:
         """For a subclass: readers are about to see another copy of the cluster's keys."""
 
     def _before_events(self, events: Iterable[Event]) -> None:

@@ -3,6 +3,7 @@
 - ``current`` is always valid. If all stored values are valid together, it has exactly those.
 - A field never starts with its default while its key exists. It has the last valid value in the history, or else that
   of the fallback, or else ``current`` cannot be read.
+- A write applies only with the rest of its transaction. If a key of that is written again, it waits for the new value.
 - Only the client's thread or event loop changes it, before the cache shows the change. Readers need no lock.
 - The log gets neither a value nor the text of a validator, which can contain one.
 """
@@ -10,7 +11,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
@@ -18,7 +19,7 @@ from typing import Final, NamedTuple
 
 from raftkv.client.model import Event
 from raftkv.client.process import Process, this_process
-from raftkv.client.programs.cache_program import CacheProgram, ReadAt
+from raftkv.client.programs.cache_program import CacheProgram, Changes, ReadAt
 from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
 from raftkv.client.results import Record
@@ -35,13 +36,12 @@ class _Write(NamedTuple):
     """The last write of a key.
 
     :ivar value: ``None`` for a delete.
-    :ivar is_early: whether it can apply without the rest of its transaction, since it was there at the start, and
-        has not replaced a known value together with an invalid write.
+    :ivar together: the keys of its transaction, its own included, for which no write has applied since.
     """
 
     value: bytes | None
     revision: int
-    is_early: bool = False
+    together: frozenset[str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,63 +139,75 @@ class SettingsProgram[T](CacheProgram):
             self._resumed_in = None
             self._runner.reporter.failed(self._runner.runtime.now(), self._what, error)
 
-    def _writes_of(self, records: Mapping[str, Record]) -> dict[str, _Write]:
-        return {
-            key.removeprefix(self.prefix): _Write(record.value, record.mod_revision, is_early=True)
-            for key, record in records.items()
-        }
+    def _writes_of(self, changes: Changes, revision: int = 0) -> dict[str, _Write]:
+        """Return the writes of one or more transactions.
 
-    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Mapping[str, Record]:
-        """Undo invalid transactions, newest first, since one can make older ones invalid. Return the valid records."""
-        valid, reads = dict(records), 0
+        :param revision: that of the deletes, if it is not that of the newest record.
+        """
+        revision = revision or max((record.mod_revision for record in changes.values() if record), default=0)
+        transactions: dict[int, dict[str, bytes | None]] = {}
+        for key, record in changes.items():
+            values = transactions.setdefault(record.mod_revision if record else revision, {})
+            values[key.removeprefix(self.prefix)] = record.value if record else None
+        writes: dict[str, _Write] = {}
+        for written_at, values in transactions.items():
+            together = frozenset(values)
+            writes |= {key: _Write(value, written_at, together) for key, value in values.items()}
+        return writes
+
+    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Sequence[Changes]:
+        """Undo invalid transactions, newest first, since one can make older ones invalid.
+
+        :return: the valid records that remain, and then each of these transactions.
+        """
+        valid = dict(records)
+        undone: list[Changes] = []
         while pending := self._applied(self._defaults, self._writes_of(valid)).pending:
             newest = max(write.revision for write in pending.values())
+            changes: dict[str, Record | None] = {key: old for key, old in valid.items() if old.mod_revision == newest}
             before: Mapping[str, Record] = {}
-            if newest > 1 and (reads := reads + 1) <= _MAX_EARLIER_READS:
+            if newest > 1 and len(undone) < _MAX_EARLIER_READS:
                 with suppress(Compacted):  # the keys have no earlier value
                     before = await read_at(newest - 1)
-            for key in [key for key, record in valid.items() if record.mod_revision == newest]:
-                if key in before:
-                    valid[key] = before[key]
-                elif key.removeprefix(self.prefix) in pending:  # a valid one stays, or its default would replace it
-                    del valid[key]
-        return valid
+                    if missing := before.keys() - valid.keys():
+                        changes |= dict.fromkeys(sorted(missing.difference(await read_at(newest))))
+            valid = {key: record for key, record in valid.items() if key not in changes}
+            valid |= {key: before[key] for key in changes if key in before}
+            undone.append(changes)
+        return [valid, *reversed(undone)]
 
-    def _before_copy(self, records: Mapping[str, Record], earlier: Mapping[str, Record]) -> None:
-        self._show_state(self._with_copy(self._state, records, earlier))
+    def _before_copy(self, history: Sequence[Changes]) -> None:
+        self._show_state(self._with_copy(self._state, history) if history else self._state)
 
-    def _with_copy(
-        self, state: SettingsState[T], records: Mapping[str, Record], earlier: Mapping[str, Record]
-    ) -> SettingsState[T]:
-        known, valid = state.writes, self._writes_of(earlier)
-        writes = dict.fromkeys(state.accepted, _Write(None, 0))
-        undone = {records[key].mod_revision for key in earlier if earlier[key] != records[key]}
-        unseen = set()
-        for key, early in self._writes_of(records).items():
-            late = early._replace(is_early=False)
-            is_undone = early.revision in undone and valid.get(key) != early
-            writes[key] = early if (not is_undone if known is None else known.get(key) == early) else late
-            if known is None or known.get(key) not in (early, late):
-                unseen.add(key)
-        state = self._applied(state, writes)
-        # A valid value may have preceded such a write. A worker that has seen the write has seen that value too.
-        if missed := (unseen | state.lacking) & state.pending.keys():
-            last_valid = {
+    def _with_copy(self, state: SettingsState[T], history: Sequence[Changes]) -> SettingsState[T]:
+        """Return the state after the writes that it lacks. They apply in turn, as in a worker that gets events."""
+        steps = [self._writes_of(changes) for changes in history]
+        last = {key: write for step in steps for key, write in step.items()}
+        known = state.writes or {}
+        seen_revision = max((write.revision for write in known.values()), default=0)
+        deleted = [key for key, write in known.items() if key not in last and write.value is not None]
+        steps[0] |= {key: _Write(None, 0, frozenset([key])) for key in deleted}
+        last |= {key: steps[0][key] for key in deleted}
+        unseen = {
+            key
+            for key, write in last.items()
+            if key not in known or (known[key].value, known[key].revision) != (write.value, write.revision)
+        }
+        for step in steps:
+            # An old value would count as a correction of its key, and release the rest of a refused transaction.
+            missed = {
                 key: write
-                for key, write in valid.items()
-                if key in missed and (key not in state.accepted or write.revision != writes[key].revision)
+                for key, write in step.items()
+                if key in unseen and (write.revision > seen_revision or write is last[key])
             }
-            state = self._applied(self._applied(state, writes | last_valid), writes)
-            state = replace(state, lacking=frozenset(missed.difference(state.accepted)))
-        return state
+            state = self._applied(state, missed)
+        lacking = (state.lacking | unseen).intersection(state.pending).difference(state.accepted)
+        return replace(state, lacking=lacking)
 
     def _before_events(self, events: Iterable[Event]) -> None:
         # One revision at a time, so that the result does not depend on which events arrive together.
         for revision, together in groupby(events, lambda event: event.revision):
-            writes = dict(self._state.writes or {})
-            for event in together:
-                value = None if event.record is None else event.record.value
-                writes[event.key.removeprefix(self.prefix)] = _Write(value, revision)
+            writes = self._writes_of({event.key: event.record for event in together}, revision)
             self._show_state(self._applied(self._state, writes))
 
     def _show_state(self, state: SettingsState[T]) -> None:
@@ -219,7 +231,7 @@ class SettingsProgram[T](CacheProgram):
                     if not stop.is_set:
                         self._runner.reporter.failed(runtime.now(), f"the check of {self._what}", error)
                 else:
-                    state = self._with_copy(self._defaults, copy.records, copy.earlier)
+                    state = self._with_copy(self._defaults, copy.history)
                     if state.lacking and self._completed(state) is None:
                         self._runner.reporter.new_workers_fail(self._stale(self._problem(state)))
                         due = math.inf
@@ -238,13 +250,20 @@ class SettingsProgram[T](CacheProgram):
 
     def _problem(self, state: SettingsState[T]) -> str:
         """Return why a state has nothing readable."""
-        if not (keys := ", ".join(repr(self.prefix + key) for key in sorted(state.lacking))):
+        if not state.lacking:
             return "has no copy yet"
+        keys = self._listed(state.lacking)
+        if others := _needed(state.lacking, state.pending) - state.lacking:
+            keys += f", in a refused transaction with {self._listed(others)}"
         more = "" if self._fallback_instance is None else "; the fallback's value is invalid beside the stored ones"
-        return f"has no valid value for {keys}; correct or delete the key ('ignored' has the reason){more}"
+        return f"has no valid value for {keys}; correct or delete the invalid key ('ignored' has the reason){more}"
 
-    def _applied(self, state: SettingsState[T], writes: Mapping[str, _Write]) -> SettingsState[T]:
-        """Return the state after all writes that leave the settings valid."""
+    def _listed(self, keys: Iterable[str]) -> str:
+        return ", ".join(repr(self.prefix + key) for key in sorted(keys))
+
+    def _applied(self, state: SettingsState[T], new: Mapping[str, _Write]) -> SettingsState[T]:
+        """Return the state after all new and pending writes that leave the settings valid."""
+        writes = {**(state.writes or {}), **new}
         current, accepted, fields = state.current, state.accepted, self._model.keys
         pending = {key: write for key, write in writes.items() if key in fields and write.value != accepted.get(key)}
         reasons: dict[str, str] = {}
@@ -266,7 +285,8 @@ class SettingsProgram[T](CacheProgram):
                     accepted = values
                     for key in changes:
                         del pending[key]
-        writes = {key: write for key, write in writes.items() if write.value is not None or key in pending}
+        pending = {key: write._replace(together=write.together.intersection(pending)) for key, write in pending.items()}
+        writes = {key: write for key, write in writes.items() if write.value is not None} | pending
         ignored = {key: "there is no such field" for key in writes if key not in fields}
         ignored |= {key: reasons[key] for key in pending}
         lacking = frozenset(key for key in state.lacking if key in pending and key not in accepted)
@@ -283,8 +303,8 @@ class SettingsProgram[T](CacheProgram):
             if mark in warned:
                 continue
             if write is not None:
-                is_alone = write.is_early or sum(each.revision == write.revision for each in pending.values()) == 1
-                subject = "its default" if write.value is None else "its value" if is_alone else "its transaction"
+                own = "its default" if write.value is None else "its value"
+                subject = "its transaction" if len(write.together) > 1 else own
                 reason = f"{subject} is invalid; the attribute 'ignored' of the settings has the reason"
             self._runner.reporter.ignored(self.prefix + key, reason)
 
@@ -295,18 +315,25 @@ def _attempts(pending: Mapping[str, _Write], mistyped: set[str]) -> Iterator[Ite
     The caller updates both arguments after each attempt.
     """
     keys = sorted(pending, key=lambda key: pending[key].revision)
-    revisions = [list(group) for _, group in groupby(keys, lambda key: pending[key].revision)]
-    early = [[key] for key in keys if pending[key].is_early]
-    deletes = [[key] for key in keys if pending[key].value is None]
     yield keys
-    refused = {write.revision for key, write in pending.items() if key in mistyped}
-    suspects = [
-        key for key, write in pending.items() if (key in mistyped if write.is_early else write.revision in refused)
-    ]
+    if not pending:
+        return
+    together = {key: pending[key].together for key in keys}
+    needed = {each: _needed(each, pending) for each in dict.fromkeys(together.values())}
+    revisions = [frozenset(group) for _, group in groupby(keys, lambda key: pending[key].revision)]
     # All but one, for values that are valid only together. Of two that conflict, running workers have the older one.
-    for omitted in dict.fromkeys(map(frozenset, [suspects, *reversed(early + revisions)])):
+    for omitted in dict.fromkeys([frozenset(mistyped.intersection(keys)), *reversed(revisions)]):
         if omitted:
-            yield [key for key in keys if key not in omitted]
+            yield [key for key in keys if needed[together[key]].isdisjoint(omitted)]
         if len(pending) < len(keys):
             return  # the next round has only the omitted keys
-    yield from revisions + early + deletes
+    yield from map(sorted, needed.values())
+
+
+def _needed(keys: frozenset[str], pending: Mapping[str, _Write]) -> frozenset[str]:
+    """Return those of the keys that are pending, and all others without which their writes must not apply."""
+    found: frozenset[str] = frozenset()
+    while more := keys.intersection(pending) - found:
+        found |= more
+        keys = keys.union(*{pending[key].together for key in more})
+    return found

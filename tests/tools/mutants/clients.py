@@ -115,16 +115,48 @@ MUTANTS = (
     ),
     Mutant(
         name="new-worker-splits-transaction",
-        rule="A new worker ignores all changes of existing keys in a transaction with an invalid value.",
+        rule="A new worker ignores all changes of a transaction with an invalid value.",
         reference="our design",
-        edits=(Edit(SETTINGS_PROGRAM, "early.revision in undone and ", "False and "),),
+        edits=(
+            Edit(
+                SETTINGS_PROGRAM, "*reversed(undone)]", "*({k: r} for each in undone[::-1] for k, r in each.items())]"
+            ),
+        ),
         hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="second-typo-splits-transaction",
+        rule="A refused transaction also waits for a later write of its invalid key.",
+        reference="our design",
+        edits=(
+            Edit(
+                SETTINGS_PROGRAM,
+                "        reasons: dict[str, str] = {}\n",
+                "        pending = {k: w if k in new else w._replace(together=w.together - set(new))"
+                " for k, w in pending.items()}\n        reasons = {}\n",
+            ),
+        ),
+        hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="new-worker-takes-refused-delete",
+        rule="A new worker undoes the deletes of a refused transaction.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "missing := before.keys() - valid.keys()", "missing := set()"),),
+        hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="old-value-corrects-typo",
+        rule="A worker that loads again takes no value from the history that is older than its own.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "write.revision > seen_revision", "True"),),
+        hints=("tests.unit.client.test_settings",),
     ),
     Mutant(
         name="typo-ignores-history",
         rule="A new worker takes the last valid value from the history.",
         reference="our design",
-        edits=(Edit(SETTINGS_PROGRAM, "writes | last_valid", "writes"),),
+        edits=(Edit(SETTINGS_PROGRAM, "return [valid, *reversed(undone)]", "return [records]"),),
         hints=("tests.unit.client.test_stored_values",),
     ),
     Mutant(
@@ -151,7 +183,7 @@ MUTANTS = (
         name="settings-split-transaction",
         rule="A running worker takes all values of a transaction or none.",
         reference="our design",
-        edits=(Edit(SETTINGS_PROGRAM, "for key in keys if pending[key].is_early]", "for key in keys]"),),
+        edits=(Edit(SETTINGS_PROGRAM, "map(sorted, needed.values())", "([key] for key in keys)"),),
         hints=("tests.unit.client.test_settings",),
     ),
     Mutant(

@@ -93,13 +93,14 @@ class LifeTests(SettingsTestCase):
     def test_outage_at_the_start(self) -> None:
         """The fallback applies until the cluster responds. Its first copy then counts as that of a new worker."""
         self.run_call(lambda: self.client.transaction(success=[Put("s/size", "5O"), Put("s/dark", "on")]))
+        self.store("s/low", "1")
         self.refuse("GET /v1/kv", errors.NoLeader())
         settings = self.start(start_within=0.05, fallback=Plain())
         self.assertEqual((settings.current, settings.is_current), (Plain(), False))
         self.assertIn("the settings cache of 's/' starts with its fallback", self.warnings[0])
         self.cluster.before.clear()
         self.run_call(lambda: settings.wait_for(1))
-        self.assertEqual(settings.current, Plain(dark=True))
+        self.assertEqual(settings.current, Plain(low=1))
 
     def test_read_during_the_start(self) -> None:
         """A read during the start has the fallback, and fails without one."""
@@ -514,11 +515,28 @@ class EnvironmentTests(SettingsTestCase):
 class Worker:
     """The settings of one process, which get their records without a cluster."""
 
-    def __init__(self, model: Any, records: Mapping[str, Record]) -> None:
+    def __init__(self, model: Any) -> None:
         self.lines: list[str] = []
         reporter = Reporter(lambda message, is_warning, **fields: self.lines.append(message.format(**fields)))
         self.program = SettingsProgram(SimpleNamespace(reporter=reporter), "s/", model, start_within=None)
-        self.program._before_copy(records, {})
+
+    def load(self, revisions: Mapping[int, Mapping[str, Record]]) -> Worker:
+        """Read a copy, given the records at each revision that is not compacted."""
+
+        async def read_at(revision: int) -> Mapping[str, Record]:
+            if revision not in revisions:
+                raise errors.Compacted(min(revisions))
+            return revisions[revision]
+
+        try:
+            self.program._read_earlier(revisions[max(revisions)], read_at).send(None)
+        except StopIteration as end:
+            self.program._before_copy(end.value)
+        return self
+
+    @property
+    def lacking(self) -> frozenset[str]:
+        return self.program._state.lacking
 
     @property
     def changed(self) -> dict[str, Any]:
@@ -538,10 +556,14 @@ class WriteTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.records: dict[str, Record] = {}
         self.revision = 0
-        self.running = self.new()
+        self.revisions: dict[int, Mapping[str, Record]] = {0: {}}
+        self.running, self.behind = self.new(), self.new()
 
     def new(self) -> Worker:
-        return Worker(self.model, self.records)
+        return Worker(self.model).load(self.revisions)
+
+    def compact(self) -> None:
+        self.revisions = {self.revision: dict(self.records)}
 
     def events(self, **values: str | bytes | None) -> list[Event]:
         """Store one transaction, and return its events."""
@@ -557,20 +579,22 @@ class WriteTests(SynchronousTestCase):
                 self.records[key] = record
             kind: Any = "put" if record else "delete"
             events.append(Event(type=kind, key=key, revision=self.revision, record=record, previous=None, is_last=True))
+        self.revisions[self.revision] = dict(self.records)
         return events
 
     def write(self, **values: str | bytes | None) -> None:
         self.running.program._before_events(self.events(**values))
 
     def test_invalid_value(self) -> None:
-        """A running worker keeps the field's last value, a new one lacks it, and other writes apply."""
+        """A running worker keeps the field's last value, a new one without history lacks it, and other writes apply."""
         for invalid in ("5O", "13", b"\xff"):
             self.write(size="50")
             self.write(size=invalid)
             self.write(dark="on")
             self.assertEqual(self.running.changed, {"size": 50, "dark": True})
+            self.compact()
             self.assertEqual(self.new().changed, {"dark": True})
-            self.assertEqual(self.new().program._state.lacking, {"size"})
+            self.assertEqual(self.new().lacking, {"size"})
             self.assertEqual([list(each.ignored) for each in (self.running, self.new())], [["size"]] * 2)
 
     def test_events_that_arrive_together(self) -> None:
@@ -583,19 +607,20 @@ class WriteTests(SynchronousTestCase):
         for value in ("secret", "secret", "other"):
             self.write(password=value)
             self.write(size=str(len(value)))
-        self.running.program._before_copy(self.records, {})
+        self.running.load(self.revisions)
         self.assertEqual(self.running.lines, [f"the setting 's/password' is ignored: its value {SEE_IGNORED}"] * 2)
         self.assertEqual(self.running.ignored, {"password": "KeyError: 'only one of  and other'"})
 
     def test_transaction(self) -> None:
-        """A running worker takes all values of a transaction or none, and a new one the valid keys that it created."""
+        """A worker takes all values of a transaction or none. A new one lacks the keys that it has created."""
         self.write(size="5O", dark="on")
         self.write(high="20")
-        self.running.program._before_copy(self.records, {})
+        self.running.load(self.revisions)
         self.assertEqual(self.running.changed, {"high": 20})
         self.assertIn("size: ", self.running.ignored["dark"])
         self.assertIn(f"the setting 's/dark' is ignored: its transaction {SEE_IGNORED}", self.running.lines)
-        self.assertEqual(self.new().changed, {"high": 20, "dark": True})
+        self.assertEqual(self.new().changed, {"high": 20})
+        self.assertEqual(self.new().lacking, {"size", "dark"})
         self.write(size="50")
         self.assertEqual((self.running.changed, self.running.ignored), ({"high": 20, "dark": True, "size": 50}, {}))
 
@@ -625,17 +650,87 @@ class WriteTests(SynchronousTestCase):
         """An unknown key is logged once and listed while it exists. The rest of its transaction applies."""
         self.write(sise="50", dark="on")
         self.write(sise="60")
-        self.assertEqual(self.running.changed, {"dark": True})
+        self.assert_everywhere(dark=True)
         self.assertEqual(self.running.lines, ["the setting 's/sise' is ignored: there is no such field"])
         self.assertEqual(self.running.ignored, {"sise": "there is no such field"})
         self.write(sise=None)
         self.assertEqual(self.running.ignored, {})
 
     def test_delete(self) -> None:
-        """A deleted key has its default, even if its transaction is refused."""
-        self.write(size="50", dark="on")
+        """A delete waits with the rest of its transaction, and no other delete does."""
+        self.write(size="50", dark="on", low="1", high="9")
+        self.write(low=None)
         self.write(size=None, dark="of")
-        self.assertEqual(self.running.changed, {"dark": True})
+        self.write(high=None)
+        self.assert_everywhere(size=50, dark=True)
+        self.write(dark="off")
+        self.assert_everywhere()
+
+    def assert_everywhere(self, **changed: Any) -> None:
+        """Check a running worker, a new one, and one that has missed the writes since the last check."""
+        self.assertEqual(self.running.changed, changed)
+        for worker in (self.new(), self.behind.load(self.revisions)):
+            self.assertEqual(worker.changed, changed)
+            self.assertEqual(worker.lacking, set())
+
+    def refuse_twice(self) -> None:
+        """Mistype a key in a transaction, and then on its own."""
+        self.write(size="50", low="1")
+        self.write(size="6O", low="2")
+        self.assert_everywhere(size=50, low=1)
+        self.write(size="6o")
+
+    def test_second_typo(self) -> None:
+        """The rest of a transaction waits until its invalid key is corrected."""
+        self.refuse_twice()
+        self.assert_everywhere(size=50, low=1)
+        self.assertIn("size: ", self.running.ignored["low"])
+        self.write(size="13")  # which a validator refuses
+        self.assert_everywhere(size=50, low=1)
+        self.write(size="60")
+        self.assert_everywhere(size=60, low=2)
+
+    def test_second_typo_and_compaction(self) -> None:
+        """A worker that loads again remembers the transaction, although the history has lost it."""
+        self.refuse_twice()
+        self.compact()
+        self.assertEqual(self.behind.load(self.revisions).changed, {"size": 50, "low": 1})
+        self.assertEqual(self.new().lacking, {"size"})
+
+    def test_invalid_key_is_deleted(self) -> None:
+        """That applies the rest of its transaction."""
+        self.refuse_twice()
+        self.write(size=None)
+        self.assert_everywhere(low=2)
+
+    def test_invalid_key_gets_its_old_value(self) -> None:
+        """That is a correction too."""
+        self.refuse_twice()
+        self.write(size="50")
+        self.assert_everywhere(size=50, low=2)
+
+    def test_correction_in_a_refused_transaction(self) -> None:
+        """The first transaction waits for the second one."""
+        self.refuse_twice()
+        self.write(size="60", dark="of")
+        self.assertEqual([self.running.changed, self.new().changed], [{"size": 50, "low": 1}] * 2)
+        self.write(dark="off")
+        self.assert_everywhere(size=60, low=2)
+
+    def test_other_key_is_written_again(self) -> None:
+        """A later write of a waiting key applies, so that a typo blocks no emergency switch."""
+        self.refuse_twice()
+        self.write(low="3")
+        self.assert_everywhere(size=50, low=3)
+
+    def test_typo_after_the_correction(self) -> None:
+        """A key that was corrected once delays its transaction no further."""
+        self.write(size="50", low="1", dark="off")
+        self.write(size="6O", low="x", dark="on")
+        self.write(size="60")
+        self.write(size="7O")
+        self.write(low="2")
+        self.assert_everywhere(size=60, low=2, dark=True)
 
     def test_delete_that_breaks_a_rule(self) -> None:
         """A default applies only when it is valid beside the other values."""
@@ -662,7 +757,7 @@ class WriteTests(SynchronousTestCase):
             for values, is_reloaded in steps:
                 events = self.events(**values)
                 if is_reloaded:
-                    self.running.program._before_copy(self.records, {})
+                    self.running.load(self.revisions)
                 else:
                     self.running.program._before_events(events)
                 stored = {key[2:]: record.value for key, record in self.records.items() if key != "s/unknown"}
@@ -677,6 +772,31 @@ class WriteTests(SynchronousTestCase):
                 except InvalidValue, ValueError, KeyError, SystemExit:
                     continue
                 self.assertEqual([state.current for state in states], [expected] * 2)
+
+        run()
+
+    @marks.long
+    def test_any_typos(self) -> None:
+        """No worker has a value whose transaction has a key that has been mistyped ever since."""
+        values = st.sampled_from(["valid", "valid", "typo", None])
+        transactions = st.dictionaries(st.sampled_from("abcd"), values, min_size=1, max_size=3)
+        self.model = make_dataclass("S", [(key, int, 0) for key in "abcd"])
+
+        @seeded(200)
+        @given(st.lists(st.tuples(transactions, st.booleans()), min_size=4, max_size=12))
+        def run(steps: list[tuple[dict[str, Any], bool]]) -> None:
+            self.setUp()
+            mistyped: dict[int, set[str]] = {}  # by revision, which is also each valid value
+            for revision, (kinds, is_reloaded) in enumerate(steps, 1):
+                self.write(**{key: str(revision) if kind == "valid" else kind for key, kind in kinds.items()})
+                mistyped[revision] = set(kinds)
+                for keys in mistyped.values():
+                    keys -= {key for key, kind in kinds.items() if kind != "typo"}
+                if is_reloaded:
+                    self.behind.load(self.revisions)
+                for worker in (self.running, self.behind, self.new()):
+                    state = worker.program._state
+                    self.assertEqual([each for each in vars(state.current).values() if mistyped.get(each)], [])
 
         run()
 

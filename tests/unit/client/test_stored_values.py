@@ -182,7 +182,7 @@ class TypoTests(StoredTestCase):
         self.cluster.wait_for(lambda: bool(self.errors))
         self.write(running, dark="on")
         ((line, _),) = self.errors
-        self.assertRegex(line, "^new workers will fail .* 's/size'; correct or delete the key")
+        self.assertRegex(line, "^new workers will fail .* 's/size'; correct or delete the invalid key")
         self.assertNotIn("secret", line)
         self.assertEqual(running.current, Plain(dark=True))
 
@@ -213,10 +213,30 @@ class BlockingRuleTests(StoredTestCase):
         self.assertEqual(settings.current, Plain(low=1))
 
     def test_key_that_a_transaction_has_created(self) -> None:
-        """Such a key applies beside a mistyped one, since its default must not replace it."""
+        """Beside a mistyped key, such a key has neither its value nor its default. The error names both keys."""
         self.transact(size="50", low="1")
         self.transact(size="5O", low="2", dark="on")
+        settings = self.start()
+        self.assertIn("'s/dark', in a refused transaction with 's/low', 's/size'", self.problem(settings))
+        self.assertEqual(self.start(fallback=Plain()).current, Plain(size=50, low=1))
+        self.write(settings, size="60")
+        self.assertEqual(settings.current, Plain(size=60, low=2, dark=True))
+
+    def test_key_that_another_write_has_created(self) -> None:
+        """Such a key applies beside a refused transaction."""
+        self.transact(size="50", low="1")
+        self.transact(size="5O", low="2")
+        self.transact(dark="on")
         self.assertEqual(self.start().current, Plain(size=50, low=1, dark=True))
+
+    def test_second_typo(self) -> None:
+        """Neither a running worker, nor its child, nor a new one takes a part of the transaction."""
+        self.transact(size="50", low="1", dark="on")
+        running = self.start()
+        self.write(running, size="6O", low="2", dark=None)
+        self.write(running, size="6o")
+        found = [running.current, Child(lambda: running.current).result(), self.start().current]
+        self.assertEqual(found, [Plain(size=50, low=1, dark=True)] * 3)
 
     def test_mistyped_key_that_a_transaction_has_created(self) -> None:
         """The changes of existing keys do not apply beside its fallback."""
