@@ -420,15 +420,16 @@ class CallsHandle(Handle[Calls]):
 
         **Invalid values.** After an invalid value, a running worker keeps the field's last value, and a new one takes
         the last valid one from the history. Without one, the field has its value in ``fallback``, or else ``current``
-        raises until the key is corrected, and running workers log an error. If a transaction has an invalid value, a
-        running worker takes none of its values, and a new worker only the valid keys that it has created. A forked
-        worker inherits the last values of its parent.
+        raises until the key is corrected, and running workers log an error. A forked worker inherits the last values
+        of its parent.
 
         A worker checks ignored values again after each change, so such a value takes effect as soon as a change to
-        another field makes it valid. If the worker has ignored a transaction because of one invalid value, the other
-        values take effect as soon as that value's key is written again. Deleting a key resets its field to the default,
-        even if the worker ignores the rest of that transaction. But if the default would fail a check that involves
-        other fields, the field keeps its value until that check passes.
+        another field makes it valid. Deleting a key resets its field to the default. But if the default would fail a
+        check that involves other fields, the field keeps its value until that check passes.
+
+        If a transaction has an invalid value, no worker takes its other changes until that key is corrected or deleted.
+        For a new worker, the keys that it has created have no valid value meanwhile. A key that is no field does not
+        count as invalid.
 
         **pydantic.** For a model, pydantic's rules apply: a field's alias is used as its key, and an ``int`` field
         reads ``true`` as 1 unless the model is strict. For a ``dict`` or a nested model in a ``BaseSettings``,
