@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import re
 import sys
 import tempfile
-import zipfile
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from raftkv.cli.argument_parsing import Duration, GivenPath
+from raftkv.cli.bundle import mirror_option
 from raftkv.cli.client_calls import json_option
 from raftkv.cli.deploy.cluster_folder import ClusterFolder, locked
 from raftkv.cli.deploy.deployment import Deployment, NewCluster, Step
+from raftkv.cli.deploy.folder_program import Builder, is_source
 from raftkv.cli.deploy.folder_record import RECORD_FILE, checked_host
 from raftkv.cli.deploy.ssh_machines import SshMachines
 from raftkv.cli.failures import Failure
@@ -35,8 +36,9 @@ _QUESTION: Final = (
 
 
 @click.command()
-@click.argument("wheel", type=_FILE, required=False)
+@click.argument("program", type=GivenPath(exists=True, path_type=Path), nargs=-1)
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
+@click.option("--restart", is_flag=True, help="Restart all nodes, one at a time.")
 @click.option("--empty", "emptied", multiple=True, metavar="HOST", help="Set its data aside, and let it join again.")
 @click.option("--restore", "backup", type=_FILE, help="Replace the cluster by one with the data of this backup.")
 @click.option("--restore-option", "options", multiple=True, metavar="TEXT", help="For 'raftkv snapshot restore'.")
@@ -50,12 +52,14 @@ _QUESTION: Final = (
     is_flag=True,
     help="Accept the machines and their data, although this copy of the folder does not know them.",
 )
+@mirror_option
 @folder_option
 @json_option
-def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bool, **choices: Any) -> None:
+def deploy(mirror: str | None, dry_run: bool, path: Path, as_json: bool, yes: bool, **choices: Any) -> None:
     """Make the machines equal to the folder of "raftkv init", through ssh and sudo.
 
-    WHEEL is the release to install, to upgrade to, or to go back to. The folder keeps it for later runs.
+    PROGRAM is the release to install, to upgrade to, or to go back to: a clone of raftkv, its wheel, or a file of
+    "raftkv bundle" for each architecture. The folder keeps it for later runs. The machines need no Python.
 
     Nodes restart only if they must, one at a time. A failed change is undone, and stops the run. The command can be
     repeated at any point. Its exit status is 1 if it fails, or skips a machine.
@@ -63,15 +67,16 @@ def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bo
     with ExitStack() as cleanups:
         cleanups.enter_context(locked(path))
         folder = ClusterFolder(path)
-        if wheel:
-            folder.wheel = _checked_wheel(wheel)
-        sockets = Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-")))
+        builder = Builder(Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))), mirror)
+        # TMPDIR may be too long for the path of a socket.
+        sockets = Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-", dir="/tmp")))
         ssh = cleanups.enter_context(closing(SshMachines(sockets, _ask_password, _report)))
         deployment = Deployment(folder, ssh)
+        cleanups.callback(deployment.tidy)
         try:
-            steps = _plan(folder, deployment, **choices)
+            steps = _plan(folder, deployment, builder, **choices)
         finally:
-            _warn([*deployment.skipped.values(), *deployment.warnings])
+            _warn([*builder.warnings, *deployment.skipped.values(), *deployment.warnings])
         plan = [{"hosts": list(step.hosts), "action": step.text} for step in steps if step.text]
         if not as_json and plan:
             print_table(("host", "action"), [list(row.values()) for row in plan])
@@ -79,7 +84,7 @@ def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bo
         try:
             if not dry_run:
                 if (choices["backup"] or choices["is_new"]) and not yes:
-                    click.confirm(_QUESTION, abort=True, err=True)
+                    _confirm()
                 _run(folder, deployment, steps, result)
         finally:
             if as_json:
@@ -98,7 +103,10 @@ def deploy(wheel: Path | None, dry_run: bool, path: Path, as_json: bool, yes: bo
 def _plan(
     folder: ClusterFolder,
     deployment: Deployment,
+    builder: Builder,
     *,
+    program: Sequence[Path],
+    restart: bool,
     emptied: Sequence[str],
     backup: Path | None,
     options: Sequence[str],
@@ -106,8 +114,10 @@ def _plan(
     wait: float,
     adopt: bool,
 ) -> list[Step]:
-    if sum(map(bool, (emptied, backup, is_new))) > 1:
-        raise click.UsageError("expected at most one of --empty, --restore and --new-cluster")
+    if len(program) > 1 and any(map(is_source, program)):
+        raise click.UsageError("expected one clone, one wheel, or bundles")
+    if sum(map(bool, (emptied or restart, backup, is_new))) > 1:
+        raise click.UsageError("--restore and --new-cluster exclude each other, --empty and --restart")
     if (options and not backup) or (wait and not (backup or is_new)):
         raise click.UsageError("--restore-option needs --restore, and --wait needs that or --new-cluster")
     emptied = [checked_host(each) for each in emptied]
@@ -117,17 +127,21 @@ def _plan(
         arguments = ["-", "--config", str(folder.path / RECORD_FILE), *options]
         given = restore_.make_context("raftkv snapshot restore", arguments).params
         replay_target(given["archives"], given["to_revision"], given["to_time"])
-    deployment.connect()
+    deployment.connect(program, builder)
     if adopt:
         deployment.adopt_editions()
     if not backup and not is_new:
-        return deployment.plan(emptied, adopts=adopt)
+        return deployment.plan(emptied, adopts=adopt, restarts=restart)
+    description = ""
     if backup:  # before the old cluster stops
         with tempfile.NamedTemporaryFile(dir=folder.path) as keys:  # they may have come from the machines
             keys.write(folder.keys if any(each.encryption_key_file for each in folder.configs.values()) else b"")
             keys.flush()
-            verified_facts(str(backup), keys.name if keys.tell() else None)
-    return deployment.plan_new_cluster(NewCluster(backup=backup, options=options, wait_seconds=wait))
+            facts = verified_facts(str(backup), keys.name if keys.tell() else None)
+        written = datetime.fromtimestamp(backup.stat().st_mtime, UTC)  # its content has no time of day
+        description = f"revision {facts['revision']}, file of {written:%Y-%m-%dT%H:%M:%SZ}"
+    request = NewCluster(backup=backup, description=description, options=options, wait_seconds=wait)
+    return deployment.plan_new_cluster(request)
 
 
 def _run(folder: ClusterFolder, deployment: Deployment, steps: Sequence[Step], result: dict[str, Any]) -> None:
@@ -165,7 +179,7 @@ def _states(folder: ClusterFolder, deployment: Deployment) -> list[dict[str, Any
                 "state": "not reached" if not machine else "equal" if machine.is_equal else "differs",
                 "node": machine and (status.get("role", "no answer") if machine.is_running else "stopped"),
                 "version": status.get("version"),
-                "wheel": machine and machine.wheel_id,
+                "program": machine and machine.program_id,
                 "alarms": status.get("alarms"),
             }
         )
@@ -174,10 +188,11 @@ def _states(folder: ClusterFolder, deployment: Deployment) -> list[dict[str, Any
     return rows
 
 
-def _checked_wheel(path: Path) -> Path:
-    if not re.fullmatch(r"raftkv-[\w.+!-]+\.whl", path.name) or not zipfile.is_zipfile(path):
-        raise click.UsageError(f"expected a wheel with a name such as raftkv-1.0-py3-none-any.whl, got {path}")
-    return path
+def _confirm() -> None:
+    with suppress(click.Abort):  # the input has ended, as in a job
+        if click.confirm(_QUESTION, err=True):
+            return
+    raise Failure("the cluster stays as it is", "failed", advice="to replace it, answer yes, or give --yes")
 
 
 def _ask_password(host: str) -> str:

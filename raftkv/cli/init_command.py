@@ -60,9 +60,8 @@ def init(hosts: Sequence[str], retire: Sequence[str], proxies: Sequence[str], pa
         return
     print_table(list(rows[0]), [list(row.values()) for row in rows])
     where = "" if path == INIT_FOLDER else f" --dir {shlex.quote(str(path))}"
-    click.echo(
-        f"To make the machines equal to these files, run:\n  raftkv deploy{where}{'' if folder.wheel else ' WHEEL'}"
-    )
+    program = "" if record.program_ids else " CLONE_OF_RAFTKV"
+    click.echo(f"To make the machines equal to these files, run:\n  raftkv deploy{where}{program}")
     click.echo(f"To use the cluster as its administrator, run:\n  source {shlex.quote(str(path / 'admin.env'))}")
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)

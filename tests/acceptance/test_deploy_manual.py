@@ -7,8 +7,10 @@ import re
 import shutil
 
 from tests.functional.manual_commands import blocks
+from tests.support.bundles import bundle, copy_source, wheel
 from tests.support.machines.containers import HOSTS, wait_until
 from tests.support.machines.deployed_cluster import DeployedClusterTestCase, commands
+from tests.support.machines.machine_image import WITH_PIP
 
 
 class ManualTests(DeployedClusterTestCase):
@@ -19,6 +21,8 @@ class ManualTests(DeployedClusterTestCase):
         for check in (
             self.install,
             self.change_setting,
+            self.change_engine,
+            self.deploy_from_git,
             self.replace,
             self.add_and_retire,
             self.renew,
@@ -34,13 +38,17 @@ class ManualTests(DeployedClusterTestCase):
             self.assert_one_cluster()
 
     def install(self) -> None:
-        """The cluster is closed, saves a backup, and is scraped. pip really installs the first three machines."""
+        """The cluster is closed, saves a backup, and is scraped. The first three machines are bare."""
         layers, self.layers = self.layers, []
         self.boot(*HOSTS[:3])
         self.layers = layers
-        shutil.copytree(self.new.parent, self.home / "wheel")
-        (_, _, *installation), (*first_steps, prometheus) = commands("Installation")
-        self.shell(*installation, *first_steps, "cp raftkv-cluster/app.token .")
+        for host in HOSTS[:3]:
+            self.assertEqual(self.on(host, "find / -xdev -name 'python*' -path '*/bin/*'", "ip route list default"), "")
+        copy_source(self.home / "raftkv")
+        (_, *installation), (*first_steps, prometheus) = commands("Installation")
+        output = self.shell(*installation, *first_steps, "cp raftkv-cluster/app.token .")
+        self.assertCountEqual(re.findall(r"(?m)^(\S+): unpacking", output), HOSTS[:3])
+        self.assertIn("sending raftkv-", output)
         self.write()
         self.scraper = self.start(f"exec {prometheus} 2> prometheus.out")
         self.addCleanup(self.scraper.communicate)
@@ -55,7 +63,10 @@ class ManualTests(DeployedClusterTestCase):
             units = "raftkv raftkv-backup.timer"
             self.on(host, f"systemctl is-enabled {units}", "systemctl is-active raftkv-backup.timer")
             self.assertEqual(self.on(host, "find / -xdev -name tls.key -o -name ca.key"), "/etc/raftkv/tls/tls.key")
-        self.assertIn("No machine needs a change", self.shell("raftkv deploy"))
+            self.assertEqual(self.leftovers(host), [])
+        checksum = "cd /opt/raftkv; find . -type f -exec sha256sum {} + | sort | sha256sum"
+        self.assertEqual(len({self.on(host, checksum) for host in HOSTS[:3]}), 1)
+        self.assertIn("No machine needs a change", self.shell(installation[-1]))
 
     def await_query(self, expression: str) -> None:
         query = f"curl -sS localhost:9091/api/v1/query --data-urlencode 'query={expression}'"
@@ -66,11 +77,38 @@ class ManualTests(DeployedClusterTestCase):
         self.set_settings(blocks("deployment.md", "Change a setting", "yaml")[0])
         before = self.processes(), self.shell("find raftkv-cluster -type f -exec sha256sum {} +")
         plan = json.loads(self.shell("raftkv deploy --dry-run --json"))["plan"]
-        self.assertIn({"hosts": [HOSTS[2]], "action": "reload: audit.file, audit.level, raft.leaderPriority"}, plan)
+        (action,) = [row["action"] for row in plan if row["hosts"] == [HOSTS[2]]]
+        self.assertRegex(action, r"^reload: audit.file .*, audit.level .*, raft.leaderPriority \(not set -> 10\)$")
         self.assertEqual(self.shell("find raftkv-cluster -type f -exec sha256sum {} +"), before[1])
         self.on(HOSTS[0], "grep audit /etc/raftkv/node.yaml", status=1)
-        self.shell(*commands("Change a setting")[0])
+        self.assertNotIn("sending", self.shell(*commands("Change a setting")[0]))
         self.assertEqual(self.processes(), before[0])
+
+    def add_settings(self, text: str) -> None:
+        self.set_settings(text + (self.folder / "settings.yaml").read_text())
+
+    def change_engine(self) -> None:
+        """The nodes run with RocksDB, a worker and encryption from here on. Then all restart on request."""
+        self.add_settings("raft.engine: rocksdb\nhttpWorkers: 1\n")
+        self.add_settings("encryption: {keyFile: /etc/raftkv/raftkv.keys, readableKeyNames: true}\n")
+        self.shell("raftkv keys create raftkv-cluster/raftkv.keys", "raftkv deploy")
+        before = self.processes()
+        self.shell("raftkv deploy --restart")
+        self.assertEqual(set(before) & set(self.processes()), set())
+        for host in self.hosts:
+            self.assertEqual(self.status_of(host)["engine"]["name"], "rocksdb")
+            self.assertIn("worker", self.on(host, "systemctl status --full --lines=0 raftkv"))
+
+    def deploy_from_git(self) -> None:
+        """Two fresh clones deploy a committed setting, with neither the CA's key nor a bundle."""
+        saving, job = commands("The folder in git and CI")
+        self.add_settings("limits.maxLeases: 500\n")
+        commit = "git -c user.name=test -c user.email=test@example.org commit -qm cluster"
+        self.shell("git init -q", *saving, "git add raftkv-cluster", commit)
+        for name, expected in (("first", "limits.maxLeases (not set -> 500)"), ("second", "No machine needs a change")):
+            output = self.shell(f"git clone -q . {name}", f"cd {name}", "cp ../raftkv-cluster/secrets.tar.gz .", *job)
+            self.assertIn(expected, output)
+            self.assertEqual(self.shell(f"git -C {name} status --porcelain raftkv-cluster"), "")
 
     def replace(self) -> None:
         """A new machine and a new disk get the data and the settings. A dead machine is skipped."""
@@ -90,13 +128,15 @@ class ManualTests(DeployedClusterTestCase):
         self.shell("cp -r raftkv-cluster/node1.example retired", *add)
         self.scraper.send_signal(1)
         self.await_query("count(raftkv_ready == 1) == 4")
-        self.shell(*retire)
+        self.assertIn("see 'Remove raftkv'", self.shell(*retire))
         self.assertEqual(self.processes(HOSTS[1:3]), before)
         self.assertEqual(
             self.on(HOSTS[0], "systemctl is-enabled raftkv raftkv-backup.timer", status=1), "disabled\ndisabled"
         )
         revoked = "curl -sS --fail --cacert retired/ca.crt --cert retired/tls.crt --key retired/tls.key"
         self.shell(f"! {revoked} https://node2.example:8080/health/live")
+        self.on(HOSTS[0], *commands("Remove raftkv")[0])
+        self.assertEqual(self.on(HOSTS[0], "find /etc /opt /var -name '*raftkv*' ! -name 'stamp-*'"), "")
 
     def renew(self) -> None:
         before = self.processes()
@@ -125,15 +165,16 @@ class ManualTests(DeployedClusterTestCase):
         """Each node restarts once for each wheel, the leader last."""
         (upgrade,) = commands("Upgrade the nodes", "rolling-upgrades.md")
         folder = self.home / upgrade[-1].split()[-1].partition("/")[0]
-        for wheel in (self.old, self.new):
+        for revision in (WITH_PIP, ""):
             shutil.rmtree(folder, ignore_errors=True)
-            shutil.copytree(wheel.parent, folder)
+            folder.mkdir()
+            wheel(revision).copy_into(folder)
             leader = self.status_of(self.hosts[0])["leader"]
             restarted = re.findall(r"(?m)^(\S+): starting the node", self.shell(*upgrade))
             self.assertCountEqual(restarted, self.hosts)
             self.assertEqual(restarted[-1], leader)
             for host in self.hosts:
-                self.on(host, "ls /opt/raftkv/lib/*/site-packages/raftkv/cli/deploy", status=2 * (wheel == self.old))
+                self.assertEqual(self.on(host, "basename $(readlink /opt/raftkv)"), bundle(revision).id)
             self.assert_one_cluster()
 
     def restore(self) -> None:
@@ -161,7 +202,8 @@ class ManualTests(DeployedClusterTestCase):
         self.empty_disk(HOSTS[3])
         self.assertIn("the majority is lost", self.shell("raftkv deploy", status=1))
         for command in commands("Lost majority")[0]:
-            self.shell(command, given="y\n")
+            option = " --key-file /etc/raftkv/raftkv.keys" if " recover " in command else ""
+            self.shell(command + option, given="y\n")
 
     def restore_elsewhere(self) -> None:
         """The old cluster stops, and the application's token and CA stay valid."""

@@ -7,12 +7,13 @@ import re
 import shlex
 import signal
 import sys
-import zipfile
 from pathlib import Path
 
+from raftkv.cli.bundle.bundle_file import pack
+from tests.support.bundles import bundle, unpack, wheel
 from tests.support.machines.containers import HOSTS, wait_until
-from tests.support.machines.deployed_cluster import CURL, DeployedClusterTestCase
-from tests.support.machines.machine_image import PASSWORD, program_layer
+from tests.support.machines.deployed_cluster import CURL, DeployedClusterTestCase, commands
+from tests.support.machines.machine_image import PASSWORD, WITH_PIP, program_layer
 from tests.support.released.programs import released_program
 
 A, B, C = HOSTS[:3]
@@ -27,6 +28,9 @@ class TrapTestCase(DeployedClusterTestCase):
         """Run the script of a folder, by default the host's own, and return its output."""
         self.shell(f"ssh {host} rm -rf given", f"scp -r {folder or f'raftkv-cluster/{host}'} {host}:given")
         return self.shell(f"ssh {host} sudo sh given/install.sh {arguments}", status=status)
+
+    def await_answer(self, host: str, text: str) -> None:
+        wait_until(lambda: text in self.machines[host].run(f"{CURL} localhost/health/ready")[1], f"{text} on {host}")
 
     def assert_refused(self, message: str, command: str = "raftkv deploy") -> str:
         """Check that a command fails with a message, and changes no running machine."""
@@ -76,7 +80,7 @@ class MemberTests(TrapTestCase):
         self.assert_one_cluster()
 
     def test_lost_disks(self) -> None:
-        """A lost majority is named. An empty cluster that systemd has started is refused, unless it is asked for."""
+        """A lost majority is named. Neither systemd nor the command starts an empty cluster unasked."""
         self.set_up(A, B, C)
         self.stop_writing()
         self.empty_disk(A)
@@ -86,13 +90,67 @@ class MemberTests(TrapTestCase):
         self.assert_refused("--new-cluster")
         for host in (A, B, C):
             self.on(host, "systemctl start --no-block raftkv")
-        wait_until(
-            lambda: all('"ready"' in self.machines[h].run(f"{CURL} localhost/health/ready")[1] for h in (A, B, C)),
-            "a bootstrap",
-        )
+        for host in (A, B, C):
+            self.await_answer(host, "bootstraps no empty cluster")
+        self.assert_refused("--new-cluster")
+        for host in (A, B, C):
+            self.on(host, "rm /etc/raftkv/has-data")
+        for host in (A, B, C):
+            self.await_answer(host, '"ready"')
         self.assert_refused("were all disks replaced?")
         self.shell("raftkv deploy --new-cluster --yes", "raftkv deploy")
         self.acknowledged = set()
+        self.assert_one_cluster()
+
+    def test_lost_disks_without_the_command(self) -> None:
+        """After one pass of the script alone, one emptied node joins again, but three start no cluster."""
+        self.boot(A, B, C)
+        self.shell(f"raftkv init {A} {B} {C}")
+        for host in (A, B, C):
+            self.shell(f"scp {self.new} {host}:")
+            self.install(host, arguments="'*.tar.gz'")
+        self.shell("raftkv set k v")
+        self.on(C, "test -e /etc/raftkv/has-data")
+        self.empty_disk(C)
+        self.on(C, "systemctl start --no-block raftkv")
+        self.await_answer(C, '"ready"')
+        self.assertEqual(self.shell(f"raftkv get k -a {C}"), "v")
+        self.assertEqual(self.install(B, arguments="'*.tar.gz'"), "unchanged")
+        self.on(B, "test -e /etc/raftkv/has-data")
+        for host in (A, B, C):
+            self.empty_disk(host)
+        for host in (A, B, C):
+            self.on(host, "systemctl start --no-block raftkv")
+        self.await_answer(C, "bootstraps no empty cluster")
+        self.shell(f"raftkv set k empty -a {A} --timeout 10s", status=1)
+        self.assert_refused("--new-cluster")
+
+    def test_lost_disk_of_a_single_node(self) -> None:
+        """It does not start empty, except with ``--new-cluster``."""
+        self.set_up(A)
+        self.stop_writing()
+        self.empty_disk(A)
+        self.on(A, "systemctl start raftkv", status=1)
+        wait_until(lambda: "--new-cluster" in self.on(A, "journalctl -u raftkv -o cat"), "the message")
+        self.shell("raftkv deploy --new-cluster --yes")
+        self.acknowledged = set()
+        self.assert_one_cluster()
+
+    def test_copy_during_a_restore(self) -> None:
+        """Another copy of the folder does not end the wait."""
+        self.set_up(A)
+        self.stop_writing()
+        self.back_up()
+        self.shell("cp -r raftkv-cluster copy")
+        with self.start("exec raftkv deploy --restore backup.snapshot --yes --wait 900") as process:
+            self.addCleanup(process.kill)
+            self.assertTrue(any(line.startswith(f"{A}: wait 900") for line in process.stdout))
+            try:
+                self.assert_refused("newer copy of the folder", "raftkv deploy --dir copy")
+            finally:
+                process.send_signal(signal.SIGINT)
+                process.communicate("", 900)
+        self.assertRegex(self.shell("raftkv deploy --restore backup.snapshot --yes"), r"revision \d+, file of 2")
         self.assert_one_cluster()
 
     def test_interrupted_restore(self) -> None:
@@ -187,9 +245,7 @@ class FolderTests(TrapTestCase):
         self.assertEqual(self.failed_calls, [])
         self.stop_writing()
         self.set_settings("httpAddr: ':9080'")
-        self.assertIn(
-            "httpAddr, raft.advertisedAddr, raft.bindAddr, rpcAddr; CLIENTS NEED", self.shell("raftkv deploy")
-        )
+        self.assertIn('rpcAddr (":9081" -> ":8081"); CLIENTS NEED', self.shell("raftkv deploy"))
         self.assertIn(":9080", self.shell("raftkv status"))
         self.assert_one_cluster()
 
@@ -199,16 +255,16 @@ class TakeoverTests(TrapTestCase):
 
     def test_grown_cluster(self) -> None:
         """No key and no edit is lost, and afterwards the first host can be replaced."""
-        self.layers.append(program_layer(self.old))
+        self.layers.append(program_layer(first := bundle("0.11.0")))
         self.boot(A, B, C)
+        for host in (A, B, C):  # in place of pip
+            self.on(host, f"cp -a /opt/raftkv-programs/{first.id} /opt/raftkv")
         old = f"PYTHONPATH={released_program('0.11.0', paths=())} {sys.executable} -m raftkv.cli"
         for hosts in ([A], [B, C]):
             self.shell(f"{old} init {' '.join(hosts)}")
             for host in hosts:
                 self.shell(f"echo 'limits.maxLeases: 500  # mine' >> raftkv-cluster/{host}/node.yaml")
-                self.shell(
-                    f"scp -r raftkv-cluster/{host} {self.old} {host}:", f"ssh {host} sudo sh {host}/install.sh '*.whl'"
-                )
+                self.shell(f"scp -r raftkv-cluster/{host} {host}:", f"ssh {host} sudo sh {host}/install.sh")
         self.shell("raftkv token add app > app.token", "raftkv keys create first.keys")
         self.write()
         keys = (self.home / "first.keys").read_text()
@@ -229,11 +285,6 @@ class TakeoverTests(TrapTestCase):
         self.shell("raftkv init")
         edits = "auth.sessionTTL: 7200\nencryption.keyFile: /etc/raftkv/my.keys\n"
         self.set_settings((self.folder / "settings.yaml").read_text() + edits)
-        for host in (A, B, C):
-            self.on(host, "mv /usr/local/bin/python3.14 /root")
-        self.assert_refused("expected Python 3.14", f"raftkv deploy {self.new}")
-        for host in (A, B, C):
-            self.on(host, "mv /root/python3.14 /usr/local/bin")
         before = self.processes()
         self.assertIn(f"delete /home/ops/{A}/tls.key", self.shell("raftkv deploy"))
         self.assertEqual(self.processes(), before)
@@ -244,29 +295,52 @@ class TakeoverTests(TrapTestCase):
 
         self.empty_disk(A)
         self.on(A, "systemctl start raftkv")  # with its old file, it would bootstrap a second cluster
-        self.shell(f"raftkv deploy {self.new}", f"raftkv deploy {self.old}")
+        self.shell(f"raftkv deploy {self.new}", f"raftkv deploy {first.path}")
         self.assert_one_cluster()
 
 
 class FailureTests(TrapTestCase):
     """Changes that fail."""
 
-    def broken_wheel(self) -> Path:
-        """Return a wheel with the version of the present one, whose node ends at its start."""
-        path = self.home / self.new.name
-        with zipfile.ZipFile(self.new) as source, zipfile.ZipFile(path, "w") as target:
-            for name in source.namelist():
-                target.writestr(
-                    name, b"raise SystemExit('broken')" if name.endswith("/run_command.py") else source.read(name)
-                )
-        return path
+    def broken_bundle(self) -> Path:
+        """Return a bundle with the version of the present one, whose node ends at its start."""
+        root = unpack(bundle(), self.home / "broken")
+        (root / "bundle.txt").unlink()
+        next(root.glob("lib/*/site-packages/raftkv/cli/run_command.py")).write_text("raise SystemExit('broken')")
+        return pack(root, bundle().version, bundle().architecture, self.home).path
+
+    def test_unusable_bundles(self) -> None:
+        """A damaged file and a full disk leave the node as it was, and nothing behind. So does a killed run."""
+        self.layers = []
+        self.boot(A)
+        self.on(A, "mkdir /opt/raftkv-programs", "mount -t tmpfs -o size=600m none /opt/raftkv-programs")
+        self.shell(f"raftkv init {A}")
+        with self.start(f"exec raftkv deploy {self.new}") as process:
+            self.assertTrue(any("unpacking" in line for line in process.stdout))
+            wait_until(lambda: self.on(A, "ls /opt/raftkv-programs/.partial || true").count("lib"), "the unpacking")
+            self.on(A, "kill -9 $(grep -las 'raftkv-[dp]' /proc/[0-9]*/cmdline | cut -d/ -f3 | grep -vx $$) || true")
+            process.communicate("", 900)
+        self.assertEqual(len(self.leftovers(A)), 2)
+        self.shell(f"raftkv deploy {self.new}", "raftkv set k v")
+        self.assertEqual(self.leftovers(A), [])
+
+        other = bundle(WITH_PIP).path
+        self.shell(f"head -c 30000000 {other} > cut.tar.gz")
+        self.assert_refused("is damaged", "raftkv deploy cut.tar.gz")
+        self.on(A, "mount -o remount,size=300m /opt/raftkv-programs")
+        self.assert_refused("/opt/raftkv-programs has", f"raftkv deploy {other}")
+        self.on(A, "mount -t tmpfs -o size=40m none /var/tmp")
+        self.assert_refused("/var/tmp has 40 MiB of free space", f"raftkv deploy {other}")
+        self.assertEqual(self.leftovers(A), [])
+        self.assertEqual(self.on(A, "ls /opt/raftkv-programs"), bundle().id)
+        self.assertIn("No machine needs a change", self.shell("raftkv deploy"))
 
     def test_failed_changes(self) -> None:
-        """A wheel or a setting with which the first node fails is undone there, and reaches no other node."""
+        """A program or a setting with which the first node fails is undone there, and reaches no other node."""
         self.set_up(A, B, C)
         files = [self.on(host, CHECKSUMS, "readlink /opt/raftkv") for host in self.hosts]
         for settings, arguments, reason, restarts in (
-            ("", self.broken_wheel(), "broken", 1),
+            ("", self.broken_bundle(), "broken", 1),
             ("httpAddr: ':22'", "", ":22", 1),
             ("tls.nodeName: '{id}.other.example'", "", "refused its files", 0),
         ):
@@ -315,6 +389,37 @@ class MachineTests(TrapTestCase):
         self.on(C, "rm /etc/ssh/ssh_host_*", "ssh-keygen -A", "systemctl restart ssh")
         self.assertIn("Host key verification failed", self.shell("raftkv deploy", given=f"{PASSWORD}\n", status=1))
         self.assertEqual(self.on(A, "find /var/tmp /home -name 'tls.*'"), "")
+
+    def test_habits_of_the_user(self) -> None:
+        """A slow bastion, a command for logins, a long ``TMPDIR`` and a home that root cannot enter do no harm."""
+        self.boot(A)
+        self.on(A, "mount -t tmpfs -o noexec none /var/tmp")
+        # Without these capabilities, root is refused as by NFS with root_squash.
+        without = "-dac_override,-dac_read_search"
+        squashed = f'[ "$(/bin/pwd)" = / ] || exec setpriv --bounding-set={without} /usr/bin/find "$@"'
+        self.on(A, f"printf '#!/bin/sh\\n%s\\nexec /usr/bin/find \"$@\"\\n' '{squashed}' > /usr/local/bin/find")
+        self.on(A, "chmod +x /usr/local/bin/find", "chmod 700 /home/ops")
+        self.assertIn("Permission denied", self.shell(f"ssh {A} sudo find /srv", status=1))
+        self.add_program("bastion", "sleep 12; exec ssh -oProxyCommand=none -oRemoteCommand=none -W localhost:22 $1")
+        with (self.home / "ssh_config").open("a") as config:
+            config.write("ProxyCommand bastion %h\nRemoteCommand tmux new -A -s main\n")
+        temporary = self.home / f"with a space and {'long' * 20}"
+        temporary.mkdir()
+        self.shell(f"raftkv init {A}", f"TMPDIR='{temporary}' raftkv deploy {self.new}")
+        self.assert_one_cluster()
+
+    def test_without_sudo(self) -> None:
+        """The error says so at once. root needs no sudo, and a removal lets another cluster use the machine."""
+        self.boot(A)
+        self.on(A, "mv /usr/bin/sudo /root", "cp -r /home/ops/.ssh /root")
+        self.shell(f"raftkv init {A}", f"raftkv init {A} --dir first")
+        self.assertIn("sudo is missing", self.shell(f"raftkv deploy {self.new}", status=1))
+        self.log_in_as("root")
+        self.shell(f"raftkv deploy {self.new} --dir first")
+        self.assert_refused("see 'Remove raftkv'", f"raftkv deploy {self.new}")
+        self.on(A, *(line.removeprefix("sudo ") for line in commands("Remove raftkv")[0]))
+        self.shell(f"raftkv deploy {self.new}")
+        self.assert_one_cluster()
 
     def test_broken_machines(self) -> None:
         """A machine that cannot run the script can be retired, and damaged data does not prevent a restore."""
@@ -367,18 +472,18 @@ class MachineTests(TrapTestCase):
         self.assert_refused("move or mount its data")
 
     def test_script_alone(self) -> None:
-        """The script finds a Python beside an old one, uses an existing group, and takes an IP address."""
+        """The script needs only a bundle, uses an existing group, and takes an address."""
         self.layers = []
         self.boot(A)
-        self.on(A, "groupadd --system raftkv", "rm /usr/bin/python3", "ln -s /bin/false /usr/bin/python3")
+        self.on(A, "groupadd --system raftkv")
         self.on(A, "mkdir -p /opt/raftkv/bin", "ln -s /usr/bin/python3 /opt/raftkv/bin/python")  # of a failed attempt
         address = self.network.addresses["node1"]
-        self.shell(f"raftkv init {address}", f"scp {self.new} {A}:")
+        self.shell(f"raftkv init {address}", f"scp {self.new} {wheel()} {A}:")
         folder = f"raftkv-cluster/{address}"
-        self.assertIn("expected the path of its wheel", self.install(A, folder, status=1))
-        self.assertIn("set raft.engine", self.install(A, folder, "'raftkv.whl[lmdb]'", status=1))
-        self.assertEqual(self.install(A, folder, "'*.whl'").splitlines()[-1], "changed")
-        self.assertEqual(self.install(A, folder, "'*.whl'"), "unchanged")
+        self.assertIn("give the path of its file from 'raftkv bundle'", self.install(A, folder, status=1))
+        self.assertIn("no file of 'raftkv bundle'", self.install(A, folder, "'*.whl'", status=1))
+        self.assertEqual(self.install(A, folder, "'*.tar.gz'").splitlines()[-1], "changed")
+        self.assertEqual(self.install(A, folder, "'*.tar.gz'"), "unchanged")
         self.shell("raftkv set k v")
 
         self.on(A, f"echo 'auth.sessionTTL: 1h' >> {CONFIG}")

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from tests.support.bundles import bundle
 from tests.support.machines.containers import HOSTS, MachinesTestCase, wait_until
 from tests.support.machines.deployed_cluster import CURL, commands
-from tests.support.machines.machine_image import program_layer, wheel
+from tests.support.machines.machine_image import program_layer
 
 NODE, *OTHERS = HOSTS[:3]
 CONFIG = "/etc/raftkv/node.yaml"
@@ -17,16 +18,16 @@ class UnitsTestCase(MachinesTestCase):
     """Most commands run on the machine ``NODE``."""
 
     def set_up(self, *hosts: str) -> None:
-        self.layers = [program_layer(wheel())]
+        self.layers = [program_layer(bundle())]
         self.boot(*hosts)
         self.shell(f"raftkv init {' '.join(hosts)}")
         for host in hosts:
-            self.shell(f"scp -r raftkv-cluster/{host} {wheel()} {host}:")
+            self.shell(f"scp -r raftkv-cluster/{host} {bundle().path} {host}:")
             self.install(host)
 
     def install(self, host: str) -> None:
         """Install the service, and do not start it."""
-        self.on(host, f"sh /home/ops/{host}/install.sh --no-start /home/ops/*.whl")
+        self.on(host, f"sh /home/ops/{host}/install.sh --no-start /home/ops/*.tar.gz")
 
     def on_node(self, *lines: str, status: int = 0) -> str:
         return self.on(NODE, "cd /home/ops; set -o pipefail; shopt -s expand_aliases", ALIAS, *lines, status=status)

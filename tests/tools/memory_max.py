@@ -10,9 +10,10 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from tests.support.bundles import bundle
 from tests.support.machines.containers import HOSTS, MachinesTestCase
 from tests.support.machines.deployed_cluster import CURL
-from tests.support.machines.machine_image import BASE, first_layer, overlay, program_layer, wheel, workspace
+from tests.support.machines.machine_image import BASE, first_layer, overlay, program_layer, workspace
 
 CHECK = rf"""#!/bin/bash
 exec > /dev/console 2>&1
@@ -68,9 +69,9 @@ class MemoryMaxTests(MachinesTestCase):
 
     def test_memory(self) -> None:
         """Writes are refused before the kernel kills the node, also after a crash, until a delete."""
-        self.layers = [program_layer(wheel())]
+        self.layers = [program_layer(bundle())]
         self.boot(HOSTS[0])
-        self.shell(f"raftkv init {HOSTS[0]}", f"raftkv deploy {wheel()}")
+        self.shell(f"raftkv init {HOSTS[0]}", f"raftkv deploy {bundle().path}")
         self.on(HOSTS[0], "sed -i 's/.* node1.example/127.0.0.1 node1.example/' /etc/hosts")
         machine = self.machines[HOSTS[0]]
         machine.shut_down()
@@ -79,7 +80,9 @@ class MemoryMaxTests(MachinesTestCase):
         (machine.disk / "root/check").chmod(0o755)
 
         folder = Path(tempfile.mkdtemp(dir=workspace()))
-        mount = overlay(folder / "top", [machine.disk, *self.layers, first_layer(), BASE], folder / "root")
+        mount = overlay(
+            folder / "top", [machine.disk, *self.layers, first_layer(has_python=False), BASE], folder / "root"
+        )
         script = "\n".join([KERNEL, mount, "mke2fs -qt ext4 -d root image 3G", QEMU])
         with (transcript := self.home / "console.out").open("wb") as console:
             command = ["unshare", "--mount", "sh", "-ec", script]

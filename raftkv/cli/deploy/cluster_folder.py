@@ -21,6 +21,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from raftkv.cli.deploy.folder_program import BUNDLES, WHEELS, FolderProgram
 from raftkv.cli.deploy.folder_record import RECORD_FILE, Record, node_id_of, read_record
 from raftkv.cli.deploy.folder_settings import (
     SETTINGS_FILE,
@@ -31,7 +32,6 @@ from raftkv.cli.deploy.folder_settings import (
     read_settings,
 )
 from raftkv.cli.deploy.machine.installer import DROP_IN, KEY_FILE, MANIFEST, SECRETS, UNITS, Manifest
-from raftkv.cli.deploy.machine.programs import wheel_id
 from raftkv.cli.failures import Failure
 from raftkv.common.file_kinds import read_yaml_file
 from raftkv.common.private_files import private_file
@@ -45,10 +45,9 @@ from raftkv.transport.certificate_files import names_of, read_certificates, read
 _FILES: Final = Path(__file__).parents[1] / "init_files"
 _MACHINE: Final = Path(__file__).with_name("machine")
 _ACCOUNTS: Final = "accounts.yaml"
-_WHEELS: Final = "wheels"
 #: The other names in the folder, which a host cannot have.
 _TAKEN: Final = {
-    *(RECORD_FILE, SETTINGS_FILE, KEY_FILE, _ACCOUNTS, _WHEELS, "admin.env", "alerts.yml", "prometheus.yml"),
+    *(RECORD_FILE, SETTINGS_FILE, KEY_FILE, _ACCOUNTS, WHEELS, BUNDLES, "admin.env", "alerts.yml", "prometheus.yml"),
     *(f"{prefix}ca.{suffix}" for prefix in ("", "next-", "old-") for suffix in ("crt", "key")),
     *("crl.pem", "issued.pem", "users"),
 }
@@ -81,7 +80,6 @@ class ClusterFolder:
     :param added: further hosts, or present ones; likewise ``proxies``.
     :param retired: hosts to retire. So are those whose certificates are revoked.
     :ivar configs: the configuration of each present host.
-    :ivar wheel: the file that the machines should run; ``None`` if they keep what they have.
     :ivar keys: the content of the key file; empty if the folder has none.
     """
 
@@ -119,7 +117,7 @@ class ClusterFolder:
             if self.keys not in (b"", each.read_bytes()):
                 raise ConfigurationError(f"{each} differs from {copies[0]}; merge them into {path / KEY_FILE}")
             self.keys = each.read_bytes()
-        self.wheel = next((path / _WHEELS / self.record.wheel_id).glob("*.whl"), None) if self.record.wheel_id else None
+        self.program = FolderProgram(path, self.record)
 
     def issue_certificates(self) -> list[str]:
         """Create the missing certificates, and revoke those of retired hosts; return warnings."""
@@ -147,7 +145,7 @@ class ClusterFolder:
         return warnings
 
     def files(self, host: str, *, config: str = "") -> dict[str, bytes]:
-        """Return the folder of a host without the wheel. A retired host gets that of a present one, without secrets.
+        """Return the folder of a host. A retired host gets that of a present one, without secrets.
 
         :param config: the text of another ``node.yaml``.
         """
@@ -162,7 +160,7 @@ class ClusterFolder:
             leaving=[node_id_of(each) for each in record.leaving],
             peers=[(each.host, each.port) for each in others],
             may_bootstrap=self.may_bootstrap,
-            wheel_id=wheel_id(self.wheel.read_bytes()) if self.wheel else "",
+            program_ids=list(self.program.ids),
             engine=settings.engine,
             key_file=settings.encryption_key_file,
             writable=_writable(settings),
@@ -179,13 +177,14 @@ class ClusterFolder:
         """Write the record and all generated files; return warnings."""
         record = self.record
         contents = [self._content(host) for host in record.hosts]
-        digest = hashlib.sha256(repr(contents).encode() + (self.wheel.read_bytes() if self.wheel else b""))
+        digest = hashlib.sha256(repr((contents, sorted(self.program.ids))).encode())
         if digest.hexdigest() != record.fingerprint:
             record.fingerprint = digest.hexdigest()
             record.editions.append(secrets.token_hex(6))
         for name, data in {
             **{name: text.encode() for name, text in self._sources.items()},
             KEY_FILE: self.keys,
+            ".gitignore": (_FILES / "gitignore").read_bytes(),
         }.items():
             if data and not (self.path / name).exists():
                 _write(self.path / name, data)
@@ -197,10 +196,9 @@ class ClusterFolder:
         self.save_record()
         for host in record.retired:
             _remove_generated(self.path / node_id_of(host))
-        stored = [*(self.path / _WHEELS / record.wheel_id).glob("*.whl")] if record.wheel_id else []
         for host in record.hosts:
             folder = self.path / node_id_of(host)
-            files = self.files(host) | {each.name: each.read_bytes() for each in stored}
+            files = self.files(host)
             for path in (*folder.glob("*.whl"), *(folder / name for name in (KEY_FILE, DROP_IN, "crl.pem"))):
                 if path.name not in files:
                     path.unlink(missing_ok=True)
@@ -213,12 +211,15 @@ class ClusterFolder:
         """Write only the record."""
         _write(self.path / RECORD_FILE, json.dumps(asdict(self.record), indent=1).encode())
 
-    def keep_wheel(self) -> None:
-        """Make the wheel that of the folder, once a machine runs it. Earlier ones stay for the way back."""
-        if self.wheel:
-            self.record.wheel_id = wheel_id(data := self.wheel.read_bytes())
-            _write(self.path / _WHEELS / self.record.wheel_id / self.wheel.name, data)
-            self.save()
+    def keep_program(self) -> None:
+        """Make the program that of the folder, once a machine runs it."""
+        self.program.keep()
+        self.save()
+
+    def outdate_copies(self) -> None:
+        """Begin a new edition, although the content is the same."""
+        self.record.fingerprint = ""
+        self.save()
 
     def _change_hosts(self, added: Sequence[str], retired: Sequence[str]) -> list[str]:
         """Change the record, and return the hosts that this run retires."""
@@ -264,7 +265,11 @@ class ClusterFolder:
         certificate = self.certificates.node_path(node_id_of(host))
         if not certificate.exists():
             raise ConfigurationError(f"{certificate} is missing; for a new certificate, run: raftkv init")
-        read_key(certificate)  # a folder without its key would fail only on its machine
+        for each in (certificate, certificate.with_name("http.crt")):
+            if each.exists() and not (key := each.with_suffix(".key")).exists():
+                advice = f"git does not have it. Copy it from another copy of the folder, or delete {each.name}"
+                raise ConfigurationError(f"{key} is missing; {advice}, and run: raftkv init")
+        read_key(certificate)  # a wrong key would fail only on its machine
         sources = [
             *(certificate.with_name(name) for name in _OWN_FILES),
             *(self.certificates.authority_path, self.certificates.revocation_path),

@@ -13,17 +13,20 @@ import secrets
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
+from fnmatch import fnmatch
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Concatenate, Final, cast
 
 import yaml
 
 from raftkv.cli.deploy.cluster_folder import ClusterFolder
+from raftkv.cli.deploy.folder_program import Builder
 from raftkv.cli.deploy.folder_record import node_id_of
 from raftkv.cli.deploy.folder_settings import SETTINGS_FILE, config_text, settings_in
-from raftkv.cli.deploy.machine.installer import KEY_FILE, Difference
+from raftkv.cli.deploy.machine.installer import ACCOUNTS_ADVICE, KEY_FILE, Difference, Installer
 from raftkv.cli.deploy.machine.node_service import StoredCluster
 from raftkv.cli.deploy.machine_survey import (
     MEMBER_FILES,
@@ -33,11 +36,15 @@ from raftkv.cli.deploy.machine_survey import (
     refuse_lost_majority,
     refuse_unknown_voters,
 )
-from raftkv.cli.deploy.ssh_machines import SshMachines, Unreachable
+from raftkv.cli.deploy.ssh_machines import NeedsBundle, SshMachines, Unreachable
 from raftkv.cli.failures import Failure
 from raftkv.monitoring.fault_tolerance import TOLERANT_VOTERS
 from raftkv.transport.certificate_files import read_certificates
 
+_REMAINS: Final = (
+    "its data, backups and keys in /var/lib/raftkv, /var/lib/raftkv-backups and /etc/raftkv; "
+    "see 'Remove raftkv' in the manual"
+)
 _PATIENCE_SECONDS: Final = 30  # for an election, and for another change of the members
 
 
@@ -59,11 +66,13 @@ class NewCluster:
     """A request to replace the cluster.
 
     :ivar backup: ``None`` for an empty cluster.
+    :ivar description: of the backup, for the plan.
     :ivar options: for ``raftkv snapshot restore``.
     :ivar wait_seconds: between the stop of the old cluster and the start of the new one.
     """
 
     backup: Path | None
+    description: str = ""
     options: Sequence[str]
     wait_seconds: float
 
@@ -85,26 +94,38 @@ class Deployment:
         self.warnings: list[str] = []
         self._holders: list[str] = []  # present hosts with the cluster's data
         self._broken: list[str] = []  # hosts that answer, but do not run the installer
+        self._architectures: dict[str, str] = {}  # of the hosts that ssh has reached
         self._leader = ""
 
-    def connect(self) -> None:
-        """Find the machines that answer, and their state."""
+    def connect(self, program: Sequence[Path], builder: Builder) -> None:
+        """Find the machines that answer, and their state. Build each bundle that one of them needs.
+
+        :param program: a clone, a wheel or bundles; empty for the folder's.
+        """
         for host in self._record.hosts:
             self._folder.files(host)  # a missing key is reported before ssh asks for anything
-        reached = []
         for host in (*self._record.hosts, *self._record.leaving):
             try:  # one after the other, since ssh may ask a question
-                self._ssh.connect(host)
-                reached.append(host)
+                self._architectures[host] = self._ssh.connect(host)
             except Failure as error:
                 if host in self._record.hosts and not isinstance(error, Unreachable):
                     raise  # probably a mistyped password
                 self._skip_failed(host, error)
-        self.survey(reached)
+        present = {host: each for host, each in self._architectures.items() if host in self._record.hosts}
+        if program and present:
+            self._folder.program.replace(program, set(present.values()), builder)
+        self.survey(self._architectures)
+        served = {*self.skipped, *(host for host, each in self.machines.items() if each.has_program)}
+        needed = {present[host] for host in present.keys() - served if not self._folder.program.bundle(present[host])}
+        for architecture in sorted(needed):
+            self._folder.program.build(architecture, builder)
+        self.survey([host for host in present if host not in self.skipped and (needed or host not in self.machines)])
         for host in self._record.leaving:
             if host in self.machines and self.machines[host].is_foreign:
                 del self.machines[host]
                 self._skip(host, f"{host} has a node of another cluster")
+            else:
+                self.warnings.append(f"the retired host {host} keeps {_REMAINS}")
         if lacking := [host for host, each in self._folder.configs.items() if each.encryption_key_file]:
             self._find_keys(lacking)
 
@@ -113,13 +134,24 @@ class Deployment:
 
         def ask(host: str) -> None:
             try:
-                found = self._request(host, "survey")
+                found = self._remote(host, Installer.survey)()
                 self.machines[host] = Machine(**{**found, "difference": Difference(**found["difference"])})
             except Failure as error:  # a broken machine must not prevent its retirement, or a restore
                 self.machines.pop(host, None)
-                self._skip_failed(host, error)
+                may_build = host in self._record.hosts and not self._folder.program.bundle(self._architectures[host])
+                if not (isinstance(error, NeedsBundle) and may_build):
+                    self._skip_failed(host, error)
 
         _side_by_side(ask, hosts)
+
+    def tidy(self) -> None:
+        """Remove the programs that this run, or an interrupted one, has sent to a machine in vain."""
+
+        def ask(host: str) -> None:
+            with suppress(Failure):  # its output is shown, and the next run tries again
+                self._ssh.tidy(host, self._folder.files(host)["install.sh"])
+
+        _side_by_side(ask, list(self.machines))
 
     def adopt_editions(self) -> None:
         """Accept the machines that another copy of the folder has installed."""
@@ -138,23 +170,27 @@ class Deployment:
             )
         # An empty cluster needs all its peers, and a restored one a majority; the others join later.
         if self.skipped and (not request.backup or 2 * len(hosts) <= len(self._record.hosts)):
-            raise Failure("too few machines answer for a new cluster", "unreachable")
+            advice = "repair the others, or retire them with: raftkv init --retire HOST"
+            raise Failure("too few machines answer for a new cluster", "unreachable", advice=advice)
         steps = [
-            Step(hosts, "install the program", partial(_side_by_side, self._prepare, hosts)),
+            *self._steps_for_program(hosts),
             Step(list(self.machines), "stop and disable the old node", self._disable_old_cluster),
-            Step(hosts, "set the old data aside, and install the folder", partial(self._empty_all, hosts)),
+            Step(hosts, "set the old data aside, and install the folder", partial(self._empty_all, hosts, request)),
         ]
         if request.backup:
-            steps.append(Step(hosts, f"restore {request.backup}", partial(self._restore, hosts, request)))
+            steps.append(
+                Step(hosts, f"restore {request.backup}: {request.description}", partial(self._restore, hosts, request))
+            )
         if request.wait_seconds:
             steps.append(Step(hosts, f"wait {request.wait_seconds:g} s", partial(time.sleep, request.wait_seconds)))
         return [*steps, Step(hosts, "start the new cluster", partial(self._start_cluster, hosts))]
 
-    def plan(self, emptied: Collection[str], *, adopts: bool) -> list[Step]:
+    def plan(self, emptied: Collection[str], *, adopts: bool, restarts: bool = False) -> list[Step]:
         """Return the steps that keep the cluster, or start the first one.
 
         :param emptied: hosts whose data is to be set aside.
         :param adopts: whether to accept a cluster that the folder does not know.
+        :param restarts: whether all running nodes restart.
         """
         record, machines = self._record, self.machines
         if record.is_restoring and not adopts:
@@ -186,7 +222,7 @@ class Deployment:
             *self._steps_for_members(),
             Step([], "", partial(self._await_leader, empty)),
             *self._steps_for_hosts(empty, members),
-            *self._steps_for_settings(),
+            *self._steps_for_settings(restarts=restarts),
         ]
 
     def finish(self) -> None:
@@ -200,8 +236,8 @@ class Deployment:
 
     def _plan_first_start(self, hosts: Sequence[str]) -> list[Step]:
         if not hosts:
-            raise Failure("no machine answers", "unreachable")
-        if not self._folder.may_bootstrap or any(each.stored for each in self.machines.values()):
+            raise Failure("no machine can be used", "unreachable", advice="the warnings above have the reasons")
+        if not self._folder.may_bootstrap or any(each.stored or each.is_marked for each in self.machines.values()):
             raise Failure(
                 "no host of the folder that answers has the cluster's data",
                 "failed",
@@ -209,7 +245,7 @@ class Deployment:
                 "or start without data with --new-cluster",
             )
         return [
-            Step(hosts, "install the program", partial(_side_by_side, self._prepare, hosts)),
+            *self._steps_for_program(hosts),
             Step(hosts, "start the cluster", partial(self._start_cluster, hosts)),
         ]
 
@@ -218,7 +254,7 @@ class Deployment:
         for host in sorted(self._holders, key=lambda host: not self.machines[host].is_running):
             machine = self.machines[host]
             if not machine.is_running:
-                yield Step([host], _action("start", machine.changes), partial(self._start_member, host))
+                yield Step([host], _action("start", self._changes(host)), partial(self._start_member, host))
                 continue
             withheld = ["crl.pem"] if self._record.leaving else []
             names: list[str] = [
@@ -231,10 +267,10 @@ class Deployment:
     def _steps_for_hosts(self, empty: Sequence[str], members: Mapping[str, Mapping[str, Any]]) -> Iterator[Step]:
         for host in self._holders:
             if members.get(node_id_of(host), {}).get("promoting"):
-                yield Step([host], "wait until it votes", partial(self._request, host, "wait_for_vote"))
+                yield Step([host], "wait until it votes", self._remote(host, Installer.wait_for_vote))
         for host in empty:
             text = "set the data aside, " if self.machines[host].stored else ""
-            yield Step([host], f"{text}install, and join the cluster", partial(self._join, host))
+            yield Step([host], f"{text}install {self._program(host)}, and join the cluster", partial(self._join, host))
         if not self._record.leaving:
             return
         if members and (absent := [host for host in self.skipped if node_id_of(host) not in members]):
@@ -243,20 +279,35 @@ class Deployment:
         yield Step(self._record.leaving, "remove from the cluster, and disable", self._retire)
         yield Step([*self._holders, *empty], "reload: crl.pem", self._revoke)
 
-    def _steps_for_settings(self) -> Iterator[Step]:
+    def _steps_for_settings(self, *, restarts: bool) -> Iterator[Step]:
+        restarted = [host for host in self._holders if restarts and self.machines[host].is_running]
         for host in sorted(self._holders, key=lambda host: node_id_of(host) == self._leader):
-            if (machine := self.machines[host]).is_running and machine.changes:
-                text = _action("restart" if machine.needs_restart else "reload", machine.changes)
-                if machine.difference.unconfirmed and not machine.needs_restart:
+            machine, changes = self.machines[host], self._changes(host)
+            needs_restart = machine.needs_restart or host in restarted
+            if machine.is_running and (changes or needs_restart):
+                text = _action("restart" if needs_restart else "reload", changes)
+                if machine.difference.unconfirmed and not needs_restart:
                     text += "; restart if the node does not use these values yet"
-                if {"httpAddr", "rpcAddr"}.intersection(machine.changes):
+                if {"httpAddr", "rpcAddr"}.intersection([*machine.difference.settings, *changes]):
                     text += "; CLIENTS NEED THE NEW ADDRESS"
-                if (machine.needs_restart or machine.difference.unconfirmed) and len(
-                    self._record.hosts
-                ) < TOLERANT_VOTERS:
+                if (needs_restart or machine.difference.unconfirmed) and len(self._record.hosts) < TOLERANT_VOTERS:
                     text += "; THE CLUSTER PAUSES"
                 yield Step([host], text, None)
-        yield Step([], "", self._roll_out)
+        if hosts := [host for host in self._holders if "accounts.yaml" in self.machines[host].difference.files]:
+            yield Step(hosts, f"copy accounts.yaml, which {ACCOUNTS_ADVICE}", None)
+        yield Step([], "", partial(self._roll_out, restarted))
+
+    def _steps_for_program(self, hosts: Sequence[str]) -> Iterator[Step]:
+        for host in hosts:
+            changes = self._changes(host) if self.machines[host].program_id else [self._program(host)]
+            yield Step([host], _action("install", changes), None)
+        yield Step([], "", partial(_side_by_side, self._prepare, hosts))
+
+    def _program(self, host: str) -> str:
+        return self._folder.program.name(self._architectures[host])
+
+    def _changes(self, host: str) -> list[str]:
+        return self.machines[host].changes(self._program(host))
 
     def _present(self) -> list[str]:
         return [host for host in self._record.hosts if host in self.machines]
@@ -268,8 +319,6 @@ class Deployment:
             if not (path := self._folder.path / SETTINGS_FILE).exists():
                 problems.append(f"To create {path} and the folder's accounts.yaml, run: raftkv init")
             raise Failure("\n".join(problems), "failed")
-        if not self._folder.wheel and (bare := [host for host in hosts if not self.machines[host].wheel_id]):
-            raise Failure(f"{bare[0]} has no raftkv, and the folder no wheel", "failed", advice="give the WHEEL")
         return hosts
 
     def _find_keys(self, hosts: Collection[str]) -> None:
@@ -311,8 +360,8 @@ class Deployment:
     # -- keeping the cluster -------------------------------------------------------------------------------------
 
     def _update_members(self, host: str, files: Collection[str]) -> None:
-        if files or self.machines[host].edition != self._record.editions[-1]:
-            self._request(host, "install", config=self._config_for_members(host), scope="members")
+        if files or self.machines[host].edition != self._record.editions[-1] or not self.machines[host].is_marked:
+            self._remote(host, Installer.install, config=self._config_for_members(host))("members")
 
     def _start_member(self, host: str) -> None:
         try:
@@ -326,7 +375,7 @@ class Deployment:
         deadline = time.monotonic() + _PATIENCE_SECONDS
         while True:
             for host in self._holders:
-                view = self._request(host, "call", method="GET", path="/v1/cluster")
+                view = self._remote(host, Installer.call)("GET", "/v1/cluster")
                 members = {each["id"]: each for each in view.get("members", ())}
                 # Only the leader's own answer has the progress of the members.
                 if members.get(view.get("leader"), {}).get("match_index") is not None:
@@ -351,20 +400,21 @@ class Deployment:
             }
             if not any(body.values()):
                 return
-            answer = self._request(self._holders[0], "call", method="POST", path="/v1/cluster/members", body=body)
+            answer = self._remote(self._holders[0], Installer.call)("POST", "/v1/cluster/members", body)
             if "error" in answer:
                 if time.monotonic() > deadline:
-                    raise Failure(f"the members cannot be changed: {answer['error']['message']}", "failed")
+                    message = f"the members cannot be changed: {answer['error']['message']}"
+                    raise Failure(message, "failed", advice="repair or retire the hosts that fail, and repeat this")
                 time.sleep(1)
 
     def _join(self, host: str) -> None:
         self._prepare(host)
         if self.machines[host].stored:
-            self._request(self._holders[0], "require_tolerance", node_id=node_id_of(host))
-            self._request(host, "disable", empties=True)
+            self._remote(self._holders[0], Installer.require_tolerance)(node_id_of(host))
+            self._remote(host, Installer.disable)(empties=True)
         self._install(host, self._config_for_members(host))
         self._change_members({"add": [{"id": node_id_of(host), "raft_addr": self._folder.peers[node_id_of(host)]}]})
-        self._request(host, "wait_for_vote")
+        self._remote(host, Installer.wait_for_vote)()
         self._holders.append(host)
 
     def _retire(self) -> None:
@@ -382,46 +432,48 @@ class Deployment:
         for host in self._holders:
             self._update_members(host, ["crl.pem"])
 
-    def _roll_out(self) -> None:
+    def _roll_out(self, restarted: Collection[str]) -> None:
         """Install the folder on each machine that still differs: first those that do not answer, the leader last."""
         self._survey_holders()
         if not all(self.machines[host].difference.is_other_program for host in self._holders):
-            self._folder.keep_wheel()
-        remaining = [host for host in self._holders if not self.machines[host].is_equal]
+            self._folder.keep_program()
+        remaining = [host for host in self._holders if host in restarted or not self.machines[host].is_equal]
         remaining.sort(key=lambda host: "error" not in self.machines[host].status)
         while remaining:
             self._await_leader()
             remaining.sort(key=lambda host: node_id_of(host) == self._leader)
-            self._install(remaining.pop(0))
+            host = remaining.pop(0)
+            self._install(host, restarts=host in restarted)
 
     def _survey_holders(self) -> None:
         self.survey(self._holders)
         self._holders = [host for host in self._holders if host in self.machines]
         for host in self._holders[:1]:
             self._note(self.machines[host].stored)
-        self._folder.save_record()
+        self._folder.save()
 
     # -- creating a cluster --------------------------------------------------------------------------------------
 
     def _disable_old_cluster(self) -> None:
         record = self._record
         record.is_restoring, record.has_started, record.cluster_id, record.history_id = True, True, "", ""
-        self._folder.save()
+        self._folder.outdate_copies()  # they do not know of the restore, and would start the nodes
         _side_by_side(self._disable, list(self.machines))
         record.leaving = []  # the new cluster never has them
         self._folder.save()
 
-    def _empty_all(self, hosts: Collection[str]) -> None:
+    def _empty_all(self, hosts: Collection[str], request: NewCluster) -> None:
         for host in hosts:
-            self._request(host, "disable", empties=True)
-            self._request(host, "install", wheel=True, starts=False)
+            self._remote(host, Installer.disable)(empties=True, may_bootstrap=not request.backup)
+            self._remote(host, Installer.install)(starts=False)
 
     def _restore(self, hosts: Collection[str], request: NewCluster) -> None:
         # With a new token, no machine of an earlier restore of this backup belongs to the new cluster.
         options = [*request.options, "--token", secrets.token_hex(8)]
-        ids = {self._request(host, "restore", backup=request.backup, options=options) for host in hosts}
+        ids = {self._remote(host, Installer.restore, backup=request.backup)(options) for host in hosts}
         if len(ids) > 1:
-            raise Failure("the machines have restored different data; do their archives differ?", "failed")
+            advice = "give them equal archives, and repeat the restore"
+            raise Failure("the machines have restored different data", "failed", advice=advice)
         self._record.cluster_id = ids.pop()
 
     def _start_cluster(self, hosts: Sequence[str]) -> None:
@@ -432,7 +484,7 @@ class Deployment:
             self._install(host)
         if not self.skipped or record.cluster_id:
             for host in hosts:
-                self._request(host, "wait_for_vote")
+                self._remote(host, Installer.wait_for_vote)()
             self._holders = list(hosts)
             self._survey_holders()
 
@@ -446,31 +498,36 @@ class Deployment:
             self._record.history_id = cluster["history_id"]
 
     def _prepare(self, host: str) -> None:
-        self._request(host, "prepare", wheel=True)
+        self._remote(host, Installer.prepare)()
 
-    def _install(self, host: str, config: str = "") -> None:
-        self._request(host, "install", config=config, wheel=True)
-        self._folder.keep_wheel()
+    def _install(self, host: str, config: str = "", *, restarts: bool = False) -> None:
+        self._remote(host, Installer.install, config=config)(restarts=restarts)
+        self._folder.keep_program()
 
     def _disable(self, host: str) -> None:
-        self._request(host, "disable", empties=False)
+        self._remote(host, Installer.disable)(empties=False)
 
-    def _request(
-        self,
-        host: str,
-        name: str,
-        *,
-        config: str = "",
-        wheel: bool = False,
-        backup: Path | None = None,
-        **keywords: object,
-    ) -> Any:
-        files: dict[str, bytes | Path] = {**self._folder.files(host, config=config)}
-        if wheel and self._folder.wheel:
-            files[self._folder.wheel.name] = self._folder.wheel
-        if backup:
-            files["backup"] = backup
-        return self._ssh.request(host, files, name, **keywords)
+    def _remote[**P, R](
+        self, host: str, method: Callable[Concatenate[Installer, P], R], *, config: str = "", backup: Path | None = None
+    ) -> Callable[P, R]:
+        """Return a method of a host's installer. Its arguments and its result travel as JSON.
+
+        :param config: the text of another ``node.yaml``.
+        """
+
+        def call(*arguments: P.args, **keywords: P.kwargs) -> R:
+            files: dict[str, bytes | Path] = {**self._folder.files(host, config=config)}
+            files |= {"backup": backup} if backup else {}
+            request = (method.__name__, arguments, keywords)
+            try:
+                return cast("R", self._ssh.request(host, files, request))
+            except NeedsBundle:
+                if not (bundle := self._folder.program.bundle(self._architectures[host])):
+                    raise
+            name = bundle.name if fnmatch(bundle.name, "raftkv-*.tar.gz") else "raftkv-bundle.tar.gz"
+            return cast("R", self._ssh.request(host, {name: bundle, **files}, request))
+
+        return call
 
 
 def _action(verb: str, changes: Sequence[str]) -> str:

@@ -29,7 +29,8 @@ class Record:
     :ivar editions: a random id for each content that the hosts' folders have had. Each machine stores the last one
         that it has seen, so a copy of the folder that lacks this id is stale.
     :ivar fingerprint: of the last content.
-    :ivar wheel_id: of the wheel that the machines should run; empty until one has run it.
+    :ivar program_ids: of the program that the machines should run, with their architectures; empty until one has run
+        it. Likewise its ``version``, and the ``wheel_id`` from which its bundles are built.
     :ivar has_started: whether the cluster is known to exist.
     :ivar cluster_id: of that cluster, if it is known; likewise ``history_id``.
     :ivar is_restoring: whether a restore has begun, and some machines may not have its data yet.
@@ -42,6 +43,8 @@ class Record:
     leaving: list[str] = field(default_factory=list)
     editions: list[str] = field(default_factory=list)
     fingerprint: str = ""
+    program_ids: dict[str, str] = field(default_factory=dict)
+    version: str = ""
     wheel_id: str = ""
     has_started: bool = False
     cluster_id: str = ""
@@ -57,6 +60,8 @@ def read_record(folder: Path) -> Record:
         fields = json.loads(path.read_bytes())
         if fields.pop("peers", None) is not None:  # of 0.11.0, which does not know whether it was installed
             fields["has_started"] = True
+        if fields.get("wheel_id"):  # 0.12.0 has named its programs after the wheel
+            fields.setdefault("program_ids", {fields["wheel_id"]: ""})
         for name in ("hosts", "proxies", "retired", "leaving"):
             if name in fields:
                 fields[name] = [checked_host(each) for each in fields[name]]

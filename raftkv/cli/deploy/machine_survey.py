@@ -21,6 +21,9 @@ class Machine:
 
     :ivar edition: of the folder that has installed it; empty for 0.11.0 and for a new machine.
     :ivar is_foreign: whether it has the certificate of another node or cluster.
+    :ivar program_id: of the program in use; likewise ``version``.
+    :ivar has_program: whether it has the folder's program, in use or not.
+    :ivar is_marked: whether its node has had data, and so does not bootstrap.
     :ivar status: ``/v1/status`` of its node, or an error; likewise ``cluster``.
     :ivar config: the text of its ``node.yaml``.
     :ivar keys: its key file in Latin-1, if the folder needs one and has none.
@@ -30,8 +33,11 @@ class Machine:
     difference: Difference
     edition: str
     is_foreign: bool
-    wheel_id: str | None
+    program_id: str | None
+    version: str | None
+    has_program: bool
     stored: StoredCluster | None
+    is_marked: bool
     is_removed: bool
     is_running: bool
     is_enabled: bool
@@ -48,7 +54,7 @@ class Machine:
 
     @property
     def is_equal(self) -> bool:
-        """Whether the node runs with the folder's files and wheel."""
+        """Whether the node runs with the folder's files and program."""
         found = self.difference
         is_up = self.is_running and self.is_enabled and "error" not in self.status
         return is_up and not (found.files or found.is_other_program or found.is_pending or found.unconfirmed)
@@ -58,15 +64,18 @@ class Machine:
         """Whether a reload is not enough for the changes."""
         return self.difference.needs_restart or self.difference.is_other_program or "error" in self.status
 
-    @property
-    def changes(self) -> list[str]:
-        """What differs from the folder, except the certificates and the members."""
+    def changes(self, program: str) -> list[str]:
+        """Return what differs from the folder, except the certificates, the members and the first accounts.
+
+        :param program: the name of the folder's.
+        """
         found = self.difference
+        present = f"{self.version} ({self.program_id})" if self.program_id else "no program"
         return [
-            *(["the program"] if found.is_other_program else []),
-            *found.settings,
+            *([f"{present} -> {program}"] if found.is_other_program else []),
+            *(f"{key} ({old} -> {new})" for key, (old, new) in found.settings.items()),
             *found.unconfirmed,
-            *(name for name in found.files if name not in (*MEMBER_FILES, "node.yaml")),
+            *(name for name in found.files if name not in (*MEMBER_FILES, "node.yaml", "accounts.yaml")),
             *(["a change that is not complete"] if found.is_pending else []),
             *([] if self.is_enabled else ["the start at a boot"]),
             *(["the node does not answer"] if self.is_running and "error" in self.status else []),

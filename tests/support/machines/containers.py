@@ -41,7 +41,7 @@ class Container:
 
     def __init__(self, folder: Path, layers: Sequence[Path], wrapper: Sequence[str]) -> None:
         self._folder = folder
-        self._layers = [*layers, first_layer(), BASE]
+        self._layers = [*layers, BASE]
         self._wrapper = wrapper
         self._process: subprocess.Popen[bytes] | None = None
         self._init = 0
@@ -117,12 +117,15 @@ class MachinesTestCase(SynchronousTestCase):
 
     :ivar home: the operator's working directory.
     :ivar layers: further files of each new machine.
+    :ivar has_python: whether new machines have Python and pip.
     """
+
+    has_python = False
 
     def setUp(self) -> None:
         self._disks = Path(tempfile.mkdtemp(dir=workspace()))
         self.addCleanup(shutil.rmtree, self._disks)
-        first_layer()
+        first_layer(has_python=self.has_python)
         self.home = Path(self.mktemp()).resolve()
         (self.home / "bin").mkdir(parents=True)
         self.folder = self.home / "raftkv-cluster"
@@ -132,10 +135,17 @@ class MachinesTestCase(SynchronousTestCase):
         self.addCleanup(self.network.close)
         lines = [f"{self.network.add_host(name.partition('.')[0])} {name}\n" for name in (*HOSTS, "laptop")]
         (self.home / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+        (self.home / "own_hosts").write_text("".join([*lines, Path("/etc/hosts").read_text()]))
         self.log_in_as("ops")
+        laptop = f"nsenter --net=/run/netns/{self.network.wrapper('laptop')[-1]}"
         for name in ("ssh", "scp"):
-            self.add_program(name, f'exec /usr/bin/{name} -F {shlex.quote(str(self.home / "ssh_config"))} "$@"')
-        self.add_program("raftkv", f'exec {shlex.join(RAFTKV)} "$@"')
+            self.add_program(
+                name, f'exec {laptop} /usr/bin/{name} -F {shlex.quote(str(self.home / "ssh_config"))} "$@"'
+            )
+        # A build needs the network and the caches of the test's own user. No host of the test has a route there.
+        builder = shlex.join(["nsenter", f"--net=/proc/{os.getpid()}/ns/net", "env", f"HOME={Path.home()}"])
+        command = f'{shlex.join(RAFTKV)} "$@"'
+        self.add_program("raftkv", f"case $1 in deploy | bundle) exec {builder} {command}; esac\nexec {command}")
 
     def log_in_as(self, user: str) -> None:
         options = {"User": user, "IdentityFile": workspace() / "id", "UserKnownHostsFile": self.home / "known_hosts"}
@@ -152,7 +162,8 @@ class MachinesTestCase(SynchronousTestCase):
             if host not in self.machines:
                 folder = Path(tempfile.mkdtemp(prefix="raftkv", dir=self._disks))
                 folder = folder.rename(folder.with_name(folder.name.replace("_", "0")))  # it is also a host name
-                self.machines[host] = Container(folder, self.layers, self.network.wrapper(host.partition(".")[0]))
+                layers = [*self.layers, first_layer(has_python=self.has_python)]
+                self.machines[host] = Container(folder, layers, self.network.wrapper(host.partition(".")[0]))
                 self.addCleanup(self.machines[host].switch_off)
             self.machines[host].switch_on(self.home / "hosts")
         for host in hosts:
@@ -165,9 +176,8 @@ class MachinesTestCase(SynchronousTestCase):
 
     def start(self, script: str, *, stdin: int = subprocess.PIPE) -> subprocess.Popen[str]:
         """Start a script on the operator's machine, in a process group of its own."""
-        prelude = (
-            "exec 2>&1; mount --bind hosts /etc/hosts; [ ! -e raftkv-cluster/admin.env ] || . raftkv-cluster/admin.env"
-        )
+        prelude = "exec 2>&1; mount --bind own_hosts /etc/hosts\n"
+        prelude += "[ ! -e raftkv-cluster/admin.env ] || . raftkv-cluster/admin.env"
         variables = environment({"PATH": f"{self.home / 'bin'}:{os.environ['PATH']}", "HOME": str(self.home)})
         command = [*self.network.wrapper("laptop"), "bash", "-ec", f"{prelude}\n{script}"]
         return subprocess.Popen(

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.functional.manual_commands import blocks
+from tests.support.bundles import bundle
 from tests.support.machines.containers import MachinesTestCase
-from tests.support.machines.machine_image import program_layer, wheel
-from tests.support.released.catalogue import NEWEST_RELEASE
+from tests.support.machines.machine_image import program_layer
 
 CURL = "curl -sS --unix-socket /var/lib/raftkv/control.sock"
 _EMPTY_DISK = "systemctl stop raftkv; find /var/lib/raftkv -mindepth 1 -delete; chown root: /var/lib/raftkv"
@@ -24,16 +24,17 @@ def commands(heading: str, page: str = "deployment.md") -> list[list[str]]:
 
 
 class DeployedClusterTestCase(MachinesTestCase):
-    """The machines have the wheels ``new`` and ``old`` in store, unless a test removes :attr:`layers`.
+    """New machines have this checkout's program in store, unless a test removes :attr:`layers`.
 
+    :ivar new: the path of its bundle.
     :ivar acknowledged: the keys that the cluster must have.
     :ivar failed_calls: of the application.
     """
 
     def setUp(self) -> None:
         super().setUp()
-        self.new, self.old = wheel(), wheel(NEWEST_RELEASE)
-        self.layers = [program_layer(self.new)]
+        self.new = bundle().path
+        self.layers = [program_layer(bundle())]
         self.acknowledged: set[str] = set()
         self.failed_calls: list[str] = []
         self._writer = None
@@ -92,6 +93,11 @@ class DeployedClusterTestCase(MachinesTestCase):
     def status_of(self, host: str, path: str = "status") -> dict:
         return json.loads(self.machines[host].run(f"{CURL} 'localhost/v1/{path}'")[1])
 
+    def leftovers(self, host: str) -> list[str]:
+        """Return the files of runs that have ended, and programs that are incomplete or were never used."""
+        paths = "/var/tmp/raftkv-* /opt/raftkv-programs/*.unused /opt/raftkv-programs/.partial"
+        return self.on(host, f"ls -d {paths} 2>/dev/null || true").split()
+
     def keys_on(self, host: str) -> set[str]:
         """Return the application's keys, as one node reads them."""
         return {each["key"] for each in self.status_of(host, "kv?prefix=written/&keys_only=true")["kvs"]}
@@ -108,5 +114,6 @@ class DeployedClusterTestCase(MachinesTestCase):
             for name, path in {"node.yaml": "", "tls.crt": "tls", "ca.crt": "tls", "crl.pem": "tls"}.items():
                 wanted, found = self.folder / host / name, self.machines[host].disk / "etc/raftkv" / path / name
                 self.assertEqual(found.exists() and found.read_text(), wanted.exists() and wanted.read_text(), found)
+            self.assertTrue((self.machines[host].disk / "etc/raftkv/has-data").exists(), host)
             unused = json.loads(self.machines[host].run(f"{CURL} -X POST localhost/v1/reload")[1])
             self.assertEqual({*unused["applied"], *unused["restart"]} - {"raft.peers", "raft.join"}, set(), host)

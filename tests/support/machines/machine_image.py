@@ -1,4 +1,4 @@
-"""The files that all containers share, and the wheels of this checkout and of the last release."""
+"""The files that all containers share."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from pathlib import Path
 from unittest import SkipTest
 
 from benchmarks.hosts.namespaces import missing
-from raftkv.cli.deploy.machine.programs import wheel_id
+from raftkv.cli.bundle import Bundle
 from tests.functional.processes import ROOT
-from tests.support.released.programs import released_program
+from tests.support.bundles import unpack, wheel
 
 BASE = ROOT / ".components" / "machine-root"
 PASSWORD = "it's a $ecret"  #: of the login ``asked``; sudo does not ask ``ops`` for one
+WITH_PIP = "a013b68"  #: 0.12.0, the last release that was installed with pip
 _PYTHON = (ROOT / ".python-version").read_text().strip()
-_PACKAGING = ("setup.py", "setup.cfg", "pyproject.toml", "MANIFEST.in", "README.md", "LICENSE")
 _PIP = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
 
 
@@ -37,39 +37,26 @@ def workspace() -> Path:
 
 
 @cache
-def wheel(revision: str = "") -> Path:
-    """Return the wheel of a release, or of this checkout."""
-    source, built = (workspace() / f"{kind}-{revision}" for kind in ("source", "wheel"))
-    if revision:
-        shutil.copytree(released_program(revision, paths=()), source)
-    else:
-        for name in ("raftkv", "twisted"):
-            shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
-        for name in _PACKAGING:
-            shutil.copy(ROOT / name, source)
-    subprocess.run([*_PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", built, source], check=True)
-    (found,) = built.glob("*.whl")
-    return found
+def first_layer(*, has_python: bool) -> Path:
+    """Return the files that a new machine has above Debian's: two logins, and no Python at all.
 
-
-@cache
-def first_layer() -> Path:
-    """Return the files that a new machine has above Debian's: two logins, and raftkv's dependencies for pip."""
-    layer = workspace() / "first"
-    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", workspace() / "id"], check=True)
-    download = [*_PIP, "download", "--only-binary=:all:", "--dest", layer / "srv/wheels"]
-    ours = ["--python-version", _PYTHON, "--constraint", ROOT / "constraints.txt"]
-    subprocess.run([*download, *ours, f"{wheel()}[lmdb]"], check=True)
-    # The script of this release takes Debian's Python.
-    subprocess.run([*download, "--python-version=3.11", wheel("0.11.0")], check=True)
-    for each in layer.glob("srv/wheels/raftkv-*"):
-        each.unlink()
+    :param has_python: for the installer of 0.12.0, which needs Python, and raftkv's dependencies for pip.
+    """
+    layer = workspace() / f"first-{has_python}"
+    if not (workspace() / "id").exists():
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", workspace() / "id"], check=True)
+    (layer / "srv").mkdir(parents=True)
     shutil.copy(workspace() / "id.pub", layer / "srv")
+    python = "rm -rf /opt/python /usr/local/bin/python* /usr/bin/python* /usr/lib/python* /usr/local/lib/python*"
+    if has_python:
+        download = [*_PIP, "download", "--only-binary=:all:", "--dest", layer / "srv/wheels", wheel(WITH_PIP)]
+        subprocess.run([*download, "--python-version", _PYTHON, "--constraint", ROOT / "constraints.txt"], check=True)
+        next(layer.glob("srv/wheels/raftkv-*")).unlink()
+        python = r"printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' > /etc/pip.conf"
     _build(
         layer,
         [BASE],
-        f"python{_PYTHON} -m compileall -q -x '/(test|tests|site-packages)/' /opt/python/lib/python{_PYTHON}",
-        r"printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' > /etc/pip.conf",
+        python,
         "for user in ops asked; do useradd --create-home --shell /bin/bash $user",
         "install -D -m 644 /srv/id.pub /home/$user/.ssh/authorized_keys; done",
         'echo "asked:$PASSWORD" | chpasswd',
@@ -80,17 +67,11 @@ def first_layer() -> Path:
 
 
 @cache
-def program_layer(path: Path) -> Path:
-    """Return a layer in which a wheel is installed but not in use, as after an upgrade. That saves pip's time."""
-    layer, environment = (
-        workspace() / f"program-{path.parent.name}",
-        f"/opt/raftkv-programs/{wheel_id(path.read_bytes())}",
-    )
-    (layer / "tmp").mkdir(parents=True)
-    (layer / "tmp").chmod(0o1777)
-    shutil.copy(path, layer / "tmp")
-    installation = f"{environment}/bin/pip install --quiet /tmp/*.whl; rm /tmp/*.whl"
-    _build(layer, [first_layer(), BASE], f"python{_PYTHON} -m venv {environment}", installation)
+def program_layer(program: Bundle) -> Path:
+    """Return a layer in which a bundle is unpacked but not in use, as after an upgrade. That saves time."""
+    layer = workspace() / f"program-{program.id}"
+    folder = unpack(program, layer / "opt/raftkv-programs" / program.id)
+    subprocess.run([folder / "bin/python", "-Im", "compileall", "-qfx", "/tests?/", folder / "lib"], check=True)
     return layer
 
 

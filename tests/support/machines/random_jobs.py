@@ -8,9 +8,11 @@ import signal
 import subprocess
 from contextlib import suppress
 
+from tests.support.bundles import bundle
 from tests.support.machines.containers import HOSTS, wait_until
 from tests.support.machines.deployed_cluster import CURL, DeployedClusterTestCase
 from tests.support.machines.machine_image import program_layer
+from tests.support.released.catalogue import NEWEST_RELEASE
 
 _SETTINGS = {
     "audit.file": ("/var/log/raftkv/audit.log", "/srv/audit/all.log"),
@@ -20,7 +22,7 @@ _SETTINGS = {
     "raft.archiveDir": ("/srv/archive",),
     "raft.bindAddr": ('":8082"', '":9082"'),
     "rpcAddr": ('":8081"', '":9081"'),
-    "raft.engine": ("lmdb", "memory"),
+    "raft.engine": ("lmdb", "rocksdb", "memory"),
     "encryption.keyFile": ("/etc/raftkv/raftkv.keys",),
 }
 
@@ -31,14 +33,16 @@ class RandomJobsTestCase(DeployedClusterTestCase):
     def run_seed(self, seed: int, jobs: int) -> None:
         """Do some jobs, and then restore a backup on new disks."""
         self.random = random.Random(seed)
-        self.layers.append(program_layer(self.old))
+        self.old = bundle(NEWEST_RELEASE).path
+        self.layers.append(program_layer(bundle(NEWEST_RELEASE)))
         self.settings: dict[str, object] = {"encryption.readableKeyNames": "true"}
-        self.wheel = self.random.choice((self.new, self.old))
+        self.program = self.random.choice((self.new, self.old))
         self.stages = ["trust", "switch", "finish"]
-        self.set_up(*HOSTS[: self.random.choice((1, 3, 3))], path=self.wheel)
+        self.set_up(*HOSTS[: self.random.choice((1, 3, 3))], path=self.program)
         self.shell("raftkv keys create raftkv-cluster/raftkv.keys")
-        kinds = (self.change_wheel, self.change_setting, self.change_setting, self.replace_machine, self.add_hosts)
+        kinds = (self.change_program, self.change_setting, self.change_setting, self.replace_machine, self.add_hosts)
         kinds += (self.retire_host, self.renew, self.replace_authority, self.replace_authority, self.restore)
+        kinds += (self.restart,)
         for number in range(jobs):
             job = self.random.choice(kinds)
             self.note(f"\n== job {number + 1}: {job.__name__}")
@@ -99,6 +103,8 @@ class RandomJobsTestCase(DeployedClusterTestCase):
                 self.note(output := process.communicate("", 900)[0])
                 self.assertNotIn("Traceback", output)
         self.shell(f"raftkv deploy {arguments}")
+        for host in self.hosts:
+            self.assertEqual(self.leftovers(host), [], host)
 
     def _end_connections(self) -> None:
         """Kill the processes of ssh that have left the command's process group."""
@@ -115,12 +121,22 @@ class RandomJobsTestCase(DeployedClusterTestCase):
         return hosts
 
     def _replace(self, *hosts: str) -> None:
+        """Boot new machines. Some have no program in store, so that faults also meet the transfer of a bundle."""
         self.destroy(*filter(self.machines.__contains__, hosts))
-        self.boot(*hosts)
+        stored = self.layers
+        for host in hosts:
+            self.layers = [] if self.random.random() < 0.3 else stored
+            self.boot(host)
+        self.layers = stored
 
-    def change_wheel(self) -> None:
-        self.wheel = self.old if self.wheel == self.new else self.new
-        self.deploy(str(self.wheel))
+    def change_program(self) -> None:
+        self.program = self.old if self.program == self.new else self.new
+        self.deploy(str(self.program))
+
+    def restart(self) -> None:
+        before = self.processes()
+        self.deploy("--restart")
+        self.assertEqual(set(before) & set(self.processes()), set())
 
     def change_setting(self) -> None:
         for key in self.random.sample(sorted(_SETTINGS), 2):

@@ -17,6 +17,8 @@ from raftkv.config import NodeConfig, load_config
 class InitTestCase(SynchronousTestCase):
     """Commands in an empty folder."""
 
+    search_path = ""  # without ssh
+
     def setUp(self) -> None:
         self.home = Path(self.mktemp()).resolve() / "my files"
         self.home.mkdir(parents=True)
@@ -24,7 +26,7 @@ class InitTestCase(SynchronousTestCase):
 
     def raftkv(self, *arguments: str, status: int = 0) -> Result:
         with chdir(self.home):
-            done = CliRunner(env={"PATH": ""}).invoke(main, arguments, catch_exceptions=False)  # without ssh
+            done = CliRunner(env={"PATH": self.search_path}).invoke(main, arguments, catch_exceptions=False)
         self.assertEqual(done.exit_code, status, done.output)
         return done
 

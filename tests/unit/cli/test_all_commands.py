@@ -57,7 +57,7 @@ class DashTests(SynchronousTestCase):
         handled |= {("bundle", "source")}  # refused: a wheel needs its name
         handled |= {("export", "output"), ("run", "logfile"), ("cluster", "configs")}
         handled |= {("snapshot to-etcd", "file"), ("snapshot to-etcd", "output")}
-        handled |= {("deploy", "wheel"), ("deploy", "backup")}  # refused: each machine reads the file again
+        handled |= {("deploy", "program"), ("deploy", "backup")}  # refused: each machine reads the file again
         for words, command in commands():
             for parameter in command.params:
                 kind = parameter.type

@@ -6,6 +6,7 @@ from dataclasses import asdict
 
 from raftkv.cli.deploy.cluster_folder import ClusterFolder, locked
 from raftkv.cli.deploy.deployment import Deployment, NewCluster
+from raftkv.cli.deploy.folder_program import Builder
 from raftkv.cli.deploy.machine.installer import Difference
 from raftkv.cli.deploy.ssh_machines import Unreachable
 from raftkv.cli.failures import Failure
@@ -16,13 +17,15 @@ EMPTY = NewCluster(backup=None, options=(), wait_seconds=0)
 
 def machine(cluster_id: str = "") -> dict:
     """Return the survey of a machine with a stopped node, and perhaps with data."""
-    lists = {name: [] for name in ("problems", "files", "settings", "unconfirmed")}
+    lists = {name: [] for name in ("problems", "files", "unconfirmed")} | {"settings": {}}
     return {
         "difference": asdict(Difference(**lists, is_other_program=False, needs_restart=False, is_pending=False)),
         "stored": {"cluster_id": cluster_id, "history_id": "h", "former_cluster_id": ""} if cluster_id else None,
-        **dict.fromkeys(("is_foreign", "is_removed", "is_running", "is_enabled"), False),
+        **dict.fromkeys(("is_foreign", "is_marked", "is_removed", "is_running", "is_enabled"), False),
         **dict.fromkeys(("edition", "config", "keys"), ""),
-        "wheel_id": "w",
+        "program_id": "p",
+        "version": "1",
+        "has_program": True,
         "status": {},
         "cluster": {},
         "key_copies": [],
@@ -36,10 +39,10 @@ class Machines:
         self._surveys = surveys
         self.may_run_node = running.__contains__
 
-    def connect(self, host: str) -> None:
-        pass
+    def connect(self, host: str) -> str:
+        return "x86_64"
 
-    def request(self, host: str, files: object, name: str) -> dict:
+    def request(self, host: str, files: object, request: object) -> dict:
         if isinstance(found := self._surveys[host], Failure):
             raise found
         return found
@@ -58,7 +61,7 @@ class PlanTests(InitTestCase):
         folder = ClusterFolder(self.folder)
         folder.record.cluster_id, folder.record.has_started = known, bool(known)
         deployment = Deployment(folder, Machines(surveys, self.running))
-        deployment.connect()
+        deployment.connect((), Builder(self.home, None))
         return deployment
 
     def assert_no_plan(self, message: str, deployment: Deployment) -> None:

@@ -2,29 +2,28 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
+from pathlib import Path
 
-from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.cli.deploy.machine import node_service
+from raftkv.cli.deploy.machine.node_service import NodeService
 from raftkv.cli.deploy.machine.system import InstallError
+from tests.unit.cli.fake_machines import FakeMachine
 
 
 class SnapshotTests(SynchronousTestCase):
     """A node receives snapshots all the time, and is ready after five minutes."""
 
     def wait(self, *alarms: str) -> None:
-        self.clock = clock = Clock()
-        self.patch(node_service, "time", SimpleNamespace(monotonic=clock.seconds, sleep=clock.advance))
-        self.patch(node_service, "call", lambda method, path: {"applied_index": 7, "alarms": alarms})
-        self.patch(node_service, "run", lambda *command: str(clock.seconds()))
-        node_service.wait_for(lambda: "not ready" if clock.seconds() < 300 else "")
+        self.machine = machine = FakeMachine(Path(self.mktemp()))
+        machine.call = lambda method, path: {"applied_index": 7, "alarms": alarms}
+        machine.run = lambda *command: str(machine.now())
+        NodeService(machine).wait_for(lambda: "not ready" if machine.now() < 300 else "")
 
     def test_long_transfer(self) -> None:
         """A snapshot that is arriving counts as progress."""
         self.wait()
-        self.assertEqual(self.clock.seconds(), 300)
+        self.assertEqual(self.machine.now(), 300)
 
     def test_unreadable(self) -> None:
         """Snapshots that the node cannot read do not, so the change is undone."""

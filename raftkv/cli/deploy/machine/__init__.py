@@ -1,5 +1,5 @@
 """The Python of ``install.sh``, which is copied into the folder of each host.
 
-It runs as root before raftkv is installed, and beside the previous release. So it imports only the standard library
-and this package. The exception is ``comparison``, which runs with the Python of an installed raftkv.
+It runs as root with the Python of any program on the machine, also of the previous release. So it imports only the
+standard library and this package. The exception is ``comparison``, which runs with an installed raftkv.
 """

@@ -50,12 +50,13 @@ def _certificate_problems(given: Path, installed: Path, *, is_known: bool) -> It
         if lacking:
             yield (
                 f"the folder's ca.crt lacks {lacking[0].subject.rfc4514_string()} of {installed}/ca.crt; "
-                "does this machine belong to another cluster?"
+                "the machine has a node of another cluster. If that is not needed, see 'Remove raftkv' in the manual"
             )
     if (installed / "tls.crt").exists():
         new, old = (read_certificates(each / "tls.crt")[0] for each in (given, installed))
         if new.subject != old.subject:
-            yield f"this is the machine of another node: {installed}/tls.crt is for {old.subject.rfc4514_string()}"
+            name = old.subject.rfc4514_string()
+            yield f"this is the machine of another node: {installed}/tls.crt is for {name}; check the host's name"
         elif new.not_valid_before_utc < old.not_valid_before_utc:
             yield f"{installed}/tls.crt is newer than the folder's; use the newest folder, or renew its certificates"
     new_serials, old_serials = (revoked_serials(read_revocation_lists(each / "crl.pem")) for each in (given, installed))
@@ -63,7 +64,8 @@ def _certificate_problems(given: Path, installed: Path, *, is_known: bool) -> It
         yield f"{installed}/crl.pem revokes more than the folder's; use the newest folder, or copy that file into it"
 
 
-def _compare(request: dict[str, Any]) -> dict[str, Any]:
+def compare(request: dict[str, Any]) -> dict[str, Any]:
+    """Return the findings for a request of the installer."""
     given, etc = Path(request["folder"]), Path(request["etc"])
     problems = list(_certificate_problems(given, etc / "tls", is_known=request["is_known"]))
     present = wanted = _values((given / "node.yaml").read_text(), "node.yaml")
@@ -88,7 +90,7 @@ def _compare(request: dict[str, Any]) -> dict[str, Any]:
     return {
         "problems": problems,
         "mistakes": [str(each) for each in check_file(str(given / "node.yaml")).mistakes],
-        "settings": changed,
+        "settings": {key: [each.get(key) or "not set" for each in (present, wanted)] for key in changed},
         "unconfirmed": [key for key in edited if key not in changed and _needs_restart(key)],
         "needs_restart": any(map(_needs_restart, changed)),
         "keys_only_here": only_here,
@@ -98,6 +100,6 @@ def _compare(request: dict[str, Any]) -> dict[str, Any]:
 
 if __name__ == "__main__":
     try:
-        print(json.dumps(_compare(json.load(sys.stdin))))
+        print(json.dumps(compare(json.load(sys.stdin))))
     except ConfigurationError as error:
         print(json.dumps({"problems": [str(error)]}))

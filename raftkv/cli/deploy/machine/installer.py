@@ -7,36 +7,35 @@ noted there before it is made, so the next run completes one that a crash has in
 from __future__ import annotations
 
 import difflib
-import fcntl
-import grp
 import hashlib
 import json
 import os
-import pwd
 import re
-import shutil
-import socket
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from raftkv.cli.deploy.machine import node_service, programs
-from raftkv.cli.deploy.machine.system import USER, InstallError, content, put, run, say
+from raftkv.cli.deploy.machine.node_service import NodeService
+from raftkv.cli.deploy.machine.programs import LACKS_PROGRAM, LacksProgram, Programs, version_of
+from raftkv.cli.deploy.machine.system import DATA, USER, InstallError, System, content
 
 MANIFEST: Final = "install.json"
 KEY_FILE: Final = "raftkv.keys"
 UNITS: Final = ("raftkv.service", "raftkv-backup.service", "raftkv-backup.timer")
 DROP_IN: Final = "writable-paths.conf"
-DATA_ADVICE: Final = (
-    f"Stop the node, and move or mount its data at {node_service.DATA}; only then name that path in its file"
+DATA_ADVICE: Final = f"Stop the node, and move or mount its data at {DATA}; only then name that path in its file"
+ACCOUNTS_ADVICE: Final = "is read only by a new cluster; to change this one, run: raftkv auth apply"
+_STALE: Final = (
+    "this machine was installed from a newer copy of the folder. Use that copy; if it is lost, check the plan of "
+    "'raftkv deploy --adopt --dry-run'"
 )
-_ETC: Final = Path("/etc/raftkv")
-_RECORD: Final = _ETC / "installed.json"
-_SYSTEMD: Final = Path("/etc/systemd/system")
+_FOREIGN: Final = (
+    "this machine has a node of another cluster or host. Check the host's name, and use the newest copy of its folder. "
+    "If that node is not needed, see 'Remove raftkv' in the manual"
+)
 _REQUIRED: Final = ("ca.crt", "tls.key", "tls.crt", "accounts.yaml", "node.yaml", *UNITS)
 _HTTP_FILES: Final = ("http.key", "http.crt")  # left alone unless the folder has, or had, them
 SECRETS: Final = ("tls.key", "http.key", "accounts.yaml", KEY_FILE)
@@ -53,7 +52,7 @@ class Manifest:
     :ivar leaving: retired nodes that may still be members.
     :ivar peers: host and Raft port of the other nodes.
     :ivar may_bootstrap: whether the cluster may not exist yet.
-    :ivar wheel_id: empty if the folder has no wheel; likewise ``key_file``.
+    :ivar program_ids: each of these counts as the folder's program. Empty if it has none; likewise ``key_file``.
     """
 
     node_id: str
@@ -62,7 +61,7 @@ class Manifest:
     leaving: list[str]
     peers: list[tuple[str, int]]
     may_bootstrap: bool
-    wheel_id: str
+    program_ids: list[str]
     engine: str
     key_file: str
     writable: list[str]
@@ -82,9 +81,6 @@ class _Record:
     configs: list[str] = field(default_factory=list)
     pending: Literal["", "reload", "restart"] = ""
 
-    def save(self) -> None:
-        put(_RECORD, json.dumps(asdict(self), indent=1).encode())
-
 
 @dataclass(frozen=True, kw_only=True)
 class Difference:
@@ -92,13 +88,13 @@ class Difference:
 
     :ivar problems: reasons not to change it.
     :ivar files: names in the folder.
-    :ivar settings: keys, without the members.
+    :ivar settings: the old and the new value by key, without the members.
     :ivar unconfirmed: keys that an edit on the machine has set as in the folder, perhaps without a restart.
     """
 
     problems: list[str]
     files: list[str]
-    settings: list[str]
+    settings: dict[str, list[str]]
     unconfirmed: list[str]
     is_other_program: bool
     needs_restart: bool
@@ -112,143 +108,186 @@ def _hash(data: bytes | None) -> str:
 class Installer:
     """The folder of a host on its machine. The public methods are the requests of ``raftkv deploy``."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, system: System) -> None:
         self._folder = folder
+        self._system = system
+        self._node = NodeService(system)
+        self._programs = Programs(system)
+        self._etc = etc = system.path("/etc/raftkv")
+        self._mark = etc / "has-data"  # with it, an empty node never bootstraps
         self._manifest = Manifest(**json.loads((folder / MANIFEST).read_bytes()))
-        self._record = _Record(**json.loads(content(_RECORD) or "{}"))
+        self._record = _Record(**json.loads(content(etc / "installed.json") or "{}"))
+        self._key_file = system.path(self._manifest.key_file)
+        units = system.path("/etc/systemd/system")
         self._findings: dict[str, Any] = {}  # of the last comparison
         self._compared_with: Path | None = None
+        http_files = [
+            name for name in _HTTP_FILES if (folder / name).exists() or any(self._record.hashes.get(name, ()))
+        ]
         self._targets = {
-            **{name: _ETC / "tls" / name for name in ("ca.crt", "tls.key", "tls.crt", "crl.pem")},
-            **{
-                name: _ETC / "tls" / name
-                for name in _HTTP_FILES
-                if (folder / name).exists() or any(self._record.hashes.get(name, ()))
-            },
-            **({KEY_FILE: Path(self._manifest.key_file)} if (folder / KEY_FILE).exists() else {}),
-            **{name: _SYSTEMD / name for name in UNITS},
-            DROP_IN: _SYSTEMD / "raftkv.service.d" / DROP_IN,
-            **{name: _ETC / name for name in ("accounts.yaml", "node.yaml")},
+            **{name: etc / "tls" / name for name in ("ca.crt", "tls.key", "tls.crt", "crl.pem", *http_files)},
+            **({KEY_FILE: self._key_file} if (folder / KEY_FILE).exists() else {}),
+            **{name: units / name for name in UNITS},
+            DROP_IN: units / "raftkv.service.d" / DROP_IN,
+            **{name: etc / name for name in ("accounts.yaml", "node.yaml")},
         }
 
     def survey(self) -> dict[str, Any]:
         """Return the state of the machine, and change nothing."""
-        manifest, program = self._manifest, programs.installed()
+        manifest, program = self._manifest, self._programs.installed()
         needs_keys = manifest.key_file and KEY_FILE not in self._targets
-        homes = {Path(each.pw_dir, manifest.node_id, "tls.key") for each in pwd.getpwall()}
-        config = (content(_ETC / "node.yaml") or b"").decode(errors="replace")
-        authorities = content(_ETC / "tls/ca.crt") or b""
-        is_ours = self._record.edition in manifest.editions or authorities in (self._folder / "ca.crt").read_bytes()
-        is_this_node = re.search(rf"nodeID: *\W?{re.escape(manifest.node_id)}(?![\w.-])", config)
+        homes = {line.split(":")[5] for line in self._system.run("getent", "passwd").splitlines()}
+        copies = (self._system.path(f"{home}/{manifest.node_id}/tls.key") for home in homes)
         return {
-            "is_foreign": bool(config) and not (is_ours and is_this_node),
+            "is_foreign": self._is_foreign(),
             "difference": asdict(self._difference(program)),
             "edition": self._record.edition,
-            "wheel_id": program and programs.wheel_of(program),
-            "stored": node_service.stored_cluster(),
-            "is_removed": (node_service.DATA / "removed").exists(),
-            "is_running": node_service.is_running(),
-            "is_enabled": node_service.is_enabled(),
-            "status": node_service.call("GET", "/v1/status"),
-            "cluster": node_service.call("GET", "/v1/cluster"),
-            "config": config,
-            "keys": (content(Path(manifest.key_file)) or b"").decode("latin-1") if needs_keys else "",
-            "key_copies": sorted(str(each) for each in homes if os.path.exists(each)),
+            "program_id": program and program.name,
+            "version": program and version_of(program),
+            "has_program": bool(self._wanted_program()),
+            "stored": self._node.stored_cluster(),
+            "is_marked": self._mark.exists(),
+            "is_removed": (self._node.data / "removed").exists(),
+            "is_running": self._node.is_running(),
+            "is_enabled": self._node.is_enabled(),
+            "status": self.call("GET", "/v1/status"),
+            "cluster": self.call("GET", "/v1/cluster"),
+            "config": self._config(),
+            "keys": (content(self._key_file) or b"").decode("latin-1") if needs_keys else "",
+            "key_copies": sorted(str(each) for each in copies if os.path.exists(each)),
         }
 
     def call(self, method: str, path: str, body: object = None) -> dict[str, Any]:
         """Send a request to the node."""
-        return node_service.call(method, path, body)
+        return self._system.call(method, path, body)
 
     def wait_for_vote(self) -> None:
         """Wait until a node that has started empty has the data, and its role; then save a backup."""
 
         def obstacle() -> str:
-            member = node_service.members().get(self._manifest.node_id, {"promoting": True})
-            return node_service.problem() or ("it does not vote yet" if member["promoting"] else "")
+            member = self._node.members().get(self._manifest.node_id, {"promoting": True})
+            return self._node.problem() or ("it does not vote yet" if member["promoting"] else "")
 
-        node_service.wait_for(obstacle)
+        self._node.wait_for(obstacle)
+        self._mark_data()
         # Otherwise the alert for a missing backup would fire until the timer's first run.
-        run("systemctl", "start", "--no-block", UNITS[1])
+        self._system.run("systemctl", "start", "--no-block", UNITS[1])
 
     def require_tolerance(self, node_id: str) -> None:
         """Fail unless the cluster continues without another node."""
-        node_service.require_tolerance(node_id, may_pause=False)
+        self._node.require_tolerance(node_id, may_pause=False)
 
-    def disable(self, *, empties: bool) -> None:
-        """Stop the node for good, and perhaps set its data aside."""
-        node_service.disable()
+    def disable(self, *, empties: bool, may_bootstrap: bool = False) -> None:
+        """Stop the node for good, and perhaps set its data aside. Older copies of the folder cannot start it again.
+
+        :param may_bootstrap: whether the node is to become part of a new, empty cluster.
+        """
+        if self._record.edition:
+            self._save(replace(self._record, edition=self._manifest.editions[-1]))
+        self._mark_data()
+        self._node.disable()
         if empties:
-            node_service.set_data_aside()
+            self._node.set_data_aside()
+        if may_bootstrap:
+            self._system.put(self._mark, None)
 
     def restore(self, options: Sequence[str]) -> str:
         """Restore the folder's file ``backup`` into the empty data directory; return the id of the new cluster."""
-        command = (f"{programs.LINK}/bin/raftkv", "snapshot", "restore", "-", f"--config={_ETC}/node.yaml", *options)
+        command = (self._programs.link / "bin/raftkv", "snapshot", "restore", "-", f"--config={self._etc}/node.yaml")
         self._add_user_and_folders()
         with (self._folder / "backup").open("rb") as backup:
-            text = run(*command, stdin=backup, user=USER, group=USER, extra_groups=[], umask=0o077, cwd="/")
-        say("\n".join(line.strip() for line in text.partition("\nIf ")[0].splitlines()[1:]))
-        stored = node_service.stored_cluster()
+            text = self._system.run(
+                *command, *options, stdin=backup, user=USER, group=USER, extra_groups=[], umask=0o077
+            )
+        self._system.say("\n".join(line.strip() for line in text.partition("\nIf ")[0].splitlines()[1:]))
+        stored = self._node.stored_cluster()
         assert stored is not None
+        self._mark_data()
         return stored["cluster_id"]
 
-    def prepare(self, wheel: str = "", pip_options: Sequence[str] = ()) -> str:
-        """Install a wheel beside the running one, by default the folder's, and check the settings with it."""
-        programs.normalize()
-        wheels = {programs.wheel_id(each.read_bytes()): each for each in self._folder.glob("*.whl")}
-        path = Path(wheel) if wheel else wheels.get(self._manifest.wheel_id)
-        if not path and self._manifest.wheel_id:
-            raise InstallError(f"{self._folder} lacks its wheel; copy the whole folder")
-        program = programs.prepare(path, self._manifest.engine, pip_options)
+    def prepare(self) -> str:
+        """Check the settings with the folder's program, and return its path. A running node is not affected."""
+        self._programs.normalize()
+        if not (program := self._wanted_program()):
+            raise LacksProgram("this machine lacks the program; give the path of its file from 'raftkv bundle'")
         if problems := self._difference(program).problems + self._findings.get("mistakes", []):
             raise InstallError("\n".join(problems))
         return str(program)
 
-    def install(
-        self, scope: Scope = "all", *, starts: bool = True, wheel: str = "", pip_options: Sequence[str] = ()
-    ) -> bool:
-        """Make the machine equal to the folder, or leave it as it was; return whether anything has changed."""
-        present = programs.installed()
+    def install(self, scope: Scope = "all", *, starts: bool = True, restarts: bool = False) -> bool:
+        """Make the machine equal to the folder, or leave it as it was; return whether anything has changed.
+
+        :param restarts: whether to restart the node even if nothing needs that.
+        """
+        present = self._programs.installed()
         if problems := self._difference(present).problems:
             raise InstallError("\n".join(problems))
-        program = Path(self.prepare(wheel, pip_options)) if scope == "all" else present
+        program = Path(self.prepare()) if scope == "all" else present
+        self._mark_data()
         difference = self._difference(program)
         names = [name for name in difference.files if name not in self._withheld(scope)]
-        switches = scope == "all" and program != programs.installed()
-        is_stopped = scope == "all" and starts and not (node_service.is_running() and node_service.is_enabled())
+        switches = scope == "all" and program != self._programs.installed()
+        restarts |= scope == "all" and (switches or difference.needs_restart)
+        is_stopped = starts and not (self._node.is_running() and self._node.is_enabled())
         if not (
-            names or switches or is_stopped or (scope == "all" and (self._record.pending or difference.unconfirmed))
+            names or restarts or (scope == "all" and (is_stopped or self._record.pending or difference.unconfirmed))
         ):
-            replace(self._record, edition=self._manifest.editions[-1]).save()
+            self._save(replace(self._record, edition=self._manifest.editions[-1]))
             return False
-        restarts = scope == "all" and (switches or difference.needs_restart)
+        had_data = self._mark.exists()
         self._change(names, program if switches else None, scope, restarts=restarts, starts=starts)
+        self._mark_data()
+        if "accounts.yaml" in names and had_data:
+            self._system.say(f"accounts.yaml {ACCOUNTS_ADVICE}")
         return True
 
-    def run_alone(self, arguments: Sequence[str]) -> bool:
-        """Install for a caller of ``install.sh``, with the guards that ``raftkv deploy`` otherwise has."""
+    def run_alone(self, *, starts: bool, program_id: str) -> bool:
+        """Install for a caller of ``install.sh``, with the guards that ``raftkv deploy`` otherwise has.
+
+        :param program_id: of the given bundle; empty for the folder's program.
+        """
         for name in _REQUIRED:
             if not content(self._folder / name):
                 raise InstallError(f"{self._folder / name} is missing or empty; copy the whole folder")
-        starts = "--no-start" not in arguments[:1]
-        wheel, *pip_options = arguments[not starts :] or [""]
-        if wheel.endswith("]"):
-            raise InstallError(f"expected the path of a wheel, got {wheel}; set raft.engine in settings.yaml")
+        if program_id:
+            self._manifest = replace(self._manifest, program_ids=[program_id])
         manifest = self._manifest
-        is_empty = not node_service.stored_cluster()
-        if starts and is_empty and not manifest.may_bootstrap and not any(map(_listens, manifest.peers)):
+        is_empty = starts and not self._node.stored_cluster()
+        answers = [self._system.listens(*each) for each in manifest.peers] if is_empty else []
+        if is_empty and (self._mark.exists() or not manifest.may_bootstrap) and not any(answers):
             raise InstallError(
                 "this node has no data and reaches no other node, so it could start a second, empty cluster. "
                 "Start the others, or run 'raftkv deploy' with --restore or --new-cluster"
             )
-        has_changed = self.install(starts=starts, wheel=wheel, pip_options=pip_options)
-        if starts and is_empty and all(map(_listens, manifest.peers)):
+        has_changed = self.install(starts=starts)
+        if is_empty and all(self._system.listens(*each) for each in manifest.peers):
             self.wait_for_vote()
         # Without a revoked voter, the others may have no majority to remove it.
-        if revoked := sorted(node_service.members().keys() & manifest.leaving):
+        if revoked := sorted(self._node.members().keys() & manifest.leaving):
             raise InstallError(f"crl.pem is not installed yet; first run: raftkv member remove {' '.join(revoked)}")
         self._manifest = replace(manifest, leaving=[])
         return (bool(manifest.leaving) and self.install("members")) or has_changed
+
+    def _wanted_program(self) -> Path | None:
+        return self._programs.find(self._manifest.program_ids, self._manifest.engine)
+
+    def _config(self) -> str:
+        return (content(self._etc / "node.yaml") or b"").decode(errors="replace")
+
+    def _is_foreign(self) -> bool:
+        authorities = content(self._etc / "tls/ca.crt") or b""
+        has_our_ca = authorities in (self._folder / "ca.crt").read_bytes()
+        is_ours = has_our_ca or self._record.edition in self._manifest.editions
+        is_this_node = re.search(rf"nodeID: *\W?{re.escape(self._manifest.node_id)}(?![\w.-])", self._config())
+        return bool(self._config()) and not (is_ours and is_this_node)
+
+    def _mark_data(self) -> None:
+        if not self._mark.exists() and self._node.stored_cluster():
+            self._system.put(self._mark, b"")
+
+    def _save(self, record: _Record) -> None:
+        self._system.put(self._etc / "installed.json", json.dumps(asdict(record), indent=1).encode())
+        self._record = record
 
     def _withheld(self, scope: Scope) -> set[str]:
         """Return the files that must not be installed yet."""
@@ -259,33 +298,33 @@ class Installer:
 
     def _difference(self, program: Path | None) -> Difference:
         """Compare the machine with the folder. Without a program, there is no comparison of values."""
-        manifest, record, present = self._manifest, self._record, programs.installed()
+        manifest, record, present = self._manifest, self._record, self._programs.installed()
         files = [name for name, path in self._targets.items() if content(path) != content(self._folder / name)]
         is_recorded = record.configs == [(self._folder / "node.yaml").read_text()]
         if program and program != self._compared_with and (files or program != present or not is_recorded):
             self._compared_with = program
             request = {
                 "folder": str(self._folder),
-                "etc": str(_ETC),
+                "etc": str(self._etc),
                 "is_known": bool(record.edition),
                 "installed_texts": record.configs or [manifest.plain_config],
-                "key_file": manifest.key_file,
+                "key_file": manifest.key_file and str(self._key_file),
                 "data_advice": DATA_ADVICE,
             }
             script = Path(__file__).with_name("comparison.py")
-            self._findings = json.loads(run(program / "bin/python", "-I", script, input=json.dumps(request)))
+            output = self._system.run(program / "bin/python", "-I", script, input=json.dumps(request))
+            self._findings = json.loads(output)
         problems = [*self._findings.get("problems", ()), *filter(None, map(self._edit_of, files))]
         if record.edition not in ("", *manifest.editions):
-            problems = ["this machine was installed from a newer copy of the folder, or belongs to another cluster"]
-        elif (_ETC / "node.yaml").exists() and not (_ETC / "tls/ca.crt").exists() and not record.edition:
-            problems = [f"{_ETC}/node.yaml is from another installation; see 'Close a running cluster' in the manual"]
-        is_other_program = not present or manifest.wheel_id not in ("", programs.wheel_of(present))
+            problems = [_FOREIGN if self._is_foreign() else _STALE]
+        elif (path := self._targets["node.yaml"]).exists() and not (record.edition or self._targets["ca.crt"].exists()):
+            problems = [f"{path} is from another installation; see 'Close a running cluster' in the manual"]
         return Difference(
             problems=problems,
             files=files,
-            settings=self._findings.get("settings", []),
+            settings=self._findings.get("settings", {}),
             unconfirmed=self._findings.get("unconfirmed", []),
-            is_other_program=is_other_program,
+            is_other_program=not present or present != self._wanted_program(),
             needs_restart=self._findings.get("needs_restart", False)
             or record.pending == "restart"
             or not {UNITS[0], DROP_IN}.isdisjoint(files),
@@ -313,13 +352,14 @@ class Installer:
 
     def _change(self, names: list[str], program: Path | None, scope: Scope, *, restarts: bool, starts: bool) -> None:
         """Install files and another program, and let the node use them. Undo that if the node fails."""
-        record, previous = self._record, programs.LINK.resolve() if programs.LINK.exists() else None
-        was_running, was_ready = node_service.is_running(), not node_service.problem()
-        stored = node_service.stored_cluster()
+        record, link = self._record, self._programs.link
+        previous = link.resolve() if link.exists() else None
+        was_running, was_ready = self._node.is_running(), not self._node.problem()
+        stored = self._node.stored_cluster()
         # An empty node keeps asking the peers of its start, and a hung one cannot reload.
-        restarts |= scope == "all" and (not stored or "error" in node_service.call("GET", "/v1/status"))
+        restarts |= scope == "all" and (not stored or "error" in self.call("GET", "/v1/status"))
         if was_running and stored and restarts:
-            node_service.require_tolerance(self._manifest.node_id, may_pause=True)
+            self._node.require_tolerance(self._manifest.node_id, may_pause=True)
         self._add_user_and_folders()
         old = {name: content(self._targets[name]) for name in names}
         new = {name: content(self._folder / name) for name in self._targets}
@@ -330,113 +370,107 @@ class Installer:
             configs=[(self._folder / "node.yaml").read_text()],
             pending=record.pending if scope == "members" else "",
         )
-        replace(
+        begun = replace(
             done,
             hashes={name: [*done.hashes[name], _hash(old.get(name))] for name in done.hashes},
             configs=[*done.configs, *(record.configs or [self._manifest.plain_config])],
             pending="restart" if restarts else record.pending or "reload",
-        ).save()
+        )
+        self._save(begun)
         is_stopped = False
         try:
             for name in names:  # the folder may have lost its copy of a key
                 if (name == KEY_FILE and self._findings.get("keys_only_here")) or (
                     name == "http.key" and not new[name]
                 ):
-                    put(Path(f"{self._targets[name]}.before-{int(time.time())}"), old[name], is_secret=True)
-            self._write({name: new[name] for name in names})
-            if was_running and not restarts and (late := _reload(is_required=scope == "all")):
+                    copy = Path(f"{self._targets[name]}.before-{int(time.time())}")
+                    self._system.put(copy, old[name], is_secret=True)
+            self._write({name: new[name] for name in names}, was_pending=bool(record.pending))
+            if was_running and not restarts and (late := self._reload(is_required=scope == "all")):
                 if scope == "all":
-                    node_service.require_tolerance(self._manifest.node_id, may_pause=True)
+                    self._node.require_tolerance(self._manifest.node_id, may_pause=True)
                 restarts, done = scope == "all", replace(done, pending="restart" if scope == "members" else "")
-                say(f"a restart is needed for {', '.join(late)}")
+                self._system.say(f"a restart is needed for {', '.join(late)}")
             if scope == "all" and (restarts or not was_running):
                 is_stopped = True
-                node_service.stop()
+                self._node.stop()
                 if program:
-                    programs.use(program)
+                    self._programs.use(program)
                 if starts:
-                    node_service.start(needs_ready=was_ready and bool(stored))
+                    self._node.start(needs_ready=was_ready and bool(stored))
         except (InstallError, OSError) as error:
-            say("undoing the change")
+            self._system.say("undoing the change")
             if is_stopped:
-                node_service.stop()
-            self._write(old)
+                self._node.stop()
+            self._write(old, was_pending=bool(record.pending))
             if program and previous:
-                programs.use(previous)
-            record.save()
+                self._programs.use(previous)
+            self._save(record)
             try:
                 if was_running and is_stopped:
-                    node_service.start(needs_ready=was_ready)
+                    self._node.start(needs_ready=was_ready)
                 elif was_running:
-                    _reload(is_required=False)
+                    self._reload(is_required=False)
             except InstallError as second:
                 raise InstallError(f"{error}\nThe change is undone, but {second}") from None
             raise InstallError(f"{error}\nThe change is undone.") from None
         if scope == "all" and starts:
-            node_service.enable()
-        done.save()
-        self._record, self._findings, self._compared_with = done, {}, None
-        if program and previous:
-            programs.keep_only(program, previous)
+            self._node.enable()
+        self._save(done)
+        self._findings, self._compared_with = {}, None
+        if program:
+            self._programs.keep_only(program, previous)
 
-    def _write(self, files: dict[str, bytes | None]) -> None:
+    def _write(self, files: dict[str, bytes | None], *, was_pending: bool) -> None:
         for name, data in files.items():
-            put(self._targets[name], data, is_secret=name in SECRETS)
+            self._system.put(self._targets[name], data, is_secret=name in SECRETS)
         if files:
-            say(f"updated {', '.join(files)}")
-        if files.keys() & {*UNITS, DROP_IN} or self._record.pending:
-            run("systemctl", "daemon-reload")
+            self._system.say(f"updated {', '.join(files)}")
+        if files.keys() & {*UNITS, DROP_IN} or was_pending:
+            self._system.run("systemctl", "daemon-reload")
 
     def _add_user_and_folders(self) -> None:
-        try:
-            pwd.getpwnam(USER)
-        except KeyError:
-            group = ("--gid", USER) if any(each.gr_name == USER for each in grp.getgrall()) else ("--user-group",)
-            run("useradd", "--system", *group, "--home-dir", node_service.DATA, "--shell", "/usr/sbin/nologin", USER)
-        for path in (node_service.DATA, *map(Path, self._manifest.writable)):
+        if not self._exists("passwd"):
+            group = ("--gid", USER) if self._exists("group") else ("--user-group",)
+            self._system.run("useradd", "--system", *group, "--home-dir", DATA, "--shell", "/usr/sbin/nologin", USER)
+        for path in map(self._system.path, (DATA, *self._manifest.writable)):
             if not path.exists():
-                say(f"creating {path}")
+                self._system.say(f"creating {path}")
                 path.mkdir(0o700, parents=True)
-                shutil.chown(path, USER, USER)
-        shutil.chown(node_service.DATA, USER, USER)  # a new disk belongs to root
+                self._system.give_to_user(path)
+        self._system.give_to_user(self._node.data)  # a new disk belongs to root
 
+    def _exists(self, database: str) -> bool:
+        try:
+            return bool(self._system.run("getent", database, USER))
+        except InstallError:
+            return False
 
-def _reload(*, is_required: bool) -> list[str]:
-    """Let the node read its files; return the settings that need a restart. The members do not.
+    def _reload(self, *, is_required: bool) -> list[str]:
+        """Let the node read its files; return the settings that need a restart. The members do not.
 
-    :param is_required: whether it is an error if the node does not answer.
-    """
-    answer = node_service.call("POST", "/v1/reload")
-    if "error" in answer and (is_required or answer["error"]["code"] != "unreachable"):
-        raise InstallError(f"the node has refused its files: {answer['error']['message']}")
-    return [key for key in answer.get("restart", ()) if key not in ("raft.peers", "raft.join")]
-
-
-def _listens(address: Sequence[Any]) -> bool:
-    with suppress(OSError), socket.create_connection((address[0], address[1]), timeout=5):
-        return True
-    return False
+        :param is_required: whether it is an error if the node does not answer.
+        """
+        answer = self.call("POST", "/v1/reload")
+        if "error" in answer and (is_required or answer["error"]["code"] != "unreachable"):
+            raise InstallError(f"the node has refused its files: {answer['error']['message']}")
+        return [key for key in answer.get("restart", ()) if key not in ("raft.peers", "raft.join")]
 
 
 def main() -> None:
-    """Run for ``install.sh``, which passes its folder and its arguments."""
-    folder, arguments = Path(sys.argv[1]).absolute(), sys.argv[2:]
-    os.umask(0o022)
-    with open("/run/raftkv-install.lock", "w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:  # the script of an interrupted ssh may still run
-            say("waiting for the end of an earlier run")
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        try:
-            installer = Installer(folder)
-            if arguments == ["--request"]:
-                name, keywords = json.loads((folder / "request.json").read_bytes())
-                # A login script may have begun a line, which would be shown with the keys in the result.
-                say("\n" + json.dumps({"result": getattr(installer, name)(**keywords)}))
-            else:
-                say("changed" if installer.run_alone(arguments) else "unchanged")
-        except (InstallError, OSError) as error:
-            if arguments != ["--request"]:
-                sys.exit(f"Error: {error}")
-            say(json.dumps({"error": str(error)}))
+    """Run for ``install.sh``, which holds the lock, and passes its folder, its option and the id of a given bundle."""
+    _, name, option, program_id = sys.argv
+    folder, system = Path(name), System(Path("/"))
+    try:
+        installer = Installer(folder, system)
+        if option == "--request":
+            method, arguments, keywords = json.loads((folder / "request.json").read_bytes())
+            system.say(json.dumps({"result": getattr(installer, method)(*arguments, **keywords)}))
+        else:
+            has_changed = installer.run_alone(starts=option != "--no-start", program_id=program_id)
+            system.say("changed" if has_changed else "unchanged")
+    except (InstallError, OSError) as error:
+        if option != "--request":
+            sys.exit(f"Error: {error}")
+        system.say(json.dumps({"error": str(error)}))
+        sys.exit(LACKS_PROGRAM if isinstance(error, LacksProgram) else 1)

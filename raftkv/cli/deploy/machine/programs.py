@@ -1,97 +1,79 @@
-"""The installed releases: a virtual environment for each wheel, and the link ``/opt/raftkv`` to the one in use."""
+"""The programs on a machine: a folder for each id, and the link ``/opt/raftkv`` to the one in use.
+
+``install.sh`` unpacks them, and removes each one that has the mark ``ID.unused``. A program of 0.12.0 is a virtual
+environment with the id of its wheel.
+"""
 
 from __future__ import annotations
 
-import hashlib
-import re
 import shutil
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from raftkv.cli.deploy.machine.system import InstallError, run, say
+from raftkv.cli.deploy.machine.system import InstallError, System
 
-LINK: Final = Path("/opt/raftkv")
-_FOLDER: Final = Path("/opt/raftkv-programs")
-_ENGINE_PACKAGES: Final = {"rocksdb": "rocksdict", "lmdb": "lmdb"}
-
-
-def wheel_id(data: bytes) -> str:
-    """Return the name of a wheel's content, since two wheels can have one version."""
-    return hashlib.sha256(data).hexdigest()[:16]
+LACKS_PROGRAM: Final = 75  #: exit status of ``install.sh`` if it needs a bundle
+_PACKAGES: Final = {"memory": "raftkv", "rocksdb": "rocksdict", "lmdb": "lmdb"}
 
 
-def installed() -> Path | None:
-    """Return the environment in use; ``None`` if there is none that works."""
-    return LINK.resolve() if _works(LINK) else None
+class LacksProgram(InstallError):
+    """The machine needs a bundle."""
 
 
-def wheel_of(environment: Path) -> str:
-    """Return the id of the wheel in an environment."""
-    return "unknown" if environment == LINK else environment.name  # 0.11.0 installed directly into that folder
+class Programs:
+    """The programs of one machine."""
+
+    def __init__(self, system: System) -> None:
+        self.link = system.path("/opt/raftkv")
+        self._folder = system.path("/opt/raftkv-programs")
+
+    def installed(self) -> Path | None:
+        """Return the program in use; ``None`` if there is none that works."""
+        return self.link.resolve() if _works(self.link, "memory") else None
+
+    def find(self, ids: Sequence[str], engine: str) -> Path | None:
+        """Return a program with one of some ids and with an engine, if possible the one in use.
+
+        :param ids: empty for the one in use.
+        """
+        present = self.link.resolve()
+        candidates = [present] if not ids or present.name in ids else []
+        candidates += [(self._folder / each).resolve() for each in reversed(ids)]
+        return next((each for each in candidates if _works(each, engine)), None)
+
+    def normalize(self) -> None:
+        """Move an environment of 0.11.0 to the other programs. Its paths stay valid through the link."""
+        if self.link.is_dir() and not self.link.is_symlink():
+            shutil.rmtree(moved := self._folder / "unknown", ignore_errors=True)
+            self._folder.mkdir(exist_ok=True)
+            self.use(Path(shutil.move(self.link, moved)))
+
+    def use(self, program: Path) -> None:
+        """Switch the link."""
+        partial = self.link.with_name("raftkv.partial")
+        partial.unlink(missing_ok=True)
+        partial.symlink_to(program)
+        partial.replace(self.link)
+
+    def keep_only(self, *programs: Path | None) -> None:
+        """Mark all other programs as unused."""
+        for each in list(self._folder.resolve().glob("*/")):
+            mark = each.with_name(f"{each.name}.unused")
+            if each in programs:
+                mark.unlink(missing_ok=True)
+            else:
+                mark.touch()
 
 
-def engines_of(environment: Path) -> set[str]:
-    """Return the storage engines that an environment has."""
-    found = {name for name, each in _ENGINE_PACKAGES.items() if any(environment.glob(f"lib/*/site-packages/{each}"))}
-    return {"memory", *found}
+def version_of(program: Path) -> str:
+    """Return the version of raftkv in a program."""
+    return next((each.stem.partition("-")[2] for each in program.glob("lib/*/site-packages/raftkv-*.dist-info")), "")
 
 
-def prepare(wheel: Path | None, engine: str, pip_options: Sequence[str]) -> Path:
-    """Return an environment with a wheel and an engine. A running node is not affected.
-
-    :param wheel: ``None`` for the installed one.
-    """
-    present = installed()
-    # The data may still be in the files of the present engine.
-    engines = {engine, *engines_of(LINK)} - {"memory"}
-    if present and (wheel is None or wheel_id(wheel.read_bytes()) == wheel_of(present)):
-        environment = present
-    elif wheel is None:
-        raise InstallError("raftkv is not installed; expected the path of its wheel as an argument")
-    elif not _works(environment := _FOLDER / wheel_id(wheel.read_bytes())):
-        say(f"installing {wheel.name} in {environment}")
-        run(sys.executable, "-I", "-m", "venv", "--clear", environment)
-        _pip(environment, *pip_options, str(wheel.absolute()))
-    for name in sorted(engines - engines_of(environment)):
-        say(f"installing the engine {name}")
-        # With "raftkv[NAME]", pip could take another raftkv from the index.
-        metadata = next(environment.glob("lib/*/site-packages/raftkv-*.dist-info/METADATA")).read_text()
-        _pip(environment, *pip_options, *re.findall(rf"(?m)^Requires-Dist: (.*); extra == .{name}.$", metadata))
-    return environment
-
-
-def normalize() -> None:
-    """Move an environment of 0.11.0 to the others. Its paths stay valid through the link."""
-    if LINK.is_dir() and not LINK.is_symlink():
-        moved = _FOLDER / wheel_of(LINK)
-        shutil.rmtree(moved, ignore_errors=True)
-        _FOLDER.mkdir(exist_ok=True)
-        use(Path(shutil.move(LINK, moved)))
-
-
-def use(environment: Path) -> None:
-    """Switch the link."""
-    partial = LINK.with_name("raftkv.partial")
-    partial.unlink(missing_ok=True)
-    partial.symlink_to(environment)
-    partial.replace(LINK)
-
-
-def keep_only(*environments: Path | None) -> None:
-    """Remove all other environments."""
-    for each in set(_FOLDER.iterdir()).difference(environments):
-        shutil.rmtree(each)
-
-
-def _pip(environment: Path, *arguments: str) -> None:
-    run(environment / "bin/python", "-I", "-m", "pip", "install", "--quiet", *arguments)
-    run("sync", "--file-system", environment)
-
-
-def _works(environment: Path) -> bool:
-    """Return whether an environment is complete, and still has its Python. pip writes the script last."""
-    python = environment / "bin/python"
-    version = python.resolve().name  # an upgrade of the system can give python3 another version
-    return python.exists() and python.with_name("raftkv").exists() and any(environment.glob(f"lib/{version}*"))
+def _works(program: Path, engine: str) -> bool:
+    """Return whether a program has an engine, and is complete."""
+    python = program / "bin/python"
+    version = python.resolve().name  # an upgrade of the system can give an environment another Python
+    has_engine = any(program.glob(f"lib/{version}*/site-packages/{_PACKAGES[engine]}"))
+    return has_engine and python.exists() and python.with_name("raftkv").exists()

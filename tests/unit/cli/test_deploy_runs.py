@@ -1,0 +1,275 @@
+"""Whole runs of ``raftkv deploy`` with the real installer, on machines in folders."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from raftkv.cli import deploy_command
+from raftkv.cli.deploy import deployment, folder_program
+from tests import marks
+from tests.functional.manual_commands import blocks
+from tests.unit.cli.fake_machines import MachinesInFoldersTestCase, write_program
+
+TIER = marks.long
+GIT_SECTION = "The folder in git and CI"
+GIT = ("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")
+
+
+class NewClusterTests(MachinesInFoldersTestCase):
+    """A cluster of one is replaced."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.deploy(self.wheel("1"))
+        self.patch(deploy_command, "verified_facts", lambda *_: {"revision": 17})
+        (self.home / "backup").touch()
+
+    def test_emptied_disks(self) -> None:
+        """Even a folder that knows of no cluster starts none on marked machines. Only ``--new-cluster`` does."""
+        self.a.empty_disk()
+        record = json.loads(self.files()["cluster.json"]) | {"has_started": False, "cluster_id": "", "history_id": ""}
+        (self.folder / "cluster.json").write_text(json.dumps(record))
+        self.assert_no_change("--new-cluster")
+        self.assertEqual(self.marks_at_wait("--new-cluster"), [False])
+        self.assertTrue(self.a.mark.exists())
+
+    def marks_at_wait(self, *arguments: str) -> list[bool]:
+        found = []
+        self.patch(deployment.time, "sleep", lambda seconds: found.append(self.a.mark.exists()))
+        self.deploy(*arguments, "--yes", "--wait=5")
+        return found
+
+    def test_restore_keeps_the_mark(self) -> None:
+        """A restore that fails leaves an empty node that does not bootstrap."""
+        self.patch(deployment.Deployment, "_restore", lambda *_: None)
+        self.assertEqual(self.marks_at_wait("--restore=backup"), [True])
+
+    def test_copy_during_a_restore(self) -> None:
+        """From the stop of the old node on, another copy of the folder starts no node."""
+        shutil.copytree(self.folder, self.home / "copy")
+        empty_all = deployment.Deployment._empty_all
+
+        def use_the_copy(*arguments: object) -> None:
+            self.assert_no_change("newer copy of the folder", "--dir=copy")
+            empty_all(*arguments)
+            self.assert_no_change("newer copy of the folder", "--dir=copy")
+
+        self.patch(deployment.Deployment, "_empty_all", use_the_copy)
+        self.deploy("--restore=backup", "--yes")
+        self.assertEqual(self.plan(), [])
+
+    def test_plan_of_a_restore(self) -> None:
+        """It has the backup's revision and time. Without an answer, the refusal names the option."""
+        os.utime(self.home / "backup", (0, 1_800_000_000))
+        self.assertIn("a: restore backup: revision 17, file of 2027-01-15T08:00:00Z", self.plan("--restore=backup"))
+        self.assert_no_change("give --yes", "--restore=backup")
+
+
+class ProgramTests(MachinesInFoldersTestCase):
+    """Three machines get programs."""
+
+    hosts = ("a", "b", "c")
+
+    def starts(self) -> list[int]:
+        return [len(each.starts) for each in self.machines.values()]
+
+    def test_first_run(self) -> None:
+        """Each architecture is built once, each machine gets its bundle once, and a second run changes nothing."""
+        self.machines["c"].architecture = "aarch64"
+        self.deploy(self.wheel("1"))
+        self.assertEqual(self.built, [("1", "aarch64"), ("1", "x86_64")])
+        before = self.files()
+        self.assertIn("No machine needs a change", self.deploy(self.wheel("1")))
+        self.assertEqual(self.files(), before)
+        for machine in self.machines.values():
+            self.assertEqual(machine.received, [self.bundle("1", architecture=machine.architecture).id])
+
+    def test_dry_run(self) -> None:
+        """The plan names the program, which stays neither in the folder nor on a machine."""
+        before = self.files()
+        self.assertIn(f"a: install: 1 ({self.bundle('1').id})", self.plan(self.wheel("1")))
+        self.assertEqual(self.files(), before)
+        self.assertEqual(list(self.a.programs.iterdir()), [])
+
+    def test_bad_programs(self) -> None:
+        """No machine changes unless each can get a bundle."""
+        self.machines["c"].architecture = "aarch64"
+        self.assert_no_change("raftkv deploy ./raftkv")
+        self.assert_no_change("no bundle is for aarch64", self.bundle("1").path)
+        self.assert_no_change("of one version", self.bundle("1").path, self.bundle("2", architecture="aarch64").path)
+        self.assert_no_change("damaged or no bundle", self.folder / "ca.crt")
+        self.assertIn("one wheel", self.deploy(self.wheel("1"), self.wheel("2"), status=2))
+
+    def test_way_back(self) -> None:
+        """The plan tells a downgrade from an upgrade. Neither a setting nor the previous program sends a bundle."""
+        one, two = self.bundle("1"), self.bundle("2")
+        self.deploy(one.path)
+        self.deploy(shutil.copy(two.path, self.home / "renamed.tar.gz"))
+        self.set_settings("limits.maxLeases: 500")
+        self.deploy()
+        self.assertEqual(self.plan(one.path)[-1], f"a: restart: 2 ({two.id}) -> 1 ({one.id})")
+        self.deploy(one.path)
+        self.assertEqual(self.a.received, [one.id, two.id])
+        self.assertEqual(self.a.starts, [one.id, two.id, one.id])
+
+    def test_failed_program(self) -> None:
+        """It reaches one machine, leaves nothing there, and does not become the folder's."""
+        self.deploy(self.wheel("1"))
+        self.assertIn("The change is undone", self.deploy(self.bundle("2", "broken").path, status=1))
+        self.assertEqual(self.starts(), [1, 3, 1])
+        self.assertEqual([each.name for each in self.machines["b"].programs.iterdir()], [self.bundle("1").id])
+        self.assertEqual(self.plan(), [])
+
+    def test_missing_bundle(self) -> None:
+        """It is built from the wheel when a machine needs it. No other node restarts, even if its id differs."""
+        self.deploy(self.wheel("1"))
+        shutil.rmtree(self.folder / "bundles")
+        self.pins = "other pins"
+        self.deploy()
+        self.assertEqual(len(self.built), 1)
+        new = self.new_machine("b")
+        self.deploy()
+        self.assertEqual(new.starts, [self.bundle("1").id])
+        self.assertEqual(self.plan(), [])
+        self.assertEqual(self.starts(), [1, 1, 1])
+
+    def test_wheel_of_another_program(self) -> None:
+        """Given bundles keep the wheel only if they are its own, so no machine gets an earlier program."""
+        self.deploy(self.wheel("1"))
+        self.deploy(self.bundle("1").path)
+        self.assertTrue(json.loads(self.files()["cluster.json"])["wheel_id"])
+        self.deploy(self.bundle("2").path)
+        shutil.rmtree(self.folder / "bundles")
+        self.new_machine("b")
+        self.assert_no_change("has neither that nor a wheel")
+
+    def as_installed_by_0_12(self) -> None:
+        """Give the folder and the machines the form that 0.12.0 leaves."""
+        self.deploy(wheel := self.wheel("0.12.0"))
+        shutil.rmtree(self.folder / "bundles")
+        record = json.loads(self.files()["cluster.json"])
+        del record["program_ids"], record["version"]
+        (self.folder / "cluster.json").write_text(json.dumps(record))
+        for machine in self.machines.values():
+            shutil.rmtree(machine.programs)
+            write_program(machine.programs / hashlib.sha256(Path(wheel).read_bytes()).hexdigest()[:16], "0.12.0")
+            machine.link.unlink()
+            machine.link.symlink_to(*machine.programs.iterdir())
+            machine.mark.unlink()
+
+    def test_cluster_of_0_12(self) -> None:
+        """Its nodes get the mark, and restart only if a program is given, also beside a replaced machine."""
+        self.as_installed_by_0_12()
+        self.deploy()
+        self.assertTrue(self.a.mark.exists())
+        self.new_machine("b")
+        self.deploy()
+        self.deploy()
+        self.assertEqual(self.starts(), [1, 1, 1])
+        self.deploy(self.wheel("0.12.0"))
+        self.assertEqual(self.starts(), [2, 1, 2])
+
+    def test_engine_for_0_12(self) -> None:
+        """An environment without the engine is replaced by the bundle of its wheel."""
+        self.as_installed_by_0_12()
+        self.set_settings("raft.engine: lmdb")
+        self.deploy()
+        self.assertEqual(self.a.starts[1:], [self.bundle("0.12.0").id])
+
+    def test_restart(self) -> None:
+        """Each node restarts once, the leader last, and none if the cluster cannot lose it."""
+        self.deploy(self.wheel("1"))
+        self.assertEqual(self.plan("--restart"), ["b: restart", "c: restart", "a: restart"])
+        self.a.tolerant = False
+        self.assertIn("cannot lose a", self.deploy("--restart", status=1))
+        self.assertEqual(self.starts(), [1, 2, 2])
+
+    def test_emptied_node(self) -> None:
+        """``--empty`` keeps the mark, so the node can only join."""
+        self.deploy(self.wheel("1"))
+        found = []
+        self.patch(deployment.Deployment, "_install", lambda *_, **__: found.append(self.machines["b"].mark.exists()))
+        self.deploy("--empty=b", status=1)
+        self.assertEqual(found, [True])
+
+    def test_retirement(self) -> None:
+        """The command names what stays on the machine."""
+        self.deploy(self.wheel("1"))
+        self.raftkv("init", "--retire=c")
+        self.assertRegex(self.deploy("--dry-run"), "retired host c keeps .*/var/lib/raftkv-backups.*'Remove raftkv'")
+
+
+class TeamTests(MachinesInFoldersTestCase):
+    """The plan, and the folder in git."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.raftkv("keys", "create", "raftkv-cluster/raftkv.keys")
+        self.set_settings("encryption.keyFile: /etc/raftkv/raftkv.keys\nlimits.maxLeases: 500\n")
+        self.deploy(self.wheel("1"))
+
+    def git(self, *arguments: str, cwd: Path | None = None) -> str:
+        return subprocess.check_output([*GIT, *arguments], cwd=cwd or self.home, text=True, stderr=subprocess.STDOUT)
+
+    def test_values(self) -> None:
+        """The plan has the old and the new value of a setting, and of a secret only the file's name."""
+        self.set_settings("encryption.keyFile: /etc/raftkv/raftkv.keys\nlimits.maxLeases: 600\naudit.level: all")
+        self.raftkv("keys", "add", "raftkv-cluster/raftkv.keys")
+        changes = 'audit.level (not set -> "all"), limits.maxLeases (500 -> 600), raftkv.keys'
+        self.assertEqual(self.plan(), [f"a: reload: {changes}"])
+
+    def test_accounts(self) -> None:
+        """Neither the plan nor the run calls a changed ``accounts.yaml`` applied."""
+        with (self.folder / "accounts.yaml").open("a") as file:
+            file.write("  reports: {roles: [app]}\n")
+        advice = "is read only by a new cluster; to change this one, run: raftkv auth apply"
+        self.assertEqual(self.plan(), [f"a: copy accounts.yaml, which {advice}"])
+        self.deploy()
+        self.assertEqual(self.a.said[-1], f"accounts.yaml {advice}")
+
+    def test_uncommitted_changes(self) -> None:
+        """A clone gets a warning only if it differs from its commit."""
+        self.patch(folder_program, "build_wheel", lambda *_: Path(self.wheel("1")))
+        self.git("init", "clone")
+        self.search_path = os.environ["PATH"]
+        self.assertNotIn("uncommitted", self.deploy("clone"))
+        (self.home / "clone/new.py").touch()
+        self.assertIn("warning: clone has uncommitted changes", self.deploy("clone", "--dry-run"))
+
+    def test_clones(self) -> None:
+        """git gets no secret and no bundle. With the manual's archive of the secrets, each clone deploys."""
+        for name in ("app.token", "a/http.key"):
+            (self.folder / name).write_text("secret")
+        (self.home / ".gitignore").write_text("wheels/\n*.whl\n")
+        self.git("init")
+        self.git("add", "raftkv-cluster")
+        (self.folder / "a/http.key").unlink()
+        for name in self.git("ls-files").splitlines():
+            self.assertNotRegex(name, r"\.(key|keys|token|gz)$|accounts")
+        self.assertIn(".whl", self.git("ls-files"))
+        self.set_settings((self.folder / "settings.yaml").read_text().replace("500", "600"))
+        self.raftkv("init")
+        self.git("commit", "-am", "Allow more leases")
+        saving, job = (each.replace("$ ", "").splitlines() for each in blocks("deployment.md", GIT_SECTION, "console"))
+        subprocess.run(["sh", "-ec", saving[-1]], cwd=self.home, check=True)
+        self.assertEqual(self.git("status", "--porcelain", "raftkv-cluster"), "")
+        origin = self.home
+        for name in ("first", "second"):
+            self.git("clone", str(origin), str(origin / name))
+            self.home = origin / name
+            self.assertIn("tls.key is missing; git does not have it", self.deploy(status=1))
+            shutil.copy(self.folder / "secrets.tar.gz", self.home)
+            subprocess.run(["sh", "-ec", job[0]], cwd=self.home, check=True)
+            self.deploy(*job[1].split()[2:])
+            self.assertEqual(self.git("status", "--porcelain", "raftkv-cluster"), "")
+        self.assertIn("maxLeases: 600", self.a.path("/etc/raftkv/node.yaml").read_text())
+
+    def test_certificate_without_its_key(self) -> None:
+        """A clone that has only ``http.crt`` does not take its key from the machine."""
+        shutil.copy(self.folder / "a/tls.crt", self.folder / "a/http.crt")
+        self.assert_no_change("http.key is missing")
