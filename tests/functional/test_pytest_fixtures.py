@@ -177,6 +177,20 @@ def test_environment():
         assert cluster.client().get("order") == "1"
     assert in_child(os.getenv, "RAFTKV_ADDRESSES") == os.environ["REAL"]
 """
+_IN_A_WORKER = """
+import os
+from raftkv.client.sync import KVClient
+
+def test_dotenv(raftkv_env, monkeypatch):
+    monkeypatch.setenv("RAFTKV_ADDRESSES", os.environ["HIDDEN"])
+    KVClient.from_env(timeout=5).set("order", "1")
+"""
+_MAIN_PROCESS = """
+import os, loader
+
+os.environ["HIDDEN"] = hidden = loader.dead_address()
+os.environ["PYTEST_RAFTKV_REFUSED"] = f"{os.getppid()} {hidden}"
+"""
 _OWN_START_METHOD = """
 import multiprocessing
 
@@ -796,6 +810,12 @@ class FixtureTests(FunctionalTestCase):
     def test_children_without_option(self) -> None:
         """Such a child is refused the real cluster only during raftkv_cluster, and follows ``environment()``."""
         self.assertIn("= 4 passed in", self.pytest(_OFF, pool=_POOL, test_it=_CHILDREN_WITHOUT_OPTION))
+
+    def test_addresses_of_the_main_process(self) -> None:
+        """A worker, as of pytest-xdist, ignores the real addresses that its main process has hidden."""
+        self.assertIn(
+            "= 1 passed in", self.pytest("-pearly", loader=_LOADER, early=_MAIN_PROCESS, test_it=_IN_A_WORKER)
+        )
 
     def test_own_start_method(self) -> None:
         """The fixtures leave the choice of the start method to the program."""
