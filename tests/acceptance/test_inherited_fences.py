@@ -50,12 +50,13 @@ client = KVClient.from_env()
 def render(fence):
     client.increment("reports", lock=fence)
 
-with ProcessPoolExecutor(2, multiprocessing.get_context("fork")) as pool:
-    for day in range(3):
-        with client.lock("reports") as lock:
-            list(pool.map(render, [None, None, lock.fence]))
-    pool.submit(render, None).result()
-    print(client.get("reports"), type(pool.submit(render, lock.fence).exception()).__name__)
+if __name__ == "__main__":
+    with ProcessPoolExecutor(2, multiprocessing.get_context(METHOD)) as pool:
+        for day in range(3):
+            with client.lock("reports") as lock:
+                list(pool.map(render, [None, None, lock.fence]))
+        pool.submit(render, None).result()
+        print(client.get("reports"), type(pool.submit(render, lock.fence).exception()).__name__)
 """
 _SCHEDULER = """
 import asyncio
@@ -204,7 +205,14 @@ class InheritedFenceTests(CommandTestCase):
 
     def test_process_pool(self) -> None:
         """A pool that has forked in a block works in later blocks and outside. A write with ``lock=`` is fenced."""
-        self.assertEqual(self.output_of(_POOL), "10 LockNotHeld\n")
+        self.assertEqual(self.output_of(_POOL.replace("METHOD", '"fork"')), "10 LockNotHeld\n")
+
+    def test_default_process_pool(self) -> None:
+        """With Python's default start method, a child takes ``lock.fence``, and a stale one is refused."""
+        program = self.folder / "pool.py"  # which the children import
+        program.write_text(_POOL.replace("METHOD", "None"))
+        done = self.raftkv(str(program), command=[sys.executable])
+        self.assertEqual(done.stdout, "10 LockNotHeld\n", done.stderr)
 
     def test_apscheduler(self) -> None:
         """A heartbeat goes on in a later term, although the scheduler's timer has the context of a job."""

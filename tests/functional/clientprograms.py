@@ -44,7 +44,7 @@ def application(_: object, start_response: Callable[..., Any]) -> Iterable[bytes
     return [f"{count()} {os.getpid()}".encode()]
 
 
-def pool(method: str) -> Any:
+def pool(method: str | None) -> Any:
     """Count calls in the processes of a pool, like Celery's, and in the parent at the same time."""
     client.get("calls")  # the parent has a connection
     with multiprocessing.get_context(method).Pool(3) as workers:
@@ -252,6 +252,7 @@ def ending() -> Any:
 
 PROGRAMS: dict[str, Callable[[], Any]] = {
     "fork": lambda: pool("fork"),
+    "default": lambda: pool(None),
     "spawn": lambda: pool("spawn"),
     "without hooks": without_hooks,
     "copies": copies,

@@ -52,6 +52,11 @@ class ClientProgramTests(FunctionalTestCase):
         self.assertEqual(self.run_program("fork"), [list(range(1, 41))])
         self.assertEqual(self.counted(), ("40", "40"))
 
+    def test_default_pool(self) -> None:
+        """The same with Python's default start method."""
+        self.assertEqual(self.run_program("default"), [list(range(1, 41))])
+        self.assertEqual(self.counted(), ("40", "40"))
+
     @marks.more_commands
     def test_spawned_pool(self) -> None:
         """The same in a pool whose processes are spawned."""
