@@ -22,15 +22,14 @@ from raftkv.cli.deploy.folder_record import RECORD_FILE, checked_host
 from raftkv.cli.deploy.ssh_machines import SshMachines
 from raftkv.cli.failures import Failure
 from raftkv.cli.init_command import folder_option
-from raftkv.cli.precautions import AFTER_START
+from raftkv.cli.precautions import AFTER_START, SLOW_HOLDERS
 from raftkv.cli.printing import json_line, one_line, print_table
 from raftkv.cli.snapshot_command import replay_target, restore_, verified_facts
-from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS
 
 _FILE: Final = GivenPath(exists=True, dir_okay=False, path_type=Path)
 _QUESTION: Final = (
     "This stops the cluster, and sets its data aside. An old node that does not answer must never start again.\n"
-    f"If clients use locks with a time to live above {DEFAULT_LOCK_TTL_MS // 1000} s, give the longest one as --wait.\n"
+    f"{SLOW_HOLDERS}\nGive the longest one as --wait.\n"
     "Continue?"
 )
 

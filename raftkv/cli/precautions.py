@@ -5,6 +5,7 @@ They are the same for a restore, a recovery and a migration; ``docs/backup.md`` 
 
 from __future__ import annotations
 
+from textwrap import indent
 from typing import Final
 
 from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS
@@ -13,10 +14,14 @@ _STOP_FIRST: Final = (
     "If the new cluster replaces an old one, do this before you start it:\n"
     "  1. Stop all nodes of the old cluster, and make sure that none starts again with its old data.\n"
 )
+SLOW_HOLDERS: Final = (
+    f"A lock with a time to live above {DEFAULT_LOCK_TTL_MS // 1000} s can get a second holder if the first one\n"
+    "is paused, cut off or refused a login, uses lease=, or is no Python client of 0.13.0 or later."
+)
 BEFORE_START: Final = (
     f"{_STOP_FIRST}"
-    f"  2. If clients use locks, elections or semaphores with a time to live above {DEFAULT_LOCK_TTL_MS // 1000} s,\n"
-    "     wait for the longest one. Otherwise such a lock can have two holders."
+    f"  2. {indent(SLOW_HOLDERS, '     ').lstrip()}\n"
+    "     If there are such locks, wait for the longest one."
 )
 BEFORE_START_OF_ETCD: Final = (
     f"{_STOP_FIRST}"

@@ -66,6 +66,9 @@ class Calls(KeyCalls):
         self._fence = None if lock is None or lock is False else ClientScope(lock)
         self._registered = RegisteredKeys()
 
+    async def _before_release[T](self, fence: tuple[bytes, int], write: Awaitable[T]) -> T:
+        return await self._runner.fenced_writes.track(fence, write)
+
     def _update_queues(self) -> UpdateQueues:
         return self._runner.update_queues
 

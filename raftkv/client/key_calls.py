@@ -152,11 +152,18 @@ class KeyCalls:
         """Return the fence of a write. With the blocking client, a coroutine would not see the caller's blocks."""
         return chosen_fence(lock, SCOPES.get(), self._sender, self._fence)
 
-    def _fencing(self, lock: FenceLike | None) -> Fencing:
-        """Likewise, for a call with several writes, between which a lock can be lost or released."""
+    def _in_steps[T](self, lock: FenceLike | None, call: Callable[[Fencing], Awaitable[T]]) -> Awaitable[T]:
+        """Begin a call with several requests, between which a lock can be lost or released.
+
+        :param call: is given a function that returns the fence of its next write.
+        """
         fence = partial(chosen_fence, lock, SCOPES.get(), self._sender, self._fence)
-        fence()  # raises before the call has done anything
-        return fence
+        first = fence()  # raises before the call has done anything
+        return call(fence) if first is None else self._before_release(first, call(fence))
+
+    def _before_release[T](self, fence: tuple[bytes, int], write: Awaitable[T]) -> Awaitable[T]:
+        """Let the release of a lock wait for a write, if this client has locks."""
+        return write
 
     def _update_queues(self) -> UpdateQueues:
         raise NotImplementedError
@@ -389,7 +396,8 @@ class KeyCalls:
         if timeout is not None:
             check_timeout(timeout)
         # No coroutine, since that of the blocking client would not run in the context of its caller.
-        return self._update_one(key_bytes(key), function, self._fencing(lock), timeout, is_nested=IS_NESTED.get())
+        update = partial(self._update_one, key_bytes(key), function, timeout=timeout, is_nested=IS_NESTED.get())
+        return self._in_steps(lock, update)
 
     def update_many(
         self,
@@ -412,7 +420,8 @@ class KeyCalls:
             check_timeout(timeout)
         if isinstance(keys, str | bytes):
             raise TypeError("keys: expected a list of keys, got a single key")
-        return self._update_many(keys, function, self._fencing(lock), timeout, is_nested=IS_NESTED.get())
+        update = partial(self._update_many, keys, function, timeout=timeout, is_nested=IS_NESTED.get())
+        return self._in_steps(lock, update)
 
     async def _update_one(
         self, key: bytes, function: Callable[..., Any], fence: Fencing, timeout: float | None, *, is_nested: bool
@@ -562,7 +571,9 @@ class KeyCalls:
         :param timeout: seconds for each request; ``None``: the client's.
         """
         number = None if lease is None else lease_number(lease)
-        return self._put_many(checked_pairs(items), number, self._fencing(lock), progress, timeout)
+        return self._in_steps(
+            lock, lambda fence: self._put_many(checked_pairs(items), number, fence, progress, timeout)
+        )
 
     def export_lines(
         self,
@@ -601,13 +612,14 @@ class KeyCalls:
         :raises raftkv.errors.BadRequest: a line is malformed, or has such a key without one of these options. The
             lines before it were imported.
         """
-        fence = self._fencing(lock)
 
-        def send(pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
+        def send(fence: Fencing, pairs: Sequence[Pair], stop: Flag) -> Awaitable[list[Written]]:
             return self._put_part(pairs, fence(), timeout, stop)
 
         parts = parts_of_lines(lines, skip_leased=skip_leased, without_expiry=without_expiry)
-        return BulkProgram(self._runtime(), send, progress).stream(parts)
+        return self._in_steps(
+            lock, lambda fence: BulkProgram(self._runtime(), partial(send, fence), progress).stream(parts)
+        )
 
     # -- transactions and history --------------------------------------------------------------------------------------
 

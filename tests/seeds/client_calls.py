@@ -7,6 +7,7 @@ It checks:
 - ``unserved``: once a majority has had a leader for two seconds, new calls succeed; see :meth:`Program._check_failure`.
 - ``unlearned``: a client that is served for five seconds without a fault knows the addresses of all members.
 - ``applied``: a write is applied once if it succeeded, never if it was ``not_applied``, and otherwise at most once.
+- ``overtaken``: the release of a lock does not cause the refusal of an earlier write, unless it has waited for that.
 - ``leak``: after ``close()``, no timer, task or connection remains.
 
 Usage: ``python -m tests.seeds.client_calls FIRST [COUNT]``. A single seed prints its calls and faults.
@@ -31,7 +32,7 @@ from twisted.logger import globalLogPublisher
 
 from raftkv.client import Get, Put, retry
 from raftkv.client.deferred import KVClient
-from raftkv.errors import LockHeld, RaftKVError
+from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
 from tests.simulator.final_checks import LoggedFailures, describe_event
 from tests.simulator.outcome import paused_collector
 from tests.support.client_network import ADDRESSES, FAULTS, ClientReactor, ListeningCluster
@@ -211,7 +212,7 @@ class Program:
                 wait = self._random.choice((0, 2, 2))
                 lock = client.lock(key if kind == "free lock" else "shared", wait=wait, timeout=timeout)
                 if await call(lock.acquire(), wait=wait, allowance=GIVE_BACK_SECONDS) == "ok":
-                    await self._hold(lock.release)
+                    await self._hold(partial(self._write_and_release, lock, key))
             case "lease":
                 lease = client.lease(self._random.choice((2, 10)), timeout=timeout)
                 if await call(lease.start(), allowance=GIVE_BACK_SECONDS) == "ok":
@@ -222,6 +223,29 @@ class Program:
                     await self._call("event", watch.next_batch())
                 if not self._is_closed:  # otherwise the client has to close it
                     watch.close()
+
+    def _write_and_release(self, lock: Any, key: str) -> Deferred[bool]:
+        began, refusals = self._clock.seconds(), []
+
+        def check(was_held: bool) -> bool:
+            limit_seconds = min(GIVE_BACK_SECONDS, (self._timeout or DEFAULT_TIMEOUT_SECONDS) / 2)
+            if was_held and self._clock.seconds() - began < limit_seconds and not self._is_closed:
+                self._run.outcomes["release", "after its write"] += 1
+                if refusals or key not in self._run.writes:
+                    self._run.violate(f"overtaken: the write of {key}")
+            return was_held
+
+        async def write() -> None:
+            try:
+                await self._client.set(key, "v", lock=lock)
+                self._run.writes[key] = "ok"
+            except RaftKVError as error:
+                self._run.writes[key] = error.outcome
+                if isinstance(error, LockNotHeld):
+                    refusals.append(error)
+
+        self._run.start(write())
+        return lock.release().addCallback(check)
 
     async def _hold(self, release: Callable[[], Deferred[Any]]) -> None:
         await deferLater(self._clock, 2 * self._draw_moment())

@@ -24,6 +24,7 @@ from raftkv.client.operations import Operation, login
 from raftkv.client.process import this_process
 from raftkv.client.programs.address_checks import AddressChecks
 from raftkv.client.programs.admission import Admission
+from raftkv.client.programs.fenced_writes import FencedWrites
 from raftkv.client.programs.leader_checks import LeaderChecks
 from raftkv.client.programs.long_waits import LongWait, NodeChecks
 from raftkv.client.programs.semaphore_waiters import SemaphoreWaiters
@@ -115,28 +116,43 @@ class CallRunner:
         """The callers that wait for a slot, by the name and the limit of their semaphore."""
         return self._here().semaphore_waiters
 
-    async def call[T](
+    @property
+    def fenced_writes(self) -> FencedWrites:
+        """The writes that the release of their lock waits for."""
+        return self._here().fenced_writes
+
+    def call[T](
         self, operation: Operation[T], *, timeout_seconds: float | None = None, stop: Flag | None = None
-    ) -> T:
+    ) -> Coroutine[Any, Any, T]:
         """Carry out an operation.
 
         :param timeout_seconds: for the whole call; ``None``: the client's.
         :param stop: cancels the call when it is set.
         """
+        if operation.fence is None:
+            return self._call(operation, timeout_seconds, stop)
+        return self._call_fenced(operation.fence, operation, timeout_seconds, stop)
+
+    async def _call[T](self, operation: Operation[T], timeout_seconds: float | None, stop: Flag | None) -> T:
         parts = self._parts
         others = len(parts.admission.inside) + parts.shared.pending
         is_crowded = others >= CROWD or (others > 0 and parts.shared.is_busy)
+        if is_crowded and stop is None and (shared := self._here().shared).accepts(operation):
+            if timeout_seconds is not None:
+                check_timeout(timeout_seconds)
+            member = await shared.attempt(operation, timeout_seconds)
+            result: T = await self._continue(member.call, member.outcome) if member.call else member.result
+        else:
+            result = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
+        return result
+
+    async def _call_fenced[T](
+        self, fence: tuple[bytes, int], operation: Operation[T], timeout_seconds: float | None, stop: Flag | None
+    ) -> T:
         try:
-            if is_crowded and stop is None and (shared := self._here().shared).accepts(operation):
-                if timeout_seconds is not None:
-                    check_timeout(timeout_seconds)
-                member = await shared.attempt(operation, timeout_seconds)
-                result: T = await self._continue(member.call, member.outcome) if member.call else member.result
-            else:
-                result = await self._carry_out(self.begin(operation, timeout_seconds=timeout_seconds), stop=stop)
-            return result
+            return await self.fenced_writes.track(fence, self._call(operation, timeout_seconds, stop))
         except LockNotHeld as refusal:
-            if not isinstance(fence := operation.fence, InheritedFence):
+            if not isinstance(fence, InheritedFence):
                 raise
             if not await self._has_ended_well(fence.scope, stop or self.closing):
                 refusal.inherited_from(fence.scope.origin)
@@ -240,6 +256,10 @@ class CallRunner:
     def is_closed(self) -> bool:
         """Whether :meth:`close` has stopped waiting, so that :meth:`insist` cannot send either."""
         return self._parts.over.is_set
+
+    def has_writes(self, fence: tuple[bytes, int]) -> bool:
+        """Return whether writes with a fence are pending in an open client."""
+        return fence in self._parts.fenced_writes and not self.closing.is_set
 
     def tenure(self, lock: str, token: int) -> Tenure:
         """Return what the client knows about a token of a lock."""
@@ -563,6 +583,7 @@ class _Parts:
         self.address_checks = AddressChecks(core, runtime, closing)
         self.leader_checks = LeaderChecks(core, runtime, closing)
         self.node_checks = NodeChecks(core, runtime, self.leader_checks, self.address_checks)
+        self.fenced_writes = FencedWrites(runtime)
         self.update_queues = UpdateQueues()
         self.semaphore_waiters: WeakValueDictionary[tuple[str, int], SemaphoreWaiters] = WeakValueDictionary()
         self.running: dict[Flag, None] = {}

@@ -51,12 +51,23 @@ async def take[T, R](
 
 
 async def give_back[T](
-    runner: CallRunner, make: Callable[[], Operation[T]], *, timeout_seconds: float | None = None
+    runner: CallRunner,
+    make: Callable[[], Operation[T]],
+    *,
+    timeout_seconds: float | None = None,
+    prepare: Callable[[float], Awaitable[None]] | None = None,
 ) -> T:
-    """Carry out an operation that releases a lock or lease, even if the caller is cancelled meanwhile."""
+    """Carry out an operation that releases a lock or lease, even if the caller is cancelled meanwhile.
+
+    :param prepare: is awaited first, and is given the seconds that it may take: half of the call's.
+    """
     with runner.settling():
         call = runner.begin(make(), timeout_seconds=timeout_seconds)
         try:
+            if prepare is not None:
+                await prepare((call.deadline - runner.runtime.now()) / 2)
+                if runner.closing.is_set:  # meanwhile; close() waits for this block
+                    return await runner.insist(call.repeated(runner.runtime.now()))
             return await runner.finish(call)
         except RaftKVError, GeneratorExit:
             raise

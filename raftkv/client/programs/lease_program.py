@@ -44,6 +44,7 @@ from raftkv.errors import (
 _OUTAGES: Final = (NoLeader, NotReached, OutcomeUnknown, RequestTimeout, TimeoutError)
 KEEPALIVES_PER_TTL: Final = 3  #: so that two can fail
 _RETRIES_PER_TTL: Final = 10  # after a failed keepalive
+_DEFAULT_LOCK_TTL_SECONDS: Final = 10.0  # also the time for which a restored cluster grants no lock
 _CHECK_SECONDS: Final = 10.0  # the longest interval between two checks that a registered key exists
 
 
@@ -54,6 +55,8 @@ class LeaseKeeper:
     :param sent: when the request for it was sent, on the clock of the runtime.
     :param persists: continue after the loss was reported to the user's program. Only for an owner that is certain to
         call :meth:`stop`; otherwise a forgotten lease would never end.
+    :param of_lock: renew it at least as often as a default lock. Its holder then learns of a restore before the new
+        cluster grants the lock again.
     :ivar lost: set when the loss is reported; never after :meth:`stop`.
     :ivar ended: set when the keeper was stopped, or the loss is reported.
     :ivar over: set when the keeper has sent its last request. Waiting for it does not report a loss, unlike waiting for
@@ -63,7 +66,9 @@ class LeaseKeeper:
     :ivar failure: why the last keepalive has failed, for the log; empty after a success.
     """
 
-    def __init__(self, runner: CallRunner, granted: GrantedLease, *, sent: float, persists: bool = False) -> None:
+    def __init__(
+        self, runner: CallRunner, granted: GrantedLease, *, sent: float, persists: bool = False, of_lock: bool = False
+    ) -> None:
         self.id = granted.id
         self.ttl = granted.ttl
         self.lost = Flag()
@@ -77,7 +82,8 @@ class LeaseKeeper:
         self.is_gone = False
         self.failure = ""
         self._valid_until = sent + granted.ttl
-        self._next_at = sent + granted.ttl / KEEPALIVES_PER_TTL
+        self._cycle_seconds = min(granted.ttl, _DEFAULT_LOCK_TTL_SECONDS) if of_lock else granted.ttl
+        self._next_at = sent + self._cycle_seconds / KEEPALIVES_PER_TTL
         self._forget_closing = runner.closing.on_set(self._stop.set)
 
     @property
@@ -173,13 +179,14 @@ class LeaseKeeper:
             self.failure = str(error)
             if not self._stop.is_set:
                 self._runner.reporter.failed(now, f"the keepalive of lease {self.id}", error)
-            self._next_at = now + self.ttl / (_RETRIES_PER_TTL if now < self._valid_until else KEEPALIVES_PER_TTL)
+            per_cycle = _RETRIES_PER_TTL if now < self._valid_until else KEEPALIVES_PER_TTL
+            self._next_at = now + self._cycle_seconds / per_cycle
             if now >= self._valid_until and isinstance(error, Unauthenticated):
                 self._next_at = self._runner.next_login()
             return False
         self.failure = ""
         self._valid_until = max(self._valid_until, sent + kept.ttl)
-        self._next_at = sent + kept.ttl / KEEPALIVES_PER_TTL
+        self._next_at = sent + min(kept.ttl, self._cycle_seconds) / KEEPALIVES_PER_TTL
         return True
 
     def lose(self) -> None:

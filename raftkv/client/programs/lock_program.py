@@ -28,7 +28,7 @@ from raftkv.client.model import ElectionInfo, Fence, GrantedLease, HeldLock, Lea
 from raftkv.client.operations import Operation
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.process import this_process
-from raftkv.client.programs.call_runner import CallRunner, Tenure
+from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner, Tenure
 from raftkv.client.programs.grants import give_back, give_back_at_exit, take
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.programs.lease_program import LeaseKeeper
@@ -160,27 +160,46 @@ class LockProgram:
             raise
 
     async def release(self) -> bool:
-        """Release the lock, or resign; return whether it was held until now. It can be acquired again."""
-        held = self.taken
+        """Release the lock, or resign; return whether it was held until now. It can be acquired again.
+
+        This first waits for the client's pending writes that carry the token, for up to two seconds.
+        """
+        return await self._release(SETTLING_SECONDS)
+
+    async def _release(self, wait_seconds: float) -> bool:
+        """:param wait_seconds: the longest wait for pending writes."""
+        held, keeper = self.taken, self._keeper
         self.is_in_use = False
         scope = self.scope if self.scope is not None and self.scope.releasing() else None
         if self._process is not this_process():
             return False  # the parent holds it
-        was_lost = self._keeper is not None and self._keeper.is_lost
-        if self._keeper is not None:
-            self._keeper.stop()
+        was_lost = keeper is not None and keeper.is_lost
         self._tenure.is_released = True
+        runner, fence = self._runner, self._fence_of(held)
+        prepare = partial(self._finish_writes, fence, keeper, wait_seconds) if runner.has_writes(fence) else None
+        if keeper is not None and prepare is None:
+            keeper.stop()
         try:
-            await give_back(self._runner, lambda: self._give_back(held.token), timeout_seconds=self._timeout)
+            await give_back(runner, lambda: self._give_back(held.token), timeout_seconds=self._timeout, prepare=prepare)
         except LockNotHeld, LeaseNotFound:
             was_lost = True
         if scope is not None and self.held is held:  # otherwise the block has acquired it again
             scope.released(was_held=not was_lost)
         return not was_lost
 
+    async def _finish_writes(
+        self, fence: tuple[bytes, int], keeper: LeaseKeeper | None, *limits_seconds: float
+    ) -> None:
+        try:  # with keepalives, or a slow write would cost a short lease its lock
+            await self._runner.fenced_writes.wait(fence, min(limits_seconds))
+        finally:
+            if keeper is not None:
+                keeper.stop()
+
     async def release_at_exit(self) -> None:
         """Release the lock such that an outage does not delay the exit, and closing the client does not prevent it."""
-        await give_back_at_exit(self._runner, self.release, self._give_back(self.taken.token))
+        release = partial(self._release, SETTLING_SECONDS / 2)  # the other half is for the request
+        await give_back_at_exit(self._runner, release, self._give_back(self.taken.token))
 
     async def release_after_work(self, *, has_failed: bool) -> bool:
         """Release the lock, and return whether it was lost during the work that it has protected.
@@ -209,10 +228,9 @@ class LockProgram:
         :param timeout: seconds for this call; ``None``: the client's.
         :raises raftkv.errors.LockNotHeld: the election has another leader.
         """
-        election = self._lock_name.removeprefix(ELECTIONS)
-        return await self._runner.call(
-            operations.proclaim(election, value, token=self.taken.token), timeout_seconds=timeout
-        )
+        runner, held = self._runner, self.taken
+        write = operations.proclaim(self._lock_name.removeprefix(ELECTIONS), value, token=held.token)
+        return await runner.fenced_writes.track(self._fence_of(held), runner.call(write, timeout_seconds=timeout))
 
     async def when_lost(self, timeout: float = math.inf) -> bool:
         """Wait until it is lost or released; return whether it is lost.
@@ -285,6 +303,9 @@ class LockProgram:
         else:
             await self.release()
 
+    def _fence_of(self, held: HeldLock) -> tuple[bytes, int]:
+        return self._lock_name.encode(), held.token
+
     def _tenure_of(self, held: HeldLock) -> Tenure:
         return Tenure() if self._lease is None else self._runner.tenure(self._lock_name, held.token)
 
@@ -352,7 +373,7 @@ class LockProgram:
             granted = GrantedLease(id=held.lease, ttl=self._ttl)
             now = self._runner.runtime.now()
             is_fresh = now < sent + self._ttl / 2
-            keeper = LeaseKeeper(self._runner, granted, sent=sent if is_fresh else now, persists=persists)
+            keeper = LeaseKeeper(self._runner, granted, sent=sent if is_fresh else now, persists=persists, of_lock=True)
             # Otherwise it was acquired at an unknown time during the wait, and its lease may end soon: renew it first.
             if not is_fresh and not await keeper.renew():
                 keeper.stop()

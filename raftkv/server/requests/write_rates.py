@@ -13,7 +13,8 @@ from typing import Final
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.accounts import User
-from raftkv.kvstore.commands import DELETE, GET, KEEPALIVE, REVOKE, TXN, UNLOCK, innermost
+from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS, DELETE, GET, KEEPALIVE, REVOKE, TXN, UNLOCK, innermost
+from raftkv.kvstore.leases import OF_LOCK
 from raftkv.kvstore.namespaces import Namespace
 from raftkv.kvstore.overlay import BaseUnreadable
 from raftkv.kvstore.rate_limits import RateLimits
@@ -72,7 +73,9 @@ def _subject(store: Store, namespace: Namespace, command: Command) -> tuple[Hash
         lease, owner = store.lease(command[2]), store.lease_owner(command[2])
         if lease is None or owner is None or owner[1] != namespace.number:
             return None
-        renewal_seconds = min(_RENEWAL_SHARE * lease.ttl_ms / 1000, _LONGEST_PAUSE_SECONDS)
+        # Clients renew each lock at least as often as a default one.
+        ttl_ms = min(lease.ttl_ms, DEFAULT_LOCK_TTL_MS) if store.lease_kind(lease.lease) == OF_LOCK else lease.ttl_ms
+        renewal_seconds = min(_RENEWAL_SHARE * ttl_ms / 1000, _LONGEST_PAUSE_SECONDS)
         return (code, lease.lease), renewal_seconds if code == KEEPALIVE else _RELEASE_PAUSE_SECONDS
     if code == UNLOCK:
         name, token, number = namespace.key(command[2]), command[3], command[4]

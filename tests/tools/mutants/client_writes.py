@@ -142,6 +142,18 @@ MUTANTS = (
         "test_update",
     ),
     _mutant(
+        "release-overtakes-writes",
+        "A release waits for the pending writes that carry its token.",
+        Edit("raftkv/client/programs/fenced_writes.py", "[*self._pending.get(fence, ())]", "[]"),
+        "test_time",
+    ),
+    _mutant(
+        "long-lock-misses-restore",
+        "A long lock is renewed as often as a default one.",
+        Edit(LEASE_PROGRAM, " if of_lock else granted.ttl", " if False else granted.ttl"),
+        "test_time",
+    ),
+    _mutant(
         "set-detaches-registration",
         "A client's write of its registered key keeps the lease.",
         Edit(KEY_CALLS, "key in self._registered and lease is None", "False and lease is None"),

@@ -7,6 +7,7 @@ import contextlib
 import gc
 import os
 import sys
+import threading
 import warnings
 from contextvars import copy_context
 from functools import partial
@@ -22,7 +23,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import ElectedService, Fence, KVClient, LockHeld, LockNotHeld, Put, aio
 from raftkv.client.programs import call_runner, lock_program
-from raftkv.errors import Forbidden
+from raftkv.errors import Forbidden, NoLeader
 from raftkv.kvstore import commands
 from raftkv.testing import MemoryStore
 from tests import marks
@@ -617,6 +618,50 @@ class ForkTests(FencingTestCase):
         if child == 0:
             os._exit(len(self.warnings))
         self.assertEqual(os.waitpid(child, 0)[1], 0)
+
+
+class PendingWriteTests(FencingTestCase):
+    """A block ends while its write waits to be repeated."""
+
+    def assert_written(self, held: Any, write: Any, line: str) -> None:
+        def refuse_until_released(request: Any) -> None:
+            if not is_leaving.is_set() or next(repeats, None):
+                raise NoLeader
+
+        is_leaving, repeats = threading.Event(), iter([True])
+        self.patch(lock_program, "SETTLING_SECONDS", GUARD_SECONDS)
+        self.enter(held)
+        self.cluster.before[line] = refuse_until_released
+        self.cluster.seen.clear()
+        writing = self.driver.start(write)
+        self.cluster.wait_for(lambda: any(each.line == line for each in self.cluster.seen))
+        is_leaving.set()
+        self.leave(held)
+        writing.result(GUARD_SECONDS)
+        self.assertEqual(self.cluster.seen[-1].request.method, "DELETE")
+
+    def test_lock(self) -> None:
+        """The release of a lock follows the write."""
+        lock = self.client.lock("a")
+        self.assert_written(lock, lambda: self.client.set("k", "v", lock=lock), "PUT /v1/kv/k")
+
+    def test_semaphore(self) -> None:
+        """The release of a slot follows the write."""
+        slot = self.client.semaphore("s", 2)
+        self.assert_written(slot, lambda: self.client.put_many({"k": "v"}, lock=slot), "POST /v1/txn")
+
+    def test_update(self) -> None:
+        """The release follows an update that has not sent its write yet."""
+        lock = self.client.lock("a")
+        self.assert_written(lock, lambda: self.client.update("k", lambda _: "v", lock=lock), "GET /v1/kv/k")
+
+    def test_proclaim(self) -> None:
+        """The resignation follows the leader's new value."""
+        leadership = self.client.election("e").campaign("old")
+        self.assert_written(leadership, lambda: leadership.proclaim("new"), "PUT /v1/elections/e")
+
+
+in_all_flavours(globals(), PendingWriteTests)
 
 
 class OvertakenTests(FencingTestCase):

@@ -23,7 +23,8 @@ class SeedTests(SynchronousTestCase):
             self.assertEqual(run.violations, [], f"for the trace, run: python -m tests.seeds.client_calls {seed}")
             outcomes += run.outcomes
         self.assertEqual({kind for kind, outcome in outcomes if outcome == "ok"}, {*KINDS, "release", "event"})
-        self.assertLessEqual({"cancelled", "not_applied", "unknown", "learned"}, {outcome for _, outcome in outcomes})
+        expected = {"cancelled", "not_applied", "unknown", "learned", "after its write"}
+        self.assertLessEqual(expected, {outcome for _, outcome in outcomes})
 
     def test_repeatable(self) -> None:
         """A seed gives the same trace each time."""

@@ -333,6 +333,22 @@ class GroupTests(SharingTestCase):
         self.control("GET /ns/team/v1/kv/app/1")
 
 
+class ReleaseTests(SharingTestCase):
+    """Writes that wait for their group while their block ends."""
+
+    def test_not_overtaken(self):
+        """The release follows them, so none is refused."""
+        writes = []
+
+        async def write_in_block():
+            async with self.client.lock("app/lock"):
+                writes.extend(self.sets(20))
+
+        self.assertIsNone(self.result(Deferred.fromCoroutine(write_in_block())))
+        self.assert_written(writes)
+        self.assertNotEqual(self.groups(), [])
+
+
 class EndTests(SharingTestCase):
     """Cancellations, time limits and ``close``."""
 

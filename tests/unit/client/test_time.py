@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectError
 
 from raftkv import errors
@@ -231,6 +231,166 @@ class WaitingTests(ClientTestCase):
         self.assertIs(self.successResultOf(acquiring), lock)
         self.assertEqual(lock.fence, Fence(name="l", token=9))
         self.assertAlmostEqual(lock.remaining, 9.0)
+
+
+class HeldLockTestCase(ClientTestCase):
+    """Holds the lock ``l`` with the token 7 and the lease 8."""
+
+    def hold(self, **options: Any) -> Any:
+        lock = self.client.lock("l", **options)
+        acquiring = lock.acquire()
+        self.treq.last.answer(200, {"name": "l", "token": 7, "lease": 8})
+        self.successResultOf(acquiring)
+        self.treq.sent.clear()
+        return lock
+
+    def sent(self, text: str) -> list[Sent]:
+        return [each for each in self.treq.sent if text in each.url]
+
+
+class LongLockTests(HeldLockTestCase):
+    """A lock whose time to live is longer than a restored cluster withholds locks."""
+
+    def test_renewed_like_default(self) -> None:
+        """It is renewed as often as a default lock, and keeps its time to live."""
+        lock = self.hold(ttl=900)
+        for count in (1, 2, 3):
+            self.clock.advance(3.3)
+            self.assertEqual(len(self.treq.sent), count - 1)
+            self.clock.advance(0.04)
+            self.treq.sent[count - 1].answer(200, {"lease": 8, "ttl": 900})
+        self.assertAlmostEqual(lock.remaining, 900)
+
+    def test_loss_after_refusal(self) -> None:
+        """A refused keepalive is repeated after a second, and then reveals the loss."""
+        lock = self.hold(ttl=900)
+        self.clock.advance(3.4)
+        self.treq.last.refuse(403, "forbidden")
+        self.clock.advance(1)
+        self.treq.sent[1].refuse(404, "lease_not_found")
+        self.assertTrue(lock.lost)
+
+    def test_plain_lease(self) -> None:
+        """A lease without a lock is renewed after a third of its time."""
+        lease = self.client.lease(900)
+        lease.start()
+        self.treq.last.answer(200, {"lease": 5, "ttl": 900})
+        self.clock.advance(299)
+        self.assertEqual(self.sent("keepalive"), [])
+
+
+class ReleaseTests(HeldLockTestCase):
+    """A release while a write has no response."""
+
+    def write(self, lock: Any) -> Sent:
+        self.client.set("k", "v", lock=lock).addErrback(lambda failure: failure.trap(errors.RaftKVError))
+        return self.treq.last
+
+    def release(self, lock: Any) -> Deferred[bool]:
+        return lock.release().addErrback(lambda failure: failure.trap(errors.RaftKVError))
+
+    def confirm(self) -> None:
+        (release,) = self.sent("/v1/locks/l?token=7")
+        release.answer(200, {"released": True, "revision": 9})
+
+    def test_after_writes(self) -> None:
+        """It is sent after the last write with its token has ended, in any way."""
+        lock = self.hold()
+        first, second = self.write(lock), self.write(lock.fence)
+        releasing = self.release(lock)
+        second.refuse(403, "forbidden")
+        self.assertEqual(self.sent("/v1/locks"), [])
+        first.refuse(409, "lock_not_held")
+        self.confirm()
+        self.assertIs(self.successResultOf(releasing), True)
+
+    def test_other_writes(self) -> None:
+        """It does not wait for writes without a fence, with another token, or with another lock."""
+        lock = self.hold()
+        for other in (None, Fence(name="l", token=6), Fence(name="m", token=7)):
+            self.write(other)
+        self.release(lock)
+        self.confirm()
+
+    def test_later_writes(self) -> None:
+        """It does not wait for a write that begins after it."""
+        lock = self.hold()
+        earlier = self.write(lock)
+        self.release(lock)
+        self.write(lock)
+        earlier.refuse(403, "forbidden")
+        self.confirm()
+
+    def test_two_seconds_in_all(self) -> None:
+        """It waits for two seconds, however many writes are stuck."""
+        lock = self.hold()
+        first, *_ = [self.write(lock) for _ in range(3)]
+        self.release(lock)
+        self.clock.advance(1.5)
+        first.refuse(403, "forbidden")
+        self.clock.advance(0.49)
+        self.assertEqual(self.sent("/v1/locks"), [])
+        self.clock.advance(0.02)
+        self.confirm()
+
+    def test_short_timeout(self) -> None:
+        """It leaves half of its timeout for its request."""
+        lock = self.hold(timeout=1)
+        self.write(lock)
+        releasing = self.release(lock)
+        self.clock.advance(0.5)
+        self.confirm()
+        self.assertIs(self.successResultOf(releasing), True)
+
+    def test_short_lease(self) -> None:
+        """The lock is kept alive during the wait, and not after it."""
+        lock = self.hold(ttl=1.5)
+        self.write(lock)
+        self.release(lock)
+        for _ in range(3):
+            self.clock.advance(0.55)
+            self.sent("keepalive")[-1].answer(200, {"lease": 8, "ttl": 1.5})
+        self.clock.pump([0.4, 0.5, 0.5])
+        self.assertEqual(len(self.sent("keepalive")), 3)
+        self.confirm()
+        self.assertFalse(lock.lost)
+
+    def test_cancelled(self) -> None:
+        """A caller that is cancelled during the wait releases at once."""
+        lock = self.hold()
+        self.write(lock)
+        releasing = lock.release()
+        releasing.cancel()
+        self.confirm()
+        self.failureResultOf(releasing, CancelledError)
+
+    def test_closed(self) -> None:
+        """If the client is closed during the wait, it still releases."""
+        lock = self.hold()
+        self.write(lock)
+        releasing = self.release(lock)
+        closing = self.client.close()
+        self.confirm()
+        self.assertIs(self.successResultOf(releasing), True)
+        self.successResultOf(closing)
+
+    def test_stopped_leader(self) -> None:
+        """A leader that is stopped resigns before its stop returns, since the process may exit then."""
+
+        def work(leadership: Any) -> Deferred[None]:
+            self.write(leadership)
+            return Deferred()
+
+        leading = self.client.election("e").lead(work)
+        self.treq.last.answer(200, {"name": "e", "token": 7, "lease": 8})
+        self.clock.advance(0)
+        leading.cancel()
+        self.clock.pump([0, 0.9])
+        self.assertEqual(self.sent("?token=7"), [])
+        self.clock.advance(0.2)
+        self.assertNoResult(leading)
+        self.sent("?token=7")[0].answer(200, {"released": True, "revision": 9})
+        self.failureResultOf(leading, CancelledError)
 
 
 class WatchingTests(ClientTestCase):

@@ -201,6 +201,16 @@ class AllowanceTests(PathsTestCase):
         self.expect(429, f"POST /v1/leases/{other}/keepalive", self.other)
         self.expect(200, f"POST /v1/leases/{own}/keepalive", self.header)
 
+    def test_long_lock(self):
+        """A long lock can be renewed as often as a default one, but another long lease cannot."""
+        of_lock = self.expect(200, "POST /v1/locks/app/job", self.header, body={"ttl": 900})["lease"]
+        (plain,) = self.leases(1, ttl=900)
+        self.exhaust()
+        for status in (200, 429):
+            self.expect(200, f"POST /v1/leases/{of_lock}/keepalive", self.header)
+            self.expect(status, f"POST /v1/leases/{plain}/keepalive", self.header)
+            self.advance(3)
+
     def test_stream_beyond_allowance(self):
         """The allowance is limited. A stream's keepalives beyond it are answered later, and do not end the stream."""
         leases = [result[1] for result in self.write([commands.grant(HOUR_MS)] * 130, user="ann")]
