@@ -64,6 +64,7 @@ class ManualTests(DeployedClusterTestCase):
             self.on(host, f"systemctl is-enabled {units}", "systemctl is-active raftkv-backup.timer")
             self.assertEqual(self.on(host, "find / -xdev -name tls.key -o -name ca.key"), "/etc/raftkv/tls/tls.key")
             self.assertEqual(self.leftovers(host), [])
+        self.on(HOSTS[0], "ls /opt/raftkv/lib/*/site-packages/raftkv/server/__pycache__/node.*.pyc")
         checksum = "cd /opt/raftkv; find . -type f -exec sha256sum {} + | sort | sha256sum"
         self.assertEqual(len({self.on(host, checksum) for host in HOSTS[:3]}), 1)
         self.assertIn("No machine needs a change", self.shell(installation[-1]))

@@ -90,6 +90,12 @@ class UnpackingTests(ScriptTestCase):
         self.assertNotIn("unpacking", self.install(bundle.path))
         self.assertEqual(self.stored(), [bundle.id])
 
+    def test_link(self) -> None:
+        """The installer's Python does not run through the link, which the installer switches."""
+        bundle = self.bundle(python='echo "$0"')
+        (self.root / "opt/raftkv").symlink_to(self.programs / bundle.id)
+        self.assertEqual(self.install(bundle.path).splitlines()[-1], f"{self.programs / bundle.id}/bin/python")
+
     def test_wrong_arguments(self) -> None:
         """The error says what to give."""
         self.assert_refused("give the path of its file from 'raftkv bundle'")
