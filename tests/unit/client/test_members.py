@@ -8,12 +8,14 @@ import weakref
 from contextlib import closing
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio, retry, sync
+from raftkv.client.discovered_route import DiscoveredRoute
 from raftkv.client.retry import Refusals, Route
 from raftkv.errors import AnonymousRefused, RequestTimeout
 from raftkv.server import replica
@@ -429,6 +431,18 @@ class RouteTests(SynchronousTestCase):
         self.list(C, D)
         self.route.heard(PROXY, leader=A, term=1, history="new")
         self.assertEqual(self.route.history, "new")
+
+    def test_source_lists_an_address_again(self) -> None:
+        """If a source drops a former member's address and lists it again, it counts as given."""
+        source = SimpleNamespace(text="dns:kv", looking_up=lambda _: list)
+        self.route = route = DiscoveredRoute([A], source, "rpc", follow_leader=True)
+        route.heard(A, leader=A, term=1, history="ours", members_id="1")
+        self.list(A, B)
+        self.list(B)
+        for addresses, history in ([A, B], "ours"), ([B], "ours"), ([A], ""):
+            route._results.put(addresses)
+            route.find_addresses(0)
+            self.assertEqual(route.history_to_verify(A), history)
 
     def test_second_name(self) -> None:
         """After a failure, another address of the same node is not the next one."""
