@@ -30,6 +30,7 @@ MODULES = {
         "temporary_cluster",
     },
 }
+SERVER_MODULE = ("raftkv.common", "json_library")  #: imports orjson
 SHARED_CLASSIFIER = re.compile("Development Status|Framework|Programming Language|Typing")
 CLASSIFIERS = [
     "Framework :: AsyncIO",
@@ -49,7 +50,7 @@ class BuildClient(build_py):
     """Leaves out the server's modules."""
 
     def find_package_modules(self, package, package_dir):
-        found = super().find_package_modules(package, package_dir)
+        found = [module for module in super().find_package_modules(package, package_dir) if module[:2] != SERVER_MODULE]
         return [module for module in found if package not in MODULES or module[1] in MODULES[package]]
 
 
@@ -81,7 +82,7 @@ with TemporaryDirectory() as build:  # build/ may have modules of an older versi
         package_dir={"raftkv": (ROOT / "raftkv").as_posix()},
         packages=find_packages(ROOT, include=PACKAGES, exclude=["*.native"]),
         package_data={"raftkv": ["py.typed"]},
-        install_requires=[requirements["h11"], requirements["orjson"]],
+        install_requires=[requirements["httptools"], requirements["msgspec"]],
         extras_require={"twisted": [requirements["twisted"], requirements["treq"]], "dns": [requirements["dnspython"]]},
         # Equal to raftkv's entry, so that pytest loads the plugin once if both are installed.
         entry_points={"pytest11": [settings["options.entry_points"]["pytest11"].strip()]},

@@ -6,6 +6,7 @@ than to be printed is left to the library: the caller sends the request again wi
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import time
@@ -98,28 +99,24 @@ class Node:
 
         :return: the status and the body; ``None`` without a complete response of a node.
         """
-        import h11
-
-        from raftkv.common.dialing.blocking_http import exchange
+        from raftkv.common.dialing.blocking_http import encode_request, exchange
+        from raftkv.common.dialing.response_parser import MalformedHttp
 
         fields = {"Host": _authority(self.url), **self._settings.headers, **headers}
         if body or method != "GET":
             fields["Content-Length"] = str(len(body))
         try:
-            encoded = [(name.encode(), value.encode()) for name, value in fields.items()]
-            request = h11.Request(method=method, target=target.encode(), headers=encoded)
+            request = encode_request(method, target, fields, body)
             self._connected.settimeout(timeout_seconds)
-            head, data = exchange(self._connected, request, body, time.monotonic() + timeout_seconds)
-        except OSError, h11.ProtocolError:
+            head, data = exchange(self._connected, request, time.monotonic() + timeout_seconds)
+        except OSError, MalformedHttp:
             self.close()
             return None
-        received = dict(head.headers)
-        # A body that ends only with its connection may be incomplete.
-        is_complete = b"content-length" in received or b"transfer-encoding" in received
-        if not is_complete or head.http_version != b"1.1" or b"close" in received.get(b"connection", b"").lower():
+        is_complete = head.body_bytes != math.inf  # a body that ends only with its connection may be incomplete
+        if not head.keeps_alive:
             self.close()
-        is_of_node = b"x-raft-node" in received  # and not of another server, or a proxy
-        return (head.status_code, data) if is_complete and is_of_node else None
+        is_of_node = "x-raft-node" in head.headers  # and not of another server, or a proxy
+        return (head.status, data) if is_complete and is_of_node else None
 
 
 def connect(

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from raftkv.client.json_codec import parse_json
 from raftkv.client.results import UnexpectedAnswer
-from raftkv.common.json_library import orjson
 from raftkv.errors import BY_CODE, AnonymousRefused, Forbidden, LockHeld, MissingRight, Outcome, RaftKVError
 
 MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024  #: of a response or an event; many times the largest value in JSON
@@ -116,7 +116,7 @@ def fields_of(answer: Answer) -> Fields:
     :raises UnexpectedAnswer: it is not one.
     """
     try:
-        found = orjson.loads(answer.body)
+        found = parse_json(answer.body)
     except ValueError:
         raise UnexpectedAnswer(answer.status, f"the body is not JSON: {_excerpt(answer.body)}") from None
     return Fields(answer, found)

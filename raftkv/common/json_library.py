@@ -1,4 +1,4 @@
-"""Imports ``orjson`` safely; all other modules take it from here.
+"""Imports ``orjson`` safely; the node and the commands take it from here. ``raftkv-client`` lacks both.
 
 It imports some modules while it initializes, and crashes the process if Ctrl-C interrupts one of those imports.
 """

@@ -27,7 +27,7 @@ def _access_of(config: NodeConfig, name: SourceName) -> SourceAccess:
 
     :raises ConfigurationError: one of them cannot be used.
     """
-    from raftkv.common.discovery.source_requests import read_credentials  # with h11, which other nodes do not need
+    from raftkv.common.discovery.source_requests import read_credentials  # with httptools; few nodes need it
 
     try:
         read_credentials(config.discovery_token_file, name.kind)

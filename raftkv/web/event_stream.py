@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from itertools import pairwise
+from itertools import batched, pairwise
 from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -17,7 +17,7 @@ from raftkv.common.json_library import orjson
 from raftkv.common.key_text import key_fields
 from raftkv.errors import Compacted, Forbidden, Overflow, RaftKVError, Unauthenticated
 from raftkv.interfaces import Record
-from raftkv.interfaces.watches import IWatch, WatchEvent
+from raftkv.interfaces.watches import MERGED_BYTES, IWatch, WatchEvent
 from raftkv.web.http.error_responses import fail, status_code
 from raftkv.web.http.exchange import NO_STORE, Exchange, Headers
 from raftkv.web.http.response_body import BodySource, ResponseBody, StreamedResponse
@@ -93,7 +93,7 @@ class EventStream(BodySource):
 
     __slots__ = (
         *("_body", "_buffer_bytes", "_exchange", "_is_over", "_make_watch", "_with_previous", "watch"),
-        *("_clock", "_give_up_at", "_has_begun", "_member_events", "_retry"),
+        *("_clock", "_give_up_at", "_has_begun", "_member_events", "_retry", "_sends_lists"),
     )
 
     def __init__(
@@ -105,13 +105,16 @@ class EventStream(BodySource):
         buffer_bytes: int,
         clock: IReactorTime | None,
         member_events: MemberEvents | None = None,
+        sends_lists: bool = False,
     ) -> None:
         """
         :param make_watch: returns a watch that sends its events to this stream.
         :param buffer_bytes: how much may be unsent before the watch pauses.
         :param clock: for clients that give up on errors, whose streams retry; ``None`` for all others.
         :param member_events: for clients that have asked for them.
+        :param sends_lists: whether the client accepts several events in one message.
         """
+        self._sends_lists = sends_lists
         self._member_events = member_events
         self._make_watch = make_watch
         self._buffer_bytes = buffer_bytes
@@ -149,7 +152,9 @@ class EventStream(BodySource):
         if len(events) == 1:
             body.write(event_text(events[0], with_previous=with_previous, is_last=is_whole))
         elif events[0].revision != events[-1].revision:
-            body.write(_merged_text(with_previous, *events))
+            body.write(_merged_text(with_previous, self._sends_lists, *events))
+        elif self._sends_lists:
+            body.write(_lists_text(events, with_previous=with_previous, is_whole=is_whole))
         else:
             pieces = [event_text(event, with_previous=with_previous, is_last=False) for event in events[:-1]]
             pieces.append(event_text(events[-1], with_previous=with_previous, is_last=is_whole))
@@ -279,12 +284,26 @@ def event_text(event: WatchEvent, *, with_previous: bool, is_last: bool) -> byte
 
 
 @lru_cache(maxsize=8)
-def _merged_text(with_previous: bool, *events: WatchEvent) -> bytes:
+def _merged_text(with_previous: bool, as_list: bool, *events: WatchEvent) -> bytes:
     """Return several whole revisions. Watches of the same keys need them one after the other."""
+    if as_list:
+        return _list_text([event_json(event, with_previous=with_previous) for event in events], events[-1].revision)
     return b"".join(
         event_text(event, with_previous=with_previous, is_last=event.revision != following.revision)
         for event, following in pairwise(events)
     ) + event_text(events[-1], with_previous=with_previous, is_last=True)
+
+
+def _lists_text(events: Sequence[WatchEvent], *, with_previous: bool, is_whole: bool) -> bytes:
+    """Return events of one revision. A client limits a message, so a list has ``MERGED_BYTES``, or one event."""
+    documents = [event_json(event, with_previous=with_previous) for event in events]
+    *lists, last = batched(documents, MERGED_BYTES // max(map(len, documents)) or 1, strict=False)
+    return b"".join([*map(_list_text, lists), _list_text(last, events[-1].revision if is_whole else None)])
+
+
+def _list_text(documents: Sequence[bytes], whole_revision: int | None = None) -> bytes:
+    line = b"" if whole_revision is None else b"id: %d\n" % whole_revision
+    return b"event: events\n%bdata: [%b]\n\n" % (line, b",".join(documents))
 
 
 def progress_text(revision: int) -> bytes:

@@ -138,6 +138,7 @@ class WatchRoutes:
             buffer_bytes=self._limits.watch_buffer_bytes,
             clock=self._clock if gives_up_on_errors(exchange.headers, progress="progress" in parameters) else None,
             member_events=self._member_events if b"x-raft-member-events" in exchange.headers else None,
+            sends_lists=b"x-raft-event-lists" in exchange.headers,
         )
         if exchange.method == b"HEAD":
             access.rights.require_range("read", start, end)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -75,6 +76,7 @@ def test_job(raftkv_env):
             assert sizes.get(timeout=60) == 50
         assert client.get("shop/mailer") != "0"
 """
+SERVER_LIBRARY = re.compile(rb"import (orjson|h11)|json_library")
 NATIVE_IMPORT = "from raftkv.client import NativeClient"
 PYTEST_WITH_NODE = ("-Bm", "pytest", "-c", os.devnull, "--rootdir=.", "-oraftkv_session=true")
 UV = (sys.executable, "-m", "uv")
@@ -121,7 +123,10 @@ class ClientPackageTests(FunctionalTestCase):
         (wheel,) = (self.folder / "wheels").iterdir()
         self.pip("install", str(wheel))
         installed = [line.partition("==")[0].split()[0] for line in self.pip("freeze").splitlines()]
-        self.assertEqual(installed, ["h11", "orjson", "raftkv-client"])
+        self.assertEqual(installed, ["httptools", "msgspec", "raftkv-client"])
+        with zipfile.ZipFile(wheel) as packed:
+            importers = [name for name in packed.namelist() if SERVER_LIBRARY.search(packed.read(name))]
+        self.assertEqual(importers, [])
         self.assertEqual(self.call(self.python, "-c", PROGRAM), "v\n")
         example = (ROOT / CLIENT / "README.md").read_text().partition("```python")[2].partition("```")[0]
         example = example.replace("localhost:8080", self.variables["RAFTKV_ADDRESSES"])

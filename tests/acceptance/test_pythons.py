@@ -67,6 +67,7 @@ class PythonTestCase(ClientProgramTests):
                 str(source),
                 "gunicorn",
                 "cryptography",
+                "h11",
                 "hypothesis",
                 "opentelemetry-sdk",
                 "pydantic",

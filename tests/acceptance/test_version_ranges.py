@@ -64,7 +64,7 @@ class VersionRangeTests(TestCase):
         self.assertEqual(made.returncode, 0, made.stderr)
         python = str(folder / "bin" / "python")
         pip = (python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
-        installed = self.run_here(*pip, *libraries)
+        installed = self.run_here(*pip, *libraries, "h11")  # for the fake nodes
         if "Could not find a version" in installed.stderr or "ConnectionError" in installed.stderr:
             raise SkipTest(f"no package index can be reached: {installed.stderr}")
         self.assertEqual(installed.returncode, 0, installed.stderr)

@@ -13,7 +13,7 @@ import raftkv
 _PRODUCT = str(Path(raftkv.__file__).parent)
 _RIG = (f"{_PRODUCT}/testing", f"{_PRODUCT}/simulation")
 # Not the standard library, which changes with each patch of Python. constraints.txt pins these packages.
-_PACKAGES = ("twisted.", "treq.", "hyperlink.", "idna.", "h11.", "requests.", "zope.")
+_PACKAGES = ("twisted.", "treq.", "hyperlink.", "idna.", "requests.", "zope.")
 _PACKAGES_RIG = ("twisted.trial.", "twisted.internet.testing", "twisted.internet.task")
 
 

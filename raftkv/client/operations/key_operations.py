@@ -6,21 +6,17 @@ from collections.abc import Callable, Mapping
 from typing import Final, NoReturn
 
 from raftkv.client.answers import Answer, Fields, fields_of
-from raftkv.client.model import Counter, DeletedRange, Event, EventType, Page
+from raftkv.client.json_codec import encode_json
+from raftkv.client.model import Counter, DeletedRange, EventType, Page
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
     RAW,
     Operation,
     Query,
     fence_headers,
-    json_body,
     path_segment,
     query_string,
-    read_key,
-    read_keys,
     read_query,
-    read_record,
-    read_records,
     read_staleness,
     seconds_text,
     value_fields,
@@ -33,6 +29,7 @@ from raftkv.client.results import (
     key_bytes,
 )
 from raftkv.client.validation import EXISTS, LATEST, CheckedFence, Condition, Edges, Reading, positive, range_edges
+from raftkv.client.wire_types import PAGE, RECORD, decode
 from raftkv.errors import BadRequest
 
 PAGE_BYTES: Final = 2 * 1024 * 1024  #: at which a page ends, if the client has chosen its size
@@ -84,14 +81,12 @@ def delete(key: bytes, condition: Condition, fence: CheckedFence) -> Operation[D
 
 def get_record(key: bytes, reading: Reading) -> Operation[Record | None]:
     """Read a key with its revisions."""
-    return _get(
-        key, reading, _JSON_ONLY, lambda answer: read_record(fields_of(answer), staleness=read_staleness(answer))
-    )
+    return _get(key, reading, _JSON_ONLY, lambda answer: decode(RECORD, answer.body).to_record(read_staleness(answer)))
 
 
 def get_text(key: bytes, reading: Reading) -> Operation[str | None]:
     """Read a value as text. The result is :exc:`~raftkv.client.results.ValueNotText` if it is not UTF-8."""
-    return _get(key, reading, _JSON_ONLY, lambda answer: read_record(fields_of(answer)).text)
+    return _get(key, reading, _JSON_ONLY, lambda answer: decode(RECORD, answer.body).to_record().text)
 
 
 def get_bytes(key: bytes, reading: Reading) -> Operation[bytes | None]:
@@ -105,7 +100,7 @@ def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Op
         method="POST",
         target="/v1/increment",
         headers={**JSON_HEADERS, **fence_headers(fence)},
-        body=json_body(increment_fields(key, by, ttl)),
+        body=encode_json(increment_fields(key, by, ttl)),
         read=lambda answer: read_counter(fields_of(answer)),
         is_write=True,
         sessioned=True,
@@ -126,7 +121,7 @@ def compact(revision: int) -> Operation[int]:
         method="POST",
         target="/v1/compact",
         headers=JSON_HEADERS,
-        body=json_body({"revision": revision}),
+        body=encode_json({"revision": revision}),
         read=lambda answer: fields_of(answer).integer("compact_revision"),
         is_write=True,
         sessioned=True,
@@ -210,7 +205,7 @@ def page(
         target=target(limit),
         short_target=target(1) if may_shrink and limit != 1 else "",
         headers=_WITH_BUDGET if may_shrink else _JSON_ONLY,
-        read=lambda answer: read_page(fields_of(answer), with_values=not keys_only),
+        read=lambda answer: decode(PAGE, answer.body).to_page(with_values=not keys_only),
         prefer_leader=reading.consistency != "stale",
     )
 
@@ -237,17 +232,6 @@ def delete_range(edges: Edges, fence: CheckedFence) -> Operation[DeletedRange]:
         sessioned=True,
         prefer_leader=True,
         fence=fence,
-    )
-
-
-def read_page(body: Fields, *, with_values: bool = True) -> Page:
-    """Read a page, from a response or from the results of a transaction."""
-    return Page(
-        records=read_records(body, "kvs", with_values=with_values),
-        folders=read_keys(body, "folders"),
-        count=body.integer("count"),
-        next=body.text("continue") if body.has("continue") else None,
-        revision=body.integer("revision"),
     )
 
 
@@ -291,25 +275,6 @@ def watch(
         target="/v1/watch" + query_string(query),
         headers={"Accept": "text/event-stream"},
         read=_never,
-    )
-
-
-def read_event(body: Fields, *, is_last: bool = False) -> Event:
-    """Read an event, given the data of its message."""
-    kind = body.text("type")
-    changed = body.object("kv")
-    record = None
-    if kind == "put":
-        record = read_record(changed)
-    elif kind != "delete":
-        raise body.wrong("type", "put or delete")
-    return Event(
-        type="put" if kind == "put" else "delete",
-        key=read_key(changed) if record is None else record.key,
-        revision=changed.integer("mod_revision"),
-        record=record,
-        previous=read_record(body.object("prev_kv")) if body.has("prev_kv") else None,
-        is_last=is_last,
     )
 
 

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 from raftkv.client.answers import Answer, Fields, fields_of
+from raftkv.client.json_codec import encode_json
 from raftkv.client.model import (
     ElectionInfo,
     GrantedLease,
@@ -26,7 +27,6 @@ from raftkv.client.operations.operation import (
     JSON_HEADERS,
     Operation,
     Query,
-    json_body,
     path_segment,
     query_string,
     read_keys,
@@ -43,7 +43,7 @@ def grant_lease(ttl: float) -> Operation[GrantedLease]:
         method="POST",
         target="/v1/leases",
         headers=JSON_HEADERS,
-        body=json_body({"ttl": ttl}),
+        body=encode_json({"ttl": ttl}),
         read=_read_granted,
         is_write=True,
         sessioned=True,
@@ -221,7 +221,7 @@ def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[
         method="PUT",
         target=f"/v1/elections/{path_segment(encoded)}?token={positive('token', token)}",
         headers=JSON_HEADERS,
-        body=json_body(value_fields(value_bytes(value))),
+        body=encode_json(value_fields(value_bytes(value))),
         read=lambda answer: fields_of(answer).integer("revision"),
         is_write=True,
         sessioned=True,
@@ -278,7 +278,7 @@ def _ask(
         method="POST",
         target=path + path_segment(encoded),
         headers={**JSON_HEADERS, **_label_header(label)},
-        body=json_body(document),
+        body=encode_json(document),
         read=_read_held,
         is_write=True,
         sessioned=True,

@@ -1,20 +1,16 @@
-"""The base class of all operations, and shared functions for paths, queries, JSON, fences and records."""
+"""The base class of all operations, and shared functions for paths, queries, JSON and fences."""
 
 from __future__ import annotations
 
 import base64
-import json
 import math
-from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import chain, repeat
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from raftkv.client.answers import Answer, Fields, error_of
-from raftkv.client.results import Record, UnexpectedAnswer
+from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.validation import CheckedFence, Edges, Reading
 from raftkv.common.key_text import decode_key
 from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
@@ -23,7 +19,6 @@ ELECTIONS: Final = "elections/"  #: the prefix of the locks and keys of all elec
 RAW: Final = "application/octet-stream"
 JSON_HEADERS: Final[Mapping[str, str]] = {"Content-Type": "application/json"}
 Query = list[tuple[str, str | bytes]]  #: the query parameters of a request, in order
-_FEW_RECORDS: Final = 8  # are read sooner one by one than by columns
 # Including dots: "." and ".." are valid names, but a proxy could resolve them as relative paths.
 _ESCAPES: Final = tuple(quote(bytes([byte]), safe="").replace(".", "%2E") for byte in range(256))
 
@@ -132,11 +127,6 @@ def read_query(reading: Reading) -> Query:
     return query
 
 
-def json_body(document: Mapping[str, Any]) -> bytes:
-    """Encode a JSON body."""
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode("utf-8")
-
-
 def value_fields(value: bytes, name: str = "value") -> dict[str, str]:
     """Return the JSON field for a value, or for a key in a request: text, or base64 if it is not UTF-8."""
     try:
@@ -163,73 +153,6 @@ def seconds_text(seconds: float) -> str:
 # -- answers -----------------------------------------------------------------------------------------------------------
 
 
-def read_record(body: Fields, *, staleness: float | None = None, with_value: bool = True) -> Record:
-    """Read a record.
-
-    :param with_value: whether the response contains values; otherwise the value is empty.
-    """
-    find: Callable[..., Any] = body.raw.get
-    key, text = find("key"), find("value") if with_value else ""
-    created, modified, version, lease = find("create_revision"), find("mod_revision"), find("version"), find("lease", 0)
-    has_numbers = type(created) is int and type(modified) is int and type(version) is int and type(lease) is int
-    is_binary = "key_base64" in body.raw or "value_base64" in body.raw
-    if has_numbers and type(key) is str and type(text) is str and not is_binary:  # most records
-        return Record(
-            key=key,
-            value=text.encode(),  # cannot fail: orjson refuses lone surrogates
-            create_revision=created,
-            mod_revision=modified,
-            version=version,
-            lease=lease,
-            staleness=staleness,
-        )
-    return Record(
-        key=read_key(body),
-        value=read_value(body) if with_value else b"",
-        create_revision=body.integer("create_revision"),
-        mod_revision=body.integer("mod_revision"),
-        version=body.integer("version"),
-        lease=body.integer("lease") if body.has("lease") else 0,
-        staleness=staleness,
-    )
-
-
-def read_records(body: Fields, name: str, *, with_values: bool) -> tuple[Record, ...]:
-    """Read a list of records."""
-    if type(found := body.raw.get(name)) is list and len(found) > _FEW_RECORDS:
-        with suppress(TypeError, ValueError):  # read_record() reads a binary key, and says what is malformed
-            return _records_by_columns(found, with_values)
-    return tuple(read_record(record, with_value=with_values) for record in body.objects(name))
-
-
-def _records_by_columns(found: list[Any], with_values: bool) -> tuple[Record, ...]:
-    """Make records field by field, in a third of the time: built-in functions do the work for each record.
-
-    This includes the assignments, for which the ``__init__`` of a frozen class needs as long as all the rest.
-
-    :raises TypeError: a key is binary, or a field is malformed; likewise :exc:`ValueError`.
-    """
-
-    def column(name: str, default: object = None) -> list[Any]:
-        return list(map(dict.get, found, repeat(name), repeat(default)))
-
-    keys = column("key")
-    numbers = column("create_revision"), column("mod_revision"), column("version"), column("lease", 0)
-    if {*map(type, keys)} != {str} or {*map(type, chain(*numbers))} != {int} or {*column("key_base64")} != {None}:
-        raise TypeError
-    if not with_values:
-        values = [b""] * len(keys)
-    elif {*(encoded := column("value_base64"))} == {None}:
-        values = list(map(str.encode, column("value")))
-    else:
-        pairs = zip(column("value"), encoded, strict=True)
-        values = [str.encode(text) if code is None else base64.b64decode(code, validate=True) for text, code in pairs]
-    records = tuple(map(object.__new__, repeat(Record, len(keys))))
-    for name, each in zip(Record.__slots__, (keys, values, *numbers, repeat(None)), strict=True):
-        deque(map(getattr(Record, name).__set__, records, each), maxlen=0)
-    return records
-
-
 def read_staleness(answer: Answer) -> float | None:
     """Return the maximum age of the state that was read; ``None`` if the response does not have it."""
     try:
@@ -246,11 +169,6 @@ def read_value(body: Fields) -> bytes:
         return base64.b64decode(text, validate=True) if name == "value_base64" else text.encode("utf-8")
     except ValueError:  # includes binascii.Error and UnicodeEncodeError
         raise body.wrong(name, "base64" if name == "value_base64" else "UTF-8 text") from None
-
-
-def read_key(body: Fields) -> str:
-    """Read a key, which may be binary."""
-    return _decoded_key(body.text("key_base64"), body, "key_base64") if body.has("key_base64") else body.text("key")
 
 
 def read_keys(body: Fields, name: str) -> tuple[str, ...]:

@@ -6,24 +6,23 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftkv.client.answers import Answer, Fields, fields_of
+from raftkv.client.json_codec import encode_json
 from raftkv.client.model import DeletedRange, OperationResult, Page, TransactionResult
-from raftkv.client.operations.key_operations import increment_fields, read_counter, read_page
+from raftkv.client.operations.key_operations import increment_fields, read_counter
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
     Operation,
     edge_fields,
     fence_headers,
-    json_body,
     query_string,
     read_query,
-    read_record,
     read_staleness,
     value_fields,
 )
 from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
-from raftkv.client.results import Deleted, Record, Written
+from raftkv.client.results import Deleted, Record, UnexpectedAnswer, Written
 from raftkv.client.validation import CheckedFence, Edges, Pair, Reading, encode_transaction
-from raftkv.common.json_library import orjson
+from raftkv.client.wire_types import PAGE, RECORD, RECORDS, decode
 from raftkv.common.key_text import base64_text
 
 
@@ -37,7 +36,7 @@ def transaction(whole: Transaction, fence: CheckedFence) -> Operation[Transactio
         method="POST",
         target="/v1/txn",
         headers={**JSON_HEADERS, **fence_headers(fence)},
-        body=json_body(document),
+        body=encode_json(document),
         read=lambda answer: _read_transaction(fields_of(answer), whole),
         is_write=True,
         sessioned=True,
@@ -57,7 +56,7 @@ def put_together(pairs: Sequence[Pair], fence: CheckedFence, lease: int | None =
         method="POST",
         target="/v1/txn",
         headers={**JSON_HEADERS, **fence_headers(fence)},
-        body=orjson.dumps({"success": puts}),
+        body=encode_json({"success": puts}),
         read=lambda answer: [Written(revision=fields_of(answer).integer("revision"))] * len(pairs),
         is_write=True,
         sessioned=True,
@@ -71,11 +70,10 @@ def get_many(keys: Sequence[bytes], reading: Reading) -> Operation[list[Record |
     """Read keys."""
 
     def read(answer: Answer) -> list[Record | None]:
-        body, staleness = fields_of(answer), read_staleness(answer)
-        found = body.items("kvs")
+        found, staleness = decode(RECORDS, answer.body).kvs, read_staleness(answer)
         if len(found) != len(keys):
-            raise body.wrong("kvs", f"{len(keys)} elements")
-        return [None if record is None else read_record(record(), staleness=staleness) for record in found]
+            raise UnexpectedAnswer(answer.status, f"kvs: found {len(found)} elements, expected {len(keys)}")
+        return [None if each is None else each.to_record(staleness) for each in found]
 
     try:
         document = {"keys": [key.decode("utf-8") for key in keys]}
@@ -85,7 +83,7 @@ def get_many(keys: Sequence[bytes], reading: Reading) -> Operation[list[Record |
         method="POST",
         target="/v1/get" + query_string(read_query(reading)),
         headers=JSON_HEADERS,
-        body=orjson.dumps(document),
+        body=encode_json(document),
         read=read,
         prefer_leader=reading.consistency != "stale",
     )
@@ -164,7 +162,7 @@ def _read_result(operation: TransactionOperation, result: Callable[[], Fields] |
         return None
     body = result()
     if isinstance(operation, Get):
-        return read_record(body)
+        return decode(RECORD, body.raw).to_record()
     if isinstance(operation, Put):
         return Written(revision=body.integer("revision"))
     if isinstance(operation, Delete):
@@ -177,4 +175,4 @@ def _read_result(operation: TransactionOperation, result: Callable[[], Fields] |
         return _read_transaction(body, operation)
     if operation.count_only:
         return Page(records=(), count=body.integer("count"), revision=body.integer("revision"))
-    return read_page(body, with_values=not operation.keys_only)
+    return decode(PAGE, body.raw).to_page(with_values=not operation.keys_only)

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
+from raftkv.client.json_codec import encode_json, parse_json
 from raftkv.client.model import Page
 from raftkv.client.operations.operation import value_fields
 from raftkv.client.programs.iteration import ItemIteration
@@ -17,7 +18,6 @@ from raftkv.client.programs.sized_pages import ReadPage, SizedPages
 from raftkv.client.results import Record, key_bytes
 from raftkv.client.runtime import Flag, Runtime
 from raftkv.client.validation import Pair
-from raftkv.common.json_library import orjson
 from raftkv.common.key_text import escaped_key, key_fields
 from raftkv.errors import BadRequest, RequestTimeout, TooLarge
 
@@ -195,16 +195,15 @@ def _parse_lines(lines: Iterable[str | bytes], skip_leased: bool, without_expiry
         text = line.removeprefix("\ufeff") if isinstance(line, str) else line.removeprefix(BOM_UTF8)
         if text and not text.isspace():
             try:
-                pair = _parse_record(record := orjson.loads(text))
+                pair = _parse_record(record := parse_json(text))
                 if without_expiry or record.get("lease") in (None, 0, "0"):
                     yield pair
                 elif not skip_leased:
                     raise BadRequest("the key would lose its expiry; pass skip_leased=True or without_expiry=True")
-            except orjson.JSONDecodeError as error:
-                expected = "expected one JSON object on each line, in UTF-8"
-                raise BadRequest(f"line {number}, column {error.pos + 1}: {error.msg}; {expected}") from None
             except BadRequest as error:
                 raise BadRequest(f"line {number}: {error}") from None
+            except ValueError as error:
+                raise BadRequest(f"line {number}: {error}; expected one JSON object on each line, in UTF-8") from None
 
 
 def _parse_record(record: Any) -> Pair:
@@ -248,7 +247,7 @@ def _line_of(record: Record) -> str:
     }
     if record.lease:
         document["lease"] = record.lease
-    return orjson.dumps(document, option=orjson.OPT_APPEND_NEWLINE).decode("utf-8")
+    return encode_json(document).decode("utf-8") + "\n"
 
 
 def lines_of_pages(

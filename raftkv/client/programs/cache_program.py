@@ -22,14 +22,15 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from inspect import iscoroutinefunction
 from types import TracebackType
-from typing import Final
+from typing import Any, Final
 
 from raftkv.client import operations
-from raftkv.client.model import Event, Page
+from raftkv.client.model import Event
+from raftkv.client.operations import Operation
 from raftkv.client.process import Process, this_process
 from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.programs.recovery import Recovery, Start
-from raftkv.client.programs.sized_pages import SizedPages
+from raftkv.client.programs.sized_pages import read_all
 from raftkv.client.programs.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.record_mapping import CacheSnapshot, text_key
 from raftkv.client.remedies import is_refusal
@@ -37,6 +38,7 @@ from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes, 
 from raftkv.client.retry import MAX_TIMEOUT_SECONDS, Backoff, check_timeout
 from raftkv.client.runtime import Flag
 from raftkv.client.validation import LATEST, Reading, seconds_number
+from raftkv.client.wire_types import PAGE, WirePage, decode
 from raftkv.common.key_text import decode_key, encode_key
 from raftkv.errors import (
     BadRequest,
@@ -505,8 +507,9 @@ class CacheProgram:
         runner, edges = self._runner, {"prefix": encode_key(self.prefix)}
         has_time = deadline == math.inf  # to begin again with one record after a late page, or after a silent node
 
-        def read_page(limit: int, token: str | None) -> Awaitable[Page]:
-            read = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=True)
+        def read_page(limit: int, token: str | None) -> Awaitable[tuple[WirePage, int]]:
+            read: Operation[Any] = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=True)
+            read.read = lambda answer: (decode(PAGE, answer.body), len(answer.body))
             timeout = self._timeout
             if not has_time:
                 read = replace(read, short_target="")
@@ -518,13 +521,7 @@ class CacheProgram:
             return runner.call(read, timeout_seconds=timeout, stop=stop)
 
         retry_seconds = partial(runner.core.policy.retry_seconds, self._timeout)
-        pages = SizedPages(read_page, runner.runtime.now, retry_seconds, usual=_PAGE_RECORDS, grows=has_time)
-        records: dict[str, Record] = {}
-        with suppress(StopAsyncIteration):
-            while True:
-                page = await pages.take()
-                records.update({record.key: record for record in page.records})
-        return records, page.revision
+        return await read_all(read_page, runner.runtime, retry_seconds, usual=_PAGE_RECORDS, grows=has_time)
 
     async def _read_copy(
         self, reading: Reading, stop: Flag, deadline: float = math.inf, authorization: str = ""

@@ -6,6 +6,8 @@ Workers with the same values have equal settings, unless the class has other sou
 from __future__ import annotations
 
 import dataclasses
+import json
+import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -14,8 +16,8 @@ from functools import cache, partial
 from types import NoneType
 from typing import Any, Final, Literal, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
+from raftkv.client.json_codec import encode_json, parse_json
 from raftkv.client.number_text import json_number
-from raftkv.common.json_library import orjson
 
 _SCALARS: Final = (bool, int, float, str, NoneType)
 _ONE_LINE: Final = re.compile(r"([^\r\n]+)(?:\r\n|\r|\n)")
@@ -99,13 +101,14 @@ def _meanings(key: str, value: bytes) -> list[bytes]:
     if line := _ONE_LINE.fullmatch(text):  # from echo or a file
         text = line[1]
     meanings = []
-    with suppress(orjson.JSONDecodeError):
-        if isinstance(parsed := orjson.loads(text), str):
+    with suppress(ValueError, OverflowError):
+        if isinstance(parsed := parse_json(text), str):
             text = parsed  # and never the text with its quotes, which could pass a validator that this one fails
         else:
+            json.loads(text, parse_int=lambda digits: float(int(digits)))  # refuses 1e999 in digits
             meanings.append(text.encode())
-    meanings.append(orjson.dumps(text))
-    if (number := json_number(text)) and number != text:
+    meanings.append(encode_json(text))
+    if (number := json_number(text)) and number != text and math.isfinite(float(number)):
         meanings.append(number.encode())
     if boolean := _BOOLEANS.get(text.strip().lower()):
         meanings.append(boolean)
@@ -124,7 +127,7 @@ def _build_dataclass[T](
 ) -> T:
     arguments = {name: factory() for name, factory in factories.items()} | dict(given)
     fitting = {
-        key: [each for meaning in _meanings(key, value) for each in _fits(orjson.loads(meaning), hints[key])]
+        key: [each for meaning in _meanings(key, value) for each in _fits(parse_json(meaning), hints[key])]
         for key, value in values.items()
     }
     if mistyped := [key for key in values if not fitting[key]]:
@@ -261,7 +264,7 @@ def _validate(model: Any, values: Mapping[str, bytes]) -> Any:
     meanings = {key: _meanings(key, value) for key, value in values.items()}
     first: list[Any] = []  # the problems of the first meanings
     while True:
-        members = b",".join(orjson.dumps(key) + b":" + left[0] for key, left in meanings.items())
+        members = b",".join(encode_json(key) + b":" + left[0] for key, left in meanings.items())
         try:
             return model.model_validate_json(b"{" + members + b"}")  # a strict model takes a date only from JSON
         except ValueError as error:

@@ -22,6 +22,7 @@ from typing import Any, Final
 from raftkv.client.answers import Answer, error_of
 from raftkv.client.call_hook import ATTEMPTS
 from raftkv.client.http_call import Core, HTTPCall
+from raftkv.client.json_codec import encode_json, parse_json
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, value_fields
 from raftkv.client.programs.address_checks import AddressChecks
 from raftkv.client.programs.admission import Admission
@@ -30,7 +31,6 @@ from raftkv.client.reporting import Reporter
 from raftkv.client.retry import Backoff, GiveUp, RetryPolicy
 from raftkv.client.runtime import ExchangeFailed, Flag, Runtime
 from raftkv.client.session import ClientSession
-from raftkv.common.json_library import orjson
 from raftkv.common.shared_calls import CALLS_PATH, MAX_CALLS
 from raftkv.errors import NoLeader, Overloaded, RaftKVError, RequestTimeout, Unauthenticated
 
@@ -284,7 +284,7 @@ class SharedCalls:
             method="POST",
             target=CALLS_PATH,
             headers=JSON_HEADERS,
-            body=orjson.dumps({"calls": [*map(_document_of, members)]}),
+            body=encode_json({"calls": [*map(_document_of, members)]}),
             read=lambda answer: answer,
             prefer_leader=True,
         )
@@ -365,7 +365,7 @@ def _document_of(member: Member) -> dict[str, str]:
 def _results_of(answer: Answer, count: int) -> Sequence[Outcome] | None:
     """Return the response to each call; ``None`` unless the answer has them all."""
     try:
-        results = orjson.loads(answer.body)["results"] if answer.status == 200 else ()
+        results = parse_json(answer.body)["results"] if answer.status == 200 else ()
         outcomes = [None if result is None else _answer_of(result) for result in results]
     except ValueError, TypeError, LookupError:
         return None

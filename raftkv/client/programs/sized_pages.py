@@ -9,25 +9,78 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 from raftkv.client.model import Page
 from raftkv.client.operations.key_operations import PAGE_BYTES
 from raftkv.client.programs.iteration import Iteration
+from raftkv.client.results import Record, UnexpectedAnswer
+from raftkv.client.runtime import Runtime
+from raftkv.client.wire_types import WirePage
 
 type ReadPage = Callable[[int, str | None], Awaitable[Page]]  #: given the limit, and the previous page's ``next``
 
 _LARGEST_PAGE: Final = 4000  #: records, whose decoding holds an event loop for about 10 ms
 _QUICK_SHARE: Final = 0.1  # of the time for a second attempt
+_SENDING_SECONDS: Final = 0.001  # until each flavour has sent a request on an open connection
 _SLOW_READER_SECONDS: Final = 0.1  # since the last page; a reader that never waits holds its event loop as long
 
 
-def next_limit(page: Page, largest: int) -> int:
-    """Return the limit of the page after this one: at most twice its length, and fewer records if they are large."""
-    length = len(page.records) + len(page.folders)
-    size_bytes = 1 + sum([len(record.key) + len(record.value) for record in page.records])
-    return max(1, min(largest, 2 * length, length * PAGE_BYTES // size_bytes))
+def next_limit(length: int, size_bytes: int, *, usual: int, grows: bool) -> int:
+    """Return the limit after a page with so many items: at most twice as many, and fewer if they are large.
+
+    :param grows: whether it may exceed both ``usual`` and ``length``.
+    """
+    largest = _LARGEST_PAGE if grows else max(usual, length)
+    return max(1, min(largest, 2 * length, length * PAGE_BYTES // (1 + size_bytes)))
+
+
+async def read_all(
+    read: Callable[[int, str | None], Awaitable[tuple[WirePage, int]]],
+    runtime: Runtime,
+    retry_seconds: Callable[[], float],
+    *,
+    usual: int,
+    grows: bool,
+) -> tuple[dict[str, Record], int]:
+    """Return all records of a range, and their revision. Those of a page are made while the node reads the next one.
+
+    A timer does that, so the only request is the one that the caller awaits, and it ends with the caller.
+
+    :param read: also returns the size of the response. For the other parameters, see :class:`SizedPages`.
+    """
+    records: dict[str, Record] = {}
+    pages: list[WirePage] = []  # whose records are missing
+    timers: list[Callable[[], object]] = []
+
+    def add_records() -> None:
+        while pages:
+            records.update({(record := each.to_record()).key: record for each in pages[0].kvs})
+            del pages[0]
+
+    def add_early() -> None:
+        timers.clear()
+        with suppress(UnexpectedAnswer):  # the page stays, so the caller gets this error
+            add_records()
+
+    limit, token = usual, None
+    while True:
+        asked_at = runtime.now()
+        try:
+            page, size_bytes = await read(limit, token)
+        finally:
+            if timers:
+                timers.pop()()
+        is_quick = runtime.now() - asked_at < _QUICK_SHARE * retry_seconds()
+        add_records()
+        pages.append(page)
+        if page.next is None:
+            add_records()
+            return records, page.revision
+        limit, token = next_limit(len(page.kvs), size_bytes, usual=usual, grows=grows and is_quick), page.next
+        timers.append(runtime.call_later(_SENDING_SECONDS, add_early))
 
 
 class SizedPages(Iteration[Page]):
@@ -57,7 +110,7 @@ class SizedPages(Iteration[Page]):
         self._now = now
         self._retry_seconds = retry_seconds
         self._usual = usual
-        self._largest = _LARGEST_PAGE if grows else usual
+        self._grows = grows
         self._limit = first or usual
         self._parts: deque[Page] = deque()
         self._next: str | None = None
@@ -82,6 +135,8 @@ class SizedPages(Iteration[Page]):
         page = await self._read(limit, self._next)
         self._arrived_at, self._next, self._is_over = self._now(), page.next, page.next is None
         is_quick = self._arrived_at - asked_at < _QUICK_SHARE * self._retry_seconds()
-        self._limit = next_limit(page, self._largest if is_quick else max(usual, len(page.records)))
+        length = len(page.records) + len(page.folders)
+        size_bytes = sum([len(record.key) + len(record.value) for record in page.records])
+        self._limit = next_limit(length, size_bytes, usual=usual, grows=self._grows and is_quick)
         for start in range(0, len(page.records) or 1, usual):
             self._parts.append(replace(page, records=page.records[start : start + usual]))

@@ -20,18 +20,17 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
-from raftkv.client.answers import MAX_ANSWER_BYTES, Answer, Fields
+from raftkv.client.answers import MAX_ANSWER_BYTES, Answer, Fields, fields_of
 from raftkv.client.http_call import HTTPCall
 from raftkv.client.model import Event
 from raftkv.client.operations import Operation
-from raftkv.client.operations.key_operations import read_event
 from raftkv.client.programs.call_runner import CallRunner
 from raftkv.client.programs.iteration import Iteration
 from raftkv.client.results import ClientClosed, UnexpectedAnswer
 from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Stream
-from raftkv.common.json_library import orjson
+from raftkv.client.wire_types import EVENT, EVENTS, decode, events_of
 from raftkv.errors import BadRequest, Compacted, RaftKVError, RequestTimeout
 
 # How long a node may be silent. This bounds how long the events can be out of date unnoticed. A watch costs its node
@@ -43,6 +42,7 @@ MAX_SILENCE_SECONDS: Final = 10_800
 _BATCH_EVENTS: Final = 10_000  # about so many are returned at once, so that a slow reader does not fill its memory
 _AT_ONCE_SECONDS: Final = 0.001  # how long to wait for data that is certainly there, if it is
 _LINE_FEED: Final = ord("\n")
+_EXTENSIONS: Final = {"X-Raft-Member-Events": "true", "X-Raft-Event-Lists": "true"}
 
 
 class WatchProgram(Iteration[Event]):
@@ -226,7 +226,7 @@ class WatchProgram(Iteration[Event]):
     async def _connect(self, until: float) -> None:
         operation = self._make(self._silence_seconds / PROGRESS_PER_SILENCE)
         resumed = {"Last-Event-ID": str(self._position)} if self._is_resumable else {}
-        operation = replace(operation, headers={**operation.headers, **resumed, "X-Raft-Member-Events": "true"})
+        operation = replace(operation, headers={**operation.headers, **resumed, **_EXTENSIONS})
         if self._call is None:
             now = self._runner.runtime.now()
             self._call = self._runner.core.call(operation, timeout_seconds=self._patience_seconds, now=now)
@@ -336,13 +336,10 @@ class WatchProgram(Iteration[Event]):
     def _handle(self, message: StreamMessage, now: float) -> None:
         if message.event == "unauthorized":  # the next request logs in again, or gets the error with its details
             raise ExchangeFailed("the token or the right of the watch has ended", maybe_received=True)
-        handler = _HANDLERS.get(message.event)
-        if handler is None:
+        if message.event not in _HANDLERS:
             return  # a type that only newer servers send
-        try:
-            body = Fields(_ANSWER, orjson.loads(message.data))
-        except ValueError:
-            raise UnexpectedAnswer(200, f"the data of an event is not JSON: {message.data[:80]!r}") from None
+        read, handler = _HANDLERS[message.event]
+        body = read(message)
         if self._has_message or self._position is None:
             # The first message of a resumed stream does not count: a node sends it even if it is partitioned.
             self._heard_at = now
@@ -350,10 +347,9 @@ class WatchProgram(Iteration[Event]):
         self._has_message = True
         handler(self, message, body)
 
-    def _on_event(self, message: StreamMessage, body: Fields) -> None:
-        event = read_event(body, is_last=message.id is not None)
-        if self._position is None or event.revision > self._position:
-            self._part.append(event)
+    def _on_events(self, message: StreamMessage, events: list[Event]) -> None:
+        position = self._position
+        self._part += events if position is None else [event for event in events if event.revision > position]
         if message.id is not None:
             self._move_to(_revision_of(message.id))
             self.at_hand.extend(self._part)
@@ -382,15 +378,22 @@ class WatchProgram(Iteration[Event]):
         self._is_resumable = True
 
 
-_HANDLERS: Final[dict[str, Callable[[WatchProgram, StreamMessage, Fields], None]]] = {
-    "put": WatchProgram._on_event,
-    "delete": WatchProgram._on_event,
-    "progress": WatchProgram._on_progress,
-    "members": WatchProgram._on_members,
-    "compacted": WatchProgram._on_compacted,
-    "overflow": WatchProgram._on_overflow,
+def _read_events(message: StreamMessage) -> list[Event]:
+    changes = decode(EVENTS, message.data) if message.event == "events" else [decode(EVENT, message.data)]
+    return events_of(changes, is_whole=message.id is not None)
+
+
+def _read_fields(message: StreamMessage) -> Fields:
+    return fields_of(Answer(status=200, headers={}, body=message.data.encode()))
+
+
+_HANDLERS: Final[dict[str, tuple[Callable[[StreamMessage], Any], Callable[..., None]]]] = {
+    **dict.fromkeys(("put", "delete", "events"), (_read_events, WatchProgram._on_events)),
+    "progress": (_read_fields, WatchProgram._on_progress),
+    "members": (_read_fields, WatchProgram._on_members),
+    "compacted": (_read_fields, WatchProgram._on_compacted),
+    "overflow": (_read_fields, WatchProgram._on_overflow),
 }
-_ANSWER: Final = Answer(status=200, headers={}, body=b"")
 
 
 def check_wait(seconds: float) -> None:

@@ -11,10 +11,9 @@ from contextlib import ExitStack, contextmanager
 from functools import lru_cache
 from typing import Any, Final
 
-import h11
-
-from raftkv.common.dialing.blocking_http import ResponseTooLarge, exchange
+from raftkv.common.dialing.blocking_http import ResponseTooLarge, encode_request, exchange
 from raftkv.common.dialing.host_names import Dialing
+from raftkv.common.dialing.response_parser import MalformedHttp
 from raftkv.common.dialing.socket_race import connect_socket
 from raftkv.common.discovery.source_model import SourceAccess, SourceFailed, SourceName
 from raftkv.common.file_kinds import read_secret
@@ -70,19 +69,19 @@ def request_json(
     body = b"" if document is None else json.dumps(document).encode()
     fields = {"Host": join_address(*name.server), "Connection": "close", "Content-Length": str(len(body)), **headers}
     try:
-        request = h11.Request(method=method, target=path, headers=[*fields.items()])
+        request = encode_request(method, path, fields, body)
         try:
-            status, data = _exchange(name, access, request, body)
+            status, data = _exchange(name, access, request)
         except _CertificateDemanded:
             if not access.cert_file:
                 raise
             _demanding.add(name.server)
-            status, data = _exchange(name, access, request, body)
+            status, data = _exchange(name, access, request)
     except TimeoutError:
         raise SourceFailed(f"no answer within {access.timeout_seconds:g} s") from None
     except OSError as error:
         raise SourceFailed(error.strerror or str(error)) from None
-    except h11.ProtocolError:  # its text may quote a token
+    except MalformedHttp:
         raise SourceFailed("malformed or incomplete HTTP response") from None
     if status != 200:
         raise SourceRefused(f"status {status}: {data[:200].decode(errors='replace').strip()!r}")
@@ -98,7 +97,7 @@ def _tls_of(ca_file: str, cert_file: str = "", key_file: str = "") -> ClientTls:
         raise SourceFailed(str(error)) from None
 
 
-def _exchange(name: SourceName, access: SourceAccess, request: h11.Request, body: bytes) -> tuple[int, bytes]:
+def _exchange(name: SourceName, access: SourceAccess, request: bytes) -> tuple[int, bytes]:
     dialing = Dialing(*name.server)
     if not name.is_https:
         dialing.forget()  # only a certificate shows that the last known address is still that of the source
@@ -106,13 +105,13 @@ def _exchange(name: SourceName, access: SourceAccess, request: h11.Request, body
         connection = stack.enter_context(connect_socket(dialing, access.timeout_seconds))
         deadline = time.monotonic() + access.timeout_seconds
         if not name.is_https:
-            return _request(connection, request, body, deadline)
+            return _request(connection, request, deadline)
         presents = bool(access.cert_file) and (not access.is_cert_on_demand or name.server in _demanding)
         tls = _tls_of(access.ca_file, access.cert_file, access.key_file) if presents else _tls_of(access.ca_file)
         try:
             host = server_name(dialing.name)
             connection = stack.enter_context(tls.context().wrap_socket(connection, server_hostname=host))
-            return _request(connection, request, body, deadline)
+            return _request(connection, request, deadline)
         except OSError as error:
             if not (reason := tls.refusal(pending_alert(connection, error))):
                 raise
@@ -121,9 +120,9 @@ def _exchange(name: SourceName, access: SourceAccess, request: h11.Request, body
             raise _CertificateDemanded(f"{reason}; set discovery.certFile, or RAFTKV_DISCOVER_CERT") from None
 
 
-def _request(connection: socket.socket, request: h11.Request, body: bytes, deadline: float) -> tuple[int, bytes]:
+def _request(connection: socket.socket, request: bytes, deadline: float) -> tuple[int, bytes]:
     try:
-        head, data = exchange(connection, request, body, deadline, max_bytes=MAX_RESPONSE_BYTES)
+        head, data = exchange(connection, request, deadline, max_bytes=MAX_RESPONSE_BYTES)
     except ResponseTooLarge:
         raise SourceFailed(f"the response is larger than {MAX_RESPONSE_BYTES} bytes") from None
-    return head.status_code, data
+    return head.status, data

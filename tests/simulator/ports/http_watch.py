@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import pairwise
 from typing import Any
 
 from raftkv.errors import Compacted, OutcomeUnknown, Overflow, RaftKVError
@@ -48,6 +49,8 @@ class HttpWatch:
             progress=request.progress_seconds,
         )
         headers = [f"Last-Event-ID: {request.from_revision - 1}"] if request.resumes and request.from_revision else []
+        if request.deletes:  # the other quarter of the watchers reads the stream of curl and browsers
+            headers.append("X-Raft-Event-Lists: true")
         status, document = await self._connection.request(route, headers)
         return OutcomeUnknown() if status == 200 else error_of(status, document, route, "future_revision")
 
@@ -64,6 +67,11 @@ class HttpWatch:
                     self._receiver.ended(Compacted(document["compact_revision"]))
                 case b"overflow":
                     self._receiver.ended(Overflow(document["revision"]))
+                case b"events":
+                    for each, following in pairwise(document):
+                        revision = each["kv"]["mod_revision"]
+                        self._changed(each, None if revision == following["kv"]["mod_revision"] else b"%d" % revision)
+                    self._changed(document[-1], fields.get(b"id"))
                 case _:
                     self._changed(document, fields.get(b"id"))
 

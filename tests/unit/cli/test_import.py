@@ -194,7 +194,7 @@ class ImportTests(SynchronousTestCase):
         ):
             done = self.run_import(text)
             self.assertEqual((done.exit_code, self.content()), (1, {"app/db": "old"}), text)
-            self.assertIn("line 1, column", done.stderr)
+            self.assertRegex(done.stderr, "(line|record) 1: .*expected one JSON object")
         done = self.run_import(indented(record, {"key": "leased", "value": "", "lease": 2**64}), "--skip-leased")
         self.assertEqual(done.output, "1 key imported, 1 with a lease left out\n")
         self.assertEqual(self.content(), {"app/db": record["value"]})

@@ -360,8 +360,10 @@ def troubled(pieces: Iterator[bytes], trouble: str | None) -> Iterator[bytes]:
             deque(pieces, maxlen=0)
         return
     for piece in pieces:
-        if trouble == "end stream" and b"event: put" in piece:
-            yield piece[: piece.rfind(b"event: put")]  # the last event of a revision is missing
+        if trouble == "end stream" and b'{"type":"put"' in piece:
+            # Only a list without the last event of a revision, and so without an id.
+            events = piece[piece.rindex(b"data: [") : piece.rindex(b',{"type":"put"')]
+            yield piece[: piece.rindex(b"event: events")] + b"event: events\n%b]\n\n" % events
             return
         yield piece
 

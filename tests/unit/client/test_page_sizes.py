@@ -290,7 +290,7 @@ class LinkTests(ClientTestCase):
 
 
 class DecodingTests(ClientTestCase):
-    """A long page is decoded by columns, with the same results and errors as a short one."""
+    """A long page has the same results and errors as a short one."""
 
     plain = ({"key": "a", "value": "ä", **NUMBERS},) * 9
 
@@ -316,10 +316,12 @@ class DecodingTests(ClientTestCase):
 
     def test_malformed(self) -> None:
         """The error names the record."""
-        changes: Any = {"key": 1}, {"value": None}, {"value": []}, {"version": True}, {"lease": "1"}
+        changes: Any = {"key": 1}, {"value": []}, {"version": True}, {"lease": "1"}
         changes += {"mod_revision": 1.5}, {"value_base64": "!"}, {"value_base64": []}, {"key_base64": {}}
         for wrong in (None, [], "a", {}, *({**self.plain[0], **change} for change in changes)):
             self.assertIn("kvs[9]", str(self.error_of(self.page(*self.plain, wrong), UnexpectedAnswer)))
+        without_value = self.page({"key": "b", **NUMBERS})
+        self.assertIn("'b' has no value", str(self.error_of(without_value, UnexpectedAnswer)))
 
 
 @marks.long

@@ -101,7 +101,7 @@ class CutTests(SynchronousTestCase):
     @given(st.lists(st.binary(min_size=1, max_size=20), max_size=5), CUTS)
     def test_chunks(self, chunks: list[bytes], cuts: list[int]) -> None:
         """However the reads are cut, all chunks arrive before the end of the body, or before its error."""
-        for end, reason in ((b"0\r\n\r\n", ""), (b"no size\r\n", "illegal chunk header"), (b"", "peer closed")):
+        for end, reason in ((b"0\r\n\r\n", ""), (b"no size\r\n", "malformed HTTP"), (b"", "the connection was closed")):
             stream = self.open(FakePipe(*cut(HEAD + chunked(*chunks) + end, cuts)))
             body = b""
             problem = ""

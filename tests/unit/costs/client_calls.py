@@ -19,8 +19,9 @@ from unittest.mock import patch
 
 from twisted.internet.testing import MemoryReactorClock
 
-from raftkv.client import KVClient, NativeClient, aio, http_connections, sync
+from raftkv.client import KVClient, NativeClient, aio, sync
 from raftkv.client.sync import worker
+from raftkv.common.dialing import response_parser
 from raftkv.kvstore import commands
 from tests.support.executed_lines import uncounted
 from tests.support.steady_cluster import SteadyClusterTestCase
@@ -51,8 +52,7 @@ class _ClientCalls(SteadyClusterTestCase):
     def measure(self):
         self.setUp()
         self.write(commands.put(b"k", b"v"))
-        http_connections._parse_head.cache_clear()
-        http_connections._parse_header.cache_clear()
+        response_parser._cached_head.cache_clear()
         with ExitStack() as self.stack:
             if gc.isenabled():  # the collector would run the finalizers of other tests
                 gc.disable()

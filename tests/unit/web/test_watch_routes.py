@@ -71,6 +71,26 @@ class EventTests(StreamTestCase):
         lines = [line for line in self.told().split("\n") if not line.startswith("data")]
         self.assertEqual(lines, ["event: put", "", "event: put", "id: 1", "", ""])
 
+    def lists(self) -> list[tuple[str | None, str]]:
+        """Return the id and the keys of each new message, which must be a list."""
+        messages = [dict(line.split(": ", 1) for line in each.split("\n")) for each in self.told().split("\n\n")[:-1]]
+        self.assertEqual({each["event"] for each in messages}, {"events"})
+        return [(each.get("id"), "".join(one["kv"]["key"] for one in json.loads(each["data"]))) for each in messages]
+
+    def test_list_of_revisions(self) -> None:
+        """A client that asks for lists gets several revisions in one message, with the id of the last."""
+        self.open("/v1/watch?prefix=", "X-Raft-Event-Lists: true")
+        self.write(transaction([], [put(b"a", b""), put(b"b", b"")], []), delete(b"a"))
+        self.assertEqual(self.lists(), [("2", "aba")])
+
+    def test_lists_of_a_large_revision(self) -> None:
+        """A list has at most 32 KiB, or one event. Only the last list of a revision has its id."""
+        self.open("/v1/watch?prefix=", "X-Raft-Event-Lists: true")
+        self.write(transaction([], [put(key, b"x" * 12 * KIB) for key in (b"a", b"b", b"c")], []))
+        self.assertEqual(self.lists(), [(None, "ab"), ("1", "c")])
+        self.write(transaction([], [put(b"d", b"x" * 40 * KIB), put(b"e", b"")], []))
+        self.assertEqual(self.lists(), [(None, "d"), ("2", "e")])
+
     def test_filters(self) -> None:
         """Only puts or only deletes; without the previous record, if the client does not want it."""
         self.open("/v1/watch?key=a&filter=delete&prev_kv=false")
