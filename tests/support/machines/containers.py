@@ -179,7 +179,8 @@ class MachinesTestCase(SynchronousTestCase):
         prelude = "exec 2>&1; mount --bind own_hosts /etc/hosts\n"
         prelude += "[ ! -e raftkv-cluster/admin.env ] || . raftkv-cluster/admin.env"
         variables = environment({"PATH": f"{self.home / 'bin'}:{os.environ['PATH']}", "HOME": str(self.home)})
-        command = [*self.network.wrapper("laptop"), "bash", "-ec", f"{prelude}\n{script}"]
+        # Tests that a shell has started in the background would ignore Ctrl-C.
+        command = [*self.network.wrapper("laptop"), "env", "--default-signal", "bash", "-ec", f"{prelude}\n{script}"]
         return subprocess.Popen(
             command,
             cwd=self.home,
