@@ -14,11 +14,12 @@ from unittest import SkipTest
 from raftkv.cli.bundle import build_bundle
 from tests.acceptance import test_pythons
 from tests.functional.bundle_test_case import GLIBC_LIBRARY, LOAD_ALL, BundleTestCase
-from tests.functional.processes import ROOT
+from tests.functional.processes import PATIENCE_SECONDS, ROOT
 from tests.support.bundles import bundle, copy_source, wheel
 
 WITHOUT_PINS = "2439b61"  # 0.12.0
 TWISTD = ("-P", "-c", "from twisted.scripts.twistd import run; run()")
+EMULATED_SECONDS = 10 * PATIENCE_SECONDS  # Python is that much slower under qemu
 
 
 def old_glibc(platform: str) -> Path:
@@ -101,7 +102,7 @@ class OtherSystemTests(BundleTestCase):
             raise SkipTest("qemu-user is not installed; run make acceptance")
         root = self.unpack(bundle(architecture="aarch64"))
         python = (qemu, "-L", old_glibc("linux-aarch64"), root / "bin/python")
-        libraries = self.output(*self.bare(), *python, "-P", "-c", LOAD_ALL).splitlines()
+        libraries = self.output(*self.bare(), *python, "-c", LOAD_ALL, limit_seconds=EMULATED_SECONDS).splitlines()
         self.assertEqual(
             [each for each in libraries if str(root) not in each and not re.search(GLIBC_LIBRARY, each)], []
         )
@@ -110,8 +111,9 @@ class OtherSystemTests(BundleTestCase):
             "with lmdb.open('lmdb').begin(write=True) as writes:\n"
             "    print(platform.machine(), rocks['a'], writes.put(b'a', b''))"
         )
-        self.assertEqual(self.output(*self.bare(), *python, "-c", program), "aarch64 1 True\n")
-        self.start(self.make_node(), *python, *TWISTD)
+        said = self.output(*self.bare(), *python, "-c", program, limit_seconds=EMULATED_SECONDS)
+        self.assertEqual(said, "aarch64 1 True\n")
+        self.start(self.make_node(), *python, *TWISTD, limit_seconds=EMULATED_SECONDS)
 
     def test_oldest_glibc(self) -> None:
         """A node with RocksDB and a worker runs in a root that has nothing but glibc 2.28."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -25,10 +24,9 @@ GLIBC_LIBRARY = r"/(ld|lib(c|m|dl|rt|util|pthread))[-.][^/]*$"
 class BundleTestCase(FunctionalTestCase):
     timeout = 900
 
-    def unpack(self, built: Bundle, name: str = "a bundle") -> Path:
+    def unpack(self, built: Bundle) -> Path:
         """Unpack a bundle for this test."""
-        self.addCleanup(shutil.rmtree, self.folder / name, ignore_errors=True)
-        return unpack(built, self.folder / name)
+        return unpack(built, self.folder / "data/a bundle")  # that folder is deleted after the nodes have ended
 
     def bare(self, *variables: str) -> tuple[str, ...]:
         """Return a wrapper that hides this checkout and its environment."""
@@ -40,11 +38,11 @@ class BundleTestCase(FunctionalTestCase):
         self.assertEqual(done.returncode, 0, done.stdout[-5000:] + done.stderr[-5000:])
         return done.stdout
 
-    def start(self, node: Node, *twistd: str | Path) -> None:
+    def start(self, node: Node, *twistd: str | Path, limit_seconds: float = PATIENCE_SECONDS) -> None:
         """Start a node with a command for twistd, and check that it serves a write."""
         node.command = (*self.bare(), *map(str, twistd), "-n", "--pidfile=", "raftkv", "--config", node.path.name)
         node.start()
-        self.wait_ready(node)
+        self.wait_ready(node, limit_seconds=limit_seconds)
         self.assertEqual(node.set("greeting", "hello").status, 200)
         self.assertEqual(node.get("greeting"), "hello")
 
