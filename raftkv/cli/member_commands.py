@@ -79,7 +79,7 @@ def _node_health(member: Member, node: NodeStatus | None, voter: Voter | None) -
     if node.get("alarms"):
         return f"alarm: {', '.join(map(str, node['alarms']))}"
     if member.healthy is False:
-        return f"silent for {member.last_contact:.1f} s"
+        return _health(member)
     if voter is not None and voter.state != "current":
         return voter.state
     return "ok" if member.healthy else "answers"
@@ -186,7 +186,7 @@ def _show(calls: ClusterCalls, cluster: Cluster) -> None:
                 _role(each),
                 each.raft_addr,
                 each.http_addr,
-                "-" if each.match_index is None else str(each.match_index),
+                str(each.match_index or "-"),
                 _health(each),
             )
             for each in cluster.members
@@ -210,4 +210,5 @@ def _health(each: Member) -> str:
         return "unknown"
     if each.healthy:
         return "ok"
-    return f"silent for {each.last_contact:.1f} s" if each.last_contact is not None else "silent"
+    bound = "" if each.match_index else "at least "  # a new leader counts from its election
+    return f"silent for {bound}{each.last_contact:.1f} s" if each.last_contact is not None else "silent"

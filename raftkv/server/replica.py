@@ -78,7 +78,10 @@ from raftkv.server.state.token_cleanup import TokenCleanup
 from raftkv.server.watching import Watches
 from raftkv.transport.memory_account import MemoryAccount
 
-_HEALTH_FIELDS: Final = ("match_index", "healthy", "last_contact", "disk", "leader_priority", "round_trip")
+_HEALTH_FIELDS: Final = (
+    *("match_index", "healthy", "last_contact", "last_contact_is_minimum"),
+    *("disk", "leader_priority", "round_trip"),
+)
 _STATUS_SECONDS: Final = 1.0  # how long another member may take to report its status
 
 
@@ -595,6 +598,7 @@ class Replica(Service):
                 "match_index": node.stable_index,
                 "healthy": True,
                 "last_contact": 0.0,
+                "last_contact_is_minimum": False,
                 "disk": node.disk_room.name.lower(),
                 "leader_priority": node.leader_priority,
                 "round_trip": None,
@@ -607,6 +611,8 @@ class Replica(Service):
             "match_index": progress.match_index,
             "healthy": silent_seconds < self._config.election_timeout_seconds,
             "last_contact": round(silent_seconds, 3),
+            # Until its first response, the time counts from the election.
+            "last_contact_is_minimum": not progress.match_index and progress.priority is None,
             "disk": progress.room.name.lower() if progress.room is not None else None,
             "leader_priority": progress.priority,
             "round_trip": progress.round_trip_seconds and round(progress.round_trip_seconds, 6),

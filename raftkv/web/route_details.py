@@ -130,6 +130,8 @@ that the node cannot open. `machine` has its wall clock, the recent time of a lo
 """,
     "GET /v1/cluster": """\
 A learner whose machine has been replaced has `standby` if a whole set has replaced it, and `former` once it is gone.
+With `last_contact_is_minimum`, the member has not answered this leader yet: `last_contact` is a lower bound. A
+`match_index` of 0 means that the leader knows nothing of the member's log.
 """,
     "GET /v1/cluster/status": "The status of each member by its id; null if it does not answer within a second.",
     "GET /v1/cluster/fault-tolerance": """\
