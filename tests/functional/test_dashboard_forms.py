@@ -396,4 +396,4 @@ class KeyTests(DashboardTestCase):
         )
         self.go("keys/a", "The history is too long")
         self.assertNotIn("of a", self.text())
-        self.assertEqual(self.browser.run("polls.map((path) => path.includes('filter=delete'))"), [True] * 101)
+        self.assertEqual(self.browser.run("polls.map((path) => path.includes('filter=delete'))"), [True] * 100)

@@ -120,7 +120,7 @@ class ListTests(FolderTestCase):
         )
         self.wait_for("document.querySelector('td a')?.innerText === 'new'")
         self.administer("DELETE", f"/ns/shop/v1/leases/{lease}")
-        self.see("This lease has ended")
+        self.see("There is no such lease")
 
     def test_waiters(self) -> None:
         """A lock lists its first waiters in order and as text, and the question names the next holder."""
@@ -155,7 +155,7 @@ class ListTests(FolderTestCase):
 
     def test_last_page_ends(self) -> None:
         """If all rows of the last page end, the previous page is shown."""
-        for view, is_empty in (("locks", "Nothing is locked"), ("leases", "There are no leases")):
+        for view, is_empty in (("locks", "Nothing is locked"), ("leases", "You have no leases")):
             paths = [f"/ns/shop/v1/locks/{view}{number:02}" for number in range(53)]
             leases = [self.node.request("POST", path, {"ttl": 900}).json["lease"] for path in paths]
             self.go(view, "", "Page 1")

@@ -8,7 +8,7 @@ import { bytes, moment, number, plural } from "./format.js";
 import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
 import { Range } from "./rights.js";
 import { ask, Empty, Failure, Message, Pager, say, Table, Text } from "./widgets.js";
-import { html, useState } from "./vendor/preact.js";
+import { html, useEffect, useState } from "./vendor/preact.js";
 
 const RECENT_REVISIONS = 20;
 
@@ -133,7 +133,11 @@ function Named({ kind }) {
 function Tokens({ self, isAdmin }) {
   const { data, error, reload } = useRepeated(() => readAccounts("token"), 5, []);
   const [users, setUsers] = useState(null); // while the dialog is open
-  const [secret, setSecret] = useState("");
+  const [created, setCreated] = useState(null);
+  const secret = created?.token;
+  // The secret goes when its token leaves the list. A list from before its creation lacks it too.
+  const listedId = data?.find(({ id }) => id === created?.id)?.id;
+  useEffect(() => () => setCreated((now) => (now?.id === listedId ? null : now)), [listedId]);
   const action = useAction();
   const open = async () =>
     setUsers(isAdmin ? (await readAccounts("user")).filter(({ name }) => name !== "anonymous") : [{ name: self.user, roles: self.roles }]);
@@ -158,7 +162,7 @@ function Tokens({ self, isAdmin }) {
       <p><code class="secret">${secret}</code></p>
       <div class="actions">
         <button type="button" onClick=${() => action.run(() => navigator.clipboard.writeText(secret).then(() => say("Copied.")))}>Copy</button>
-        <button type="button" onClick=${() => setSecret("")}>Hide</button>
+        <button type="button" onClick=${() => setCreated(null)}>Hide</button>
       </div>
     </${Message}>`}
     <${Listing} kind="token" rows=${data} columns=${columns} onNew=${() => action.run(open)} />
@@ -168,7 +172,7 @@ function Tokens({ self, isAdmin }) {
       initial=${{ user: self.user }}
       Fields=${TokenFields}
       users=${users}
-      onSave=${async (document) => setSecret((await createToken(document)).token)}
+      onSave=${async (document) => setCreated(await createToken(document))}
       onClose=${() => (setUsers(null), reload())}
     />`}
   `;
@@ -192,7 +196,7 @@ function AuditEntries({ query }) {
   return html`
     ${entries.length
       ? html`<${Table} columns=${AUDIT_COLUMNS} rows=${entries} />`
-      : html`<${Empty} title="No matching changes">An earlier revision includes older changes.</${Empty}>`}
+      : html`<${Empty} title="No matching changes">An earlier revision may include older changes.</${Empty}>`}
     <${Pager} pages=${pages} />
     <p class="note">Oldest first. Changes of keys are available from revision ${number(since)}.</p>
   `;
@@ -221,8 +225,8 @@ export function Accounts({ self, rights, state, item }) {
   if (!rights.has("admin"))
     return html`
       <h1>Your account</h1>
-      <${Table} columns=${[["User", () => self.user], ["Roles", () => listed(self.roles)], ...RIGHTS]} rows=${[self]} />
-      <section><h2>Tokens</h2><${Tokens} self=${self} /></section>
+      <div class="accounts"><${Table} columns=${[["User", () => self.user], ["Roles", () => listed(self.roles)], ...RIGHTS]} rows=${[self]} /></div>
+      <section class="accounts"><h2>Tokens</h2><${Tokens} self=${self} /></section>
     `;
   const parts = {
     users: ["Users", html`<${Named} kind="user" />`],
@@ -239,6 +243,6 @@ export function Accounts({ self, rights, state, item }) {
     <nav aria-label="Accounts">
       ${Object.entries(parts).map(([name, [title]]) => html`<a href=${linkTo("accounts", name)} aria-current=${name === shown ? "page" : undefined}>${title}</a>`)}
     </nav>
-    <section key=${shown}><h2 class="visually-hidden">${parts[shown][0]}</h2>${parts[shown][1]}</section>
+    <section key=${shown} class="accounts"><h2 class="visually-hidden">${parts[shown][0]}</h2>${parts[shown][1]}</section>
   `;
 }

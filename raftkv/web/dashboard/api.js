@@ -6,10 +6,7 @@ import { keyField, rawOf, toUrl, withExactKeys } from "./binary_keys.js";
 const TIMEOUT_MS = 15_000;
 const OVERDUE_MS = 3200; // without a leader, a node refuses a request after 3 s, which is no silence
 const TOLERANCE_PATH = "v1/cluster/fault-tolerance"; // takes as long again if a voter lags
-const MAX_SEARCH_STEPS = 100; // polls and examined deletes, in the search for deleted keys
-const FIRST_SEARCHED = 1000; // revisions
-const MAX_REFUSALS = 20; // of one request in that search
-const LIMITED_PAUSE_MS = 2000; // after each of them
+const FIRST_SEARCHED = 1000; // revisions, in the search for deleted keys
 const NAMES_AT_ONCE = 2000; // of a folder or a lease
 const RECONNECT_MS = 2000;
 const PROGRESS_SECONDS = 2; // of a watch
@@ -212,59 +209,46 @@ export async function readRecords(keys) {
   return (await request("POST", scoped("v1/get"), {}, { keys_base64: keys.map(rawOf).map(btoa) }, true)).kvs;
 }
 
-/** Make a request of a search, and repeat it at a rate limit: a new search would use up the limit again. */
-async function patiently(read) {
-  for (let refusals = 0; ; refusals += 1) {
-    try {
-      return await read();
-    } catch (error) {
-      if (error.status !== 429 || refusals === MAX_REFUSALS) throw error;
-      await new Promise((resume) => setTimeout(resume, LIMITED_PAUSE_MS));
-    }
-  }
-}
-
 /**
  * Search the deletes of a `{ key }` or in a `{ prefix }`, the newest first. A watch only reads forward, so the search goes
  * back in growing parts of the history.
  *
- * @param undoOf is given the revision and the keys of a delete, and returns a result that ends the search, or nothing.
+ * @param search as `useSearch` passes it.
+ * @param undoOf is given the revision and the keys of a delete, and returns a result to show with its `revision`, or nothing.
  * @param known the revision of a delete to try first, without its keys.
- * @returns that result with its `revision`, or `{}`. `isTooLong` says that the search has ended before the history.
+ * @returns in `compacted` the revision up to which the history lacks deletes; 0 if it is complete.
  */
-async function searchDeletes(range, undoOf, known) {
-  const poll = (from) => get(scoped("v1/watch"), { ...range, filter: "delete", prev_kv: false, poll: 0, from_revision: from });
-  const tried = (revision, keys) => undoOf(revision, keys).then((undo) => undo && { revision, ...undo }, falseFor("compacted"));
-  let found = known && (await tried(known));
-  let [oldest, steps] = [1, MAX_SEARCH_STEPS];
-  for (let end = found ? 0 : (await poll()).revision + 1, size = FIRST_SEARCHED; end > oldest; end -= size, size *= 4) {
-    const deletes = new Map();
-    for (let from = Math.max(oldest, end - size); from < end; ) {
-      if (!steps--) return { isTooLong: true };
-      try {
-        const { events, revision } = await patiently(() => poll(from));
-        for (const { kv } of events) if (kv.mod_revision < end) deletes.set(kv.mod_revision, (deletes.get(kv.mod_revision) ?? new Set()).add(kv.key));
-        from = revision + 1;
-      } catch (error) {
-        if (error.code !== "compacted") throw error;
-        from = oldest = Math.max(from, error.document.compact_revision);
-      }
+async function searchDeletes(search, range, undoOf, known) {
+  const poll = (from) => search.send(() => get(scoped("v1/watch"), { ...range, filter: "delete", prev_kv: false, poll: 0, from_revision: from }));
+  let compacted = 0;
+  const noteCompaction = (error) => (error.code === "compacted" ? void (compacted = error.document.compact_revision) : Promise.reject(error));
+  const first = known && !search.isContinued && (await undoOf(known).catch(noteCompaction));
+  if (first) await search.show({ revision: known, ...first });
+  search.end ??= (await poll()).revision + 1;
+  for (let size = FIRST_SEARCHED; search.end > Math.max(1, compacted); size *= 4) {
+    const [start, deletes] = [Math.max(1, search.end - size), new Map()];
+    for (let from = start; (from = Math.max(from, compacted)) < search.end; ) {
+      const { events = [], revision = 0 } = (await poll(from).catch(noteCompaction)) ?? {};
+      for (const { kv } of events) if (kv.mod_revision < search.end) deletes.set(kv.mod_revision, (deletes.get(kv.mod_revision) ?? new Set()).add(kv.key));
+      from = Math.max(from, revision + 1);
     }
     for (const [revision, keys] of [...deletes].reverse()) {
-      if (!steps--) return { isTooLong: true };
-      if ((found = await tried(revision, keys))) return found;
+      const undo = revision !== known && revision > compacted && (await undoOf(revision, keys).catch(noteCompaction));
+      search.end = revision;
+      if (undo) await search.show({ revision, ...undo });
     }
+    search.end = start;
   }
-  return found || {};
+  return { compacted };
 }
 
 /** Search the record of a key from `before` its last delete. */
-export const readLastValue = (key, known) => searchDeletes({ key }, async (revision) => ({ before: await patiently(() => readKey(key, revision - 1)) }), known);
+export const searchLastValue = (search, key, known) => searchDeletes(search, { key }, async (revision) => ({ before: await search.send(() => readKey(key, revision - 1)) }), known);
 
 /** List a folder, or only its part from the first to the last of `keys`, unless these bounds are too long for the node. */
-async function* pagesOfNames(prefix, keys, revision) {
+async function* pagesOfNames(search, prefix, keys, revision) {
   let range = keys ? spanOf(keys) : { prefix };
-  const read = (token) => patiently(() => readKeys({ ...range, revision, keys_only: true, limit: NAMES_AT_ONCE, continue: token }));
+  const read = (token) => search.send(() => readKeys({ ...range, revision, keys_only: true, limit: NAMES_AT_ONCE, continue: token }));
   let page = await read().catch((error) => (error.status === 413 ? ((range = { prefix }), read()) : Promise.reject(error)));
   yield page;
   while (page.continue) yield (page = await read(page.continue));
@@ -276,21 +260,21 @@ function spanOf(keys) {
 }
 
 /**
- * Search the last delete in a folder with keys that had no lease and are still missing; `names` has these, or the first of
+ * Search the deletes in a folder with keys that had no lease and are still missing; `names` has these, or the first of
  * them if there may be more (`isPartial`). `existing` has the keys of that delete that were set since.
  *
  * @param known the revision at which the whole folder was deleted.
  */
-export function readMissingKeys(prefix, known) {
+export function searchMissingKeys(search, prefix, known) {
   const undoOf = async (revision, deleted) => {
     const existing = [];
-    for await (const page of pagesOfNames(prefix, deleted, revision - 1)) {
+    for await (const page of pagesOfNames(search, prefix, deleted, revision - 1)) {
       const names = new Set(page.kvs.filter(({ key, lease }) => !lease && (deleted?.has(key) ?? true)).map(({ key }) => key));
-      if (names.size) for await (const { kvs } of pagesOfNames(prefix, names)) kvs.forEach(({ key }) => names.delete(key) && existing.push(key));
+      if (names.size) for await (const { kvs } of pagesOfNames(search, prefix, names)) kvs.forEach(({ key }) => names.delete(key) && existing.push(key));
       if (names.size) return { names: [...names], existing, isPartial: Boolean(page.continue) };
     }
   };
-  return searchDeletes({ prefix }, undoOf, known);
+  return searchDeletes(search, { prefix }, undoOf, known);
 }
 
 const revokeLease = (lease) => request("DELETE", scoped(`v1/leases/${lease}`));

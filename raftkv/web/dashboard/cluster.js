@@ -25,11 +25,12 @@ function requestsIn(metrics) {
 export function withSample(samples, { status, metrics }, at) {
   const last = samples.at(-1);
   const requests = requestsIn(metrics);
-  const sample = { at, node: status.node_id, revision: status.revision, keys: status.keys, requests };
-  if (!last || last.node !== sample.node || requests.count < last.requests.count) return [sample];
+  const sample = { at, node: status.node_id, uptime: status.uptime, leader: status.leader, revision: status.revision, keys: status.keys, requests };
+  if (!last || last.node !== sample.node || sample.uptime < last.uptime || requests.count < last.requests.count) return [sample];
   const seconds = (at - last.at) / 1000;
   const answered = requests.count - last.requests.count;
-  sample.changes = Math.max(0, status.revision - last.revision) / seconds;
+  // Without a leader the node learns of no changes, and afterwards it applies old ones.
+  if (last.leader && sample.leader) sample.changes = Math.max(0, status.revision - last.revision) / seconds;
   sample.requestRate = answered / seconds;
   sample.milliseconds = answered ? (1000 * (requests.sum - last.requests.sum)) / answered : undefined;
   return [...samples.slice(-MAX_SAMPLES + 1), sample];
@@ -59,7 +60,8 @@ function Figure({ label, value, unit, note, readings }) {
 function healthOf(member, status, voter) {
   if (member.former) return ["", "Former"];
   if (!status) {
-    const silent = member.healthy === false ? ` for ${duration(member.last_contact)}` : "";
+    const isMinimum = member.last_contact_is_minimum ?? member.match_index === 0; // a leader of 0.12.0 lacks the field
+    const silent = member.healthy === false ? ` for ${isMinimum ? "at least " : ""}${duration(member.last_contact)}` : "";
     return ["bad", `No answer${silent}`];
   }
   if (status.alarms.length) return ["warning", plural(status.alarms.length, "alarm")];
@@ -96,7 +98,7 @@ function Members({ status: own, cluster, statuses, voters }) {
     ["Role", ({ role }) => role],
     ["Priority", (member) => number(member.leader_priority), "numeric"],
     ["Round trip", (member) => (member.healthy && member.round_trip ? `${measure(member.round_trip * 1000)} ms` : "–"), "numeric"],
-    ["Entries behind", (member) => number(Math.max(0, commitIndex - (member.status?.applied_index ?? member.match_index ?? NaN))), "numeric"],
+    ["Entries behind", (member) => number(Math.max(0, commitIndex - (member.status?.applied_index ?? (member.match_index || NaN)))), "numeric"],
     ["Memory", ({ status }) => memoryOf(status?.machine ?? {}), "numeric"],
     ["Free disk space", ({ status }) => (status?.machine?.disk_bytes ? bytes(status.machine.free_bytes) : "–"), "numeric"],
     ["Running for", ({ status }) => duration(status?.uptime), "numeric"],

@@ -1,15 +1,15 @@
 // A folder: all keys below it with the start of their values, one page at a time.
 
 import { linkTo } from "./address.js";
-import { folderRemoval, readKeys, readMissingKeys, readRecords } from "./api.js";
+import { folderRemoval, readKeys, readRecords, searchMissingKeys } from "./api.js";
 import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
 import { bytes, number, plural } from "./format.js";
-import { useAction, usePages, useRepeated } from "./live.js";
+import { useAction, usePages, useSearch } from "./live.js";
 import { useManagedNotice } from "./managed.js";
 import { RestoreCommand } from "./shell_commands.js";
 import { bytesOf } from "./values.js";
-import { Failure, Message, Names, Pager, Path, Table, Text } from "./widgets.js";
+import { Failure, Message, Names, Pager, Path, sinceCompaction, Table, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
 
 const UNASKED_BYTES = 2_000_000; // of values on a page
@@ -53,14 +53,10 @@ function Rows({ prefix, kvs }) {
   `;
 }
 
-/** @param deletedAt the revision at which this page has deleted the folder. */
-function MissingKeys({ prefix, deletedAt }) {
-  const { data, error } = useRepeated(() => readMissingKeys(prefix, deletedAt), 0, [deletedAt]);
-  if (error) return html`<${Failure} error=${error} />`;
-  if (!data) return html`<p class="note">Searching the history…</p>`;
-  const { revision, names, existing, isPartial, isTooLong } = data;
-  if (isTooLong) return html`<p class="note">The history is too long to search all of it here. <code>raftkv export --revision N</code> reads the folder at an earlier revision.</p>`;
-  if (!names) return html`<p class="note">The history has no deleted key of this folder that is still missing and had no lease.</p>`;
+/** A delete with the command that undoes it, or the reason why the search has none. */
+function Undo({ prefix, isContinued, revision, names, existing, isPartial, isTooLong, compacted }) {
+  if (isTooLong) return html`<p class="note">The history is too long to search all of it at once.</p>`;
+  if (!names) return html`<p class="note">The history has no ${isContinued && "further "}deleted key of this folder that is still missing and had no lease.${sinceCompaction(compacted)}</p>`;
   return html`
     <${Message} kind="warning">
       <p>Revision ${number(revision)} deleted ${isPartial && "at least "}${plural(names.length, "key that is", "keys that are")} still missing:</p>
@@ -74,15 +70,26 @@ function MissingKeys({ prefix, deletedAt }) {
   `;
 }
 
+/** @param deletedAt the revision at which this page has deleted the folder. */
+function MissingKeys({ prefix, deletedAt }) {
+  const { data, error, next, isContinued } = useSearch((search) => searchMissingKeys(search, prefix, deletedAt), [deletedAt]);
+  // During a search the button stays, and keeps the focus.
+  return html`
+    ${data ? html`<${Undo} prefix=${prefix} isContinued=${isContinued} ...${data} />` : error ? html`<${Failure} error=${error} />` : html`<p class="note">Searching the history…</p>`}
+    ${(next || (isContinued && !data)) && html`<p key="more"><button type="button" aria-disabled=${!next} onClick=${next}>Find more deleted keys</button></p>`}
+  `;
+}
+
 /** @param offersWayBack whether to search the history: at once for an empty or deleted folder, and else on a click. */
 function Contents({ prefix, offersWayBack, deletedAt, onRefresh }) {
   const [isAsked, setAsked] = useState(false);
   const pages = usePages(readKeys, { prefix, keys_only: true }, 0);
   const at = useMemo(() => pages.at, [pages.data?.revision]); // later pages have the revision of the first one
+  const searches = isAsked || pages.data?.count === 0 || deletedAt > 0;
+  useEffect(() => setAsked(searches), [searches]); // the search keeps its place after an undo
   if (pages.error) return html`<${Failure} error=${pages.error} />`;
   if (!pages.data) return html`<p class="note">Reading…</p>`;
   const { kvs, count } = pages.data;
-  const searches = isAsked || !count || deletedAt > 0;
   return html`
     <p class="note">
       ${plural(count, "key")}, read at ${new Date(at).toLocaleTimeString("en-GB")}${" "}
@@ -100,7 +107,7 @@ export function FolderView({ prefix, rights, refreshes, onChanged }) {
   const { run, isBusy } = useAction();
   const [deletedAt, setDeletedAt] = useState();
   const managed = useManagedNotice({ prefix }, rights, refreshes);
-  const mayDelete = prefix !== "" && rights.allows("write", { prefix });
+  const mayWrite = rights.allows("write", { prefix });
   const describe = ({ names, count, leased }) => html`
     <p><${Text} value=${prefix} /> is deleted for all clients, with ${plural(count, "key")}:</p>
     <${Names} names=${names} count=${count} />
@@ -116,10 +123,10 @@ export function FolderView({ prefix, rights, refreshes, onChanged }) {
       ${prefix &&
       html`<div class="actions">
         ${rights.has("write") && html`<${Copy} range=${{ prefix }} onChanged=${onChanged} />`}
-        ${mayDelete && html`<button type="button" class="danger" disabled=${isBusy} onClick=${() => run(remove)}>Delete</button>`}
+        ${mayWrite && html`<button type="button" class="danger" disabled=${isBusy} onClick=${() => run(remove)}>Delete</button>`}
       </div>`}
     </div>
     ${managed}
-    <${Contents} key=${refreshes} prefix=${prefix} offersWayBack=${mayDelete} deletedAt=${deletedAt} onRefresh=${onChanged} />
+    <${Contents} key=${refreshes} prefix=${prefix} offersWayBack=${mayWrite} deletedAt=${deletedAt} onRefresh=${onChanged} />
   `;
 }

@@ -1,15 +1,15 @@
 // One key: its value, its earlier values, and changes that never overwrite those of other clients.
 
 import { DEFAULT_NAMESPACE, linkTo, place as currentPlace } from "./address.js";
-import { isLiving, keyRemoval, putKey, readAuthor, readKey, readLastValue, readLease, watch } from "./api.js";
+import { isLiving, keyRemoval, putKey, readAuthor, readKey, readLease, searchLastValue, watch } from "./api.js";
 import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
 import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
-import { useAction, useRepeated, whileVisible } from "./live.js";
+import { useAction, useRepeated, useSearch, whileVisible } from "./live.js";
 import { useManagedNotice } from "./managed.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
-import { ask, DECIMAL, Failure, mayDiscard, Message, NotLive, Path, say, signOf, Text } from "./widgets.js";
+import { ask, DECIMAL, Failure, mayDiscard, Message, NotLive, Path, say, signOf, sinceCompaction, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 const SHOWN_CHARACTERS = 20_000;
@@ -64,8 +64,8 @@ function Value({ record }) {
 
 /** When a key expires, with the remaining time of its lease. */
 function Expiry({ lease }) {
-  const { data, at } = useRepeated(() => readLease(lease, 1), 5, [lease]);
-  return html`${data && `in ${duration(data.remaining - (Date.now() - at) / 1000)}, `}with <a href=${linkTo("leases", String(lease))}>lease ${lease}</a>`;
+  const { data, at, error } = useRepeated(() => readLease(lease, 1), 5, [lease]);
+  return html`${data && !error && `in ${duration(data.remaining - (Date.now() - at) / 1000)}, `}with <a href=${linkTo("leases", String(lease))}>lease ${lease}</a>`;
 }
 
 /** When a revision was written and by whom; nothing if the node does not know. It needs the right `admin`. */
@@ -155,7 +155,7 @@ function KeyForm({ name, record, base, lostLease, onDone, isEdited, children }) 
       </fieldset>
       ${lost > 0 && html`<${Message} kind="warning">The key had lease ${lost}, and comes back without it. It never expires, unless you choose a time.</${Message}>`}
       <${Failure} error=${error} />
-      ${conflict && html`<${Conflict} ...${conflict} mayBeOwn=${isInDoubt} onOverwrite=${() => form.current.reportValidity() && save(conflict.found?.mod_revision ?? 0)} />`}
+      ${conflict && html`<${Conflict} ...${conflict} expiry=${expiry} ownLease=${expiry === "keep" && record.lease} mayBeOwn=${isInDoubt} onOverwrite=${() => form.current.reportValidity() && save(conflict.found?.mod_revision ?? 0)} />`}
       <div class="actions">
         <button type="button" disabled=${isBusy} onClick=${cancel}>Cancel</button>
         <button class="primary" disabled=${isBusy || Boolean(conflict)}>Save</button>
@@ -164,7 +164,7 @@ function KeyForm({ name, record, base, lostLease, onDone, isEdited, children }) 
   `;
 }
 
-const Conflict = ({ found, isNew, mayBeOwn, onOverwrite }) => html`
+const Conflict = ({ found, isNew, expiry, ownLease, mayBeOwn, onOverwrite }) => html`
   <${Message} kind="warning">
     <p>
       <strong>Nothing was saved.</strong>${" "}
@@ -172,6 +172,7 @@ const Conflict = ({ found, isNew, mayBeOwn, onOverwrite }) => html`
       ${mayBeOwn && " Your earlier attempt may have been applied."}
     </p>
     ${found && html`<${Value} record=${found} />`}
+    ${found?.lease > 0 && found.lease !== ownLease && html`<p>This value expires with lease ${found.lease}. With yours, the key loses that lease${expiry === "never" && ", and never expires"}.</p>`}
     <button type="button" onClick=${onOverwrite}>${found ? "Replace this value with mine" : "Create the key again"}</button>
   </${Message}>
 `;
@@ -239,11 +240,12 @@ function DeletedValues() {
  * @param deletedAt the revision of that delete, if the page has seen it.
  */
 function LastValue({ name, deletedAt, mayAudit, onRestore }) {
-  const { data, error } = useRepeated(() => readLastValue(name, deletedAt), 0, [deletedAt]);
+  const { data, error, next } = useSearch((search) => searchLastValue(search, name, deletedAt), [deletedAt]);
   if (error) return html`<${Failure} error=${error} />`;
   if (!data) return html`<p class="note">Searching the history…</p>`;
-  const { revision, before: record, isTooLong } = data;
-  if (!record) return html`<p>${isTooLong ? "The history is too long to find its last value here." : "The history has no value of this key."}</p>`;
+  const { revision, before: record, isTooLong, compacted } = data;
+  if (isTooLong) return html`<p>The history is too long to search all of it at once. <button type="button" onClick=${next}>Continue</button></p>`;
+  if (!record) return html`<p>The history has no value of this key.${sinceCompaction(compacted)}</p>`;
   return html`
     <div class="detail-head">
       <h3>Last value</h3>
@@ -261,6 +263,7 @@ function Versions({ record, current, mayAudit, onRestore }) {
   const [error, setError] = useState(null);
   const more = async () => {
     const found = [...versions];
+    setError(null);
     try {
       for (let count = 0; count < VERSIONS_AT_ONCE; count += 1) {
         const newer = found.at(-1) ?? record;

@@ -4,7 +4,7 @@
 import { linkTo } from "./address.js";
 import { readKeys } from "./api.js";
 import { number, plural } from "./format.js";
-import { PAGE_LENGTH } from "./live.js";
+import { maySucceedLater, PAGE_LENGTH, RETRY_SECONDS } from "./live.js";
 import { queryOf, restOf } from "./rights.js";
 import { Failure, Pager, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
@@ -56,15 +56,19 @@ export function Matches({ ranges, part, tree: { pages, selected } }) {
     if (isRunning) advance(search, ranges, pattern).then((next) => isWanted && setSearch(next), (error) => isWanted && setPause({ error }));
     return () => (isWanted = false);
   }, [search, isRunning]);
+  useEffect(() => {
+    const timer = maySucceedLater(pause?.error) && setTimeout(setPause, RETRY_SECONDS * 1000, null);
+    return () => clearTimeout(timer);
+  }, [pause]);
   const link = (key) => {
     const { 0: found, index } = key.match(pattern);
     return html`<a href=${linkTo("keys", key)} aria-current=${key === selected ? "true" : undefined}><${Text} value=${key} marked=${[index, index + found.length]} /></a>`;
   };
   const count = plural(matches.length, "match", "matches");
-  const summary = isComplete ? `${count} in ${plural(searched, "key")}` : `${count} in the first ${number(searched)} of ${plural(total, "key")}`;
+  const summary = isComplete ? `${count} in ${plural(searched, "key")}` : `${count} in the first ${number(searched)} of ${search.place < ranges.length - 1 || !search.token ? "at least " : ""}${plural(total, "key")}`;
   return html`
     <div class="progress">
-      <span role="status" aria-busy=${isRunning}>${searched || isComplete ? summary : "Searching…"}</span>
+      <span role="status" aria-busy=${isRunning}>${searched || isComplete ? summary : pause ? "Stopped" : "Searching…"}</span>
       ${!isComplete &&
       !hasNext &&
       html`

@@ -24,7 +24,7 @@ function Level({ range, parent, tree }) {
   if (!pages.data) return html`<p class="note">Reading…</p>`;
   const { folders = [], kvs, count } = pages.data;
   if (!count && prefix === undefined) return null;
-  if (!count) return html`<p class="note">${prefix ? html`No key starts with <${Text} value=${prefix} />` : "There are no keys yet."}</p>`;
+  if (!count) return html`<p class="note">${prefix ? html`No key starts with <${Text} value=${prefix} />` : "There are no keys."}</p>`;
   const label = (name) => html`<${Text} value=${name.slice(parent.length) || "(the folder's own key)"} />`;
   return html`
     <ul>

@@ -31,14 +31,14 @@ const describe = ({ keys, count }) => html`
   <p>${!count && "It has no keys. "}A lock that uses the lease is released.</p>
 `;
 
-/** Return a list with one lease, or an empty one if the lease has ended. */
+/** Return a list with one lease, or an empty one if there is no such lease. */
 const readOne = (lease) =>
   readLease(lease, 1).then((found) => ({ leases: [found] }), (error) => (error.code === "lease_not_found" ? { leases: [] } : Promise.reject(error)));
 
 /** @param item the only lease to show. */
-export const Leases = ({ item }) => html`<${LeaseList} key=${item} only=${/^\d+$/.test(item) ? item : undefined} />`;
+export const Leases = ({ item, rights }) => html`<${LeaseList} key=${item} seesAll=${rights.has("admin")} only=${/^\d+$/.test(item) ? item : undefined} />`;
 
-function LeaseList({ only }) {
+function LeaseList({ only, seesAll }) {
   const pages = usePages(only ? () => readOne(only) : readLeases, {}, 2, { isEmpty: ({ leases }) => !leases.length });
   const revoke = ({ lease }) => {
     const report = ({ deleted }) => `Lease ${lease} was revoked, and ${plural(deleted, "key")} deleted.`;
@@ -52,13 +52,15 @@ function LeaseList({ only }) {
     ["Action", (lease) => lease.may_revoke !== false && html`<button type="button" class="danger" onClick=${() => revoke(lease)}>Revoke</button>`, "action"],
   ];
   const leases = pages.data?.leases ?? [];
+  const isForeign = only && pages.error?.document.needs?.right === "admin";
+  const none = only ? "There is no such lease" : seesAll ? "There are no leases" : "You have no leases";
   return html`
     <div class="detail-head"><h1>${only ? `Lease ${only}` : "Leases"}</h1>${only && html`<a href=${linkTo("leases")}>All leases</a>`}</div>
-    <${Failure} error=${pages.error} />
-    ${pages.data && !leases.length && !pages.next && !pages.previous && html`<${Empty} title=${only ? "This lease has ended" : "There are no leases"}>A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
+    ${isForeign ? html`<${Empty} title="This lease belongs to another user">You may read none of its keys.</${Empty}>` : html`<${Failure} error=${pages.error} />`}
+    ${pages.data && !leases.length && !pages.next && !pages.previous && html`<${Empty} title=${none}>${only && "It has ended, or has never existed. "}A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
     ${leases.length > 0 &&
     html`
-      ${!only && html`<p class="note">${plural(pages.data.count, "lease")}</p>`}
+      ${!only && html`<p class="note">${plural(pages.data.count, "lease")}${!seesAll && "; those of other users are not listed"}</p>`}
       <${Table} columns=${columns} rows=${leases} keyOf=${({ lease }) => lease} />
     `}
     <${Pager} pages=${pages} />

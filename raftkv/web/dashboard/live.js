@@ -4,7 +4,10 @@ import { useEffect, useRef, useState } from "./vendor/preact.js";
 
 export const PAGE_LENGTH = 50;
 
-const RETRY_SECONDS = 2;
+export const RETRY_SECONDS = 2;
+const MAX_SEARCH_REQUESTS = 100; // for each click
+
+export const maySucceedLater = (error) => error?.isTemporary || error?.status === 429;
 
 /**
  * Read again every `seconds`, and at once when `inputs` change or the page becomes visible. With 0, read once, or until
@@ -34,7 +37,7 @@ export function useRepeated(read, seconds, inputs) {
       const isAskedAgain = calls > 1;
       calls = 0;
       if (isAskedAgain) return run();
-      const pause = seconds || ((found.error?.isTemporary || found.error?.status === 429) && RETRY_SECONDS);
+      const pause = seconds || (maySucceedLater(found.error) && RETRY_SECONDS);
       const isRefused = [401, 403].includes(found.error?.status); // the node would log each repeat
       if (pause && !document.hidden && !isRefused) timer = setTimeout(run, pause * 1000);
     };
@@ -66,6 +69,44 @@ export function whileVisible(start) {
   document.addEventListener("visibilitychange", follow);
   follow();
   return () => (document.removeEventListener("visibilitychange", follow), stop?.());
+}
+
+/**
+ * Search the history backwards. The search pauses at each result, and with `isTooLong` after some requests; `next` continues it.
+ * When the page becomes visible, it begins again at the revision of the last `next`, since its result may be out of date.
+ *
+ * @param run is given the search: it makes requests with `send`, awaits `show` for a result, and keeps in `end` the oldest
+ *   revision that it has examined. Its own result is the last `data`.
+ */
+export function useSearch(run, inputs) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    let origin = {};
+    return whileVisible(() => {
+      let [left, isWanted] = [MAX_SEARCH_REQUESTS, true];
+      const report = (now) => isWanted && setState({ ...now, isContinued: origin.isContinued });
+      const show = async (data) => {
+        await new Promise((resume) => report({ data, next: () => isWanted && resume() }));
+        [origin, left] = [{ end: search.end, isContinued: true }, MAX_SEARCH_REQUESTS];
+        report({});
+      };
+      const send = async (read) => {
+        if (left <= 0 || !isWanted) await show({ isTooLong: true }); // an unwanted search stays here
+        left -= 1;
+        return read().catch(async (error) => {
+          if (!maySucceedLater(error)) throw error;
+          report({ error });
+          await new Promise((resume) => setTimeout(resume, RETRY_SECONDS * 1000));
+          left += 1; // a new search would use up a rate limit again
+          return send(read).finally(() => report({}));
+        });
+      };
+      const search = { ...origin, send, show };
+      run(search).then((data) => report({ data }), (error) => report({ error }));
+      return () => (isWanted = false);
+    });
+  }, inputs);
+  return state;
 }
 
 /** The pages of the lists at the present address, which the browser keeps for its Back. */

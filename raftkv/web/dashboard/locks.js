@@ -51,12 +51,12 @@ async function readRows({ continue: start, ...query }, rights) {
   return { rows: [...rows.values()], continue: hasMore ? next : null };
 }
 
-/** Return the values of the leaders on one page of locks, by the names of the locks. */
-async function readLeaders(locks, rights) {
+/** Return the records of the leaders on one page of locks, by the names of the locks. */
+async function readLeaders(locks, rights, { keys_only } = {}) {
   const names = locks.map(({ name }) => name).filter((name) => name.startsWith(ELECTIONS));
   const range = { start: names[0], end: `${names.at(-1)}\0` };
   if (!names.length || !rights.allows("read", range)) return {};
-  const { kvs } = await readKeys({ ...range, limit: 4 * PAGE_LENGTH });
+  const { kvs } = await readKeys({ ...range, keys_only, limit: 4 * PAGE_LENGTH });
   return Object.fromEntries(kvs.map((record) => [record.key, record]));
 }
 
@@ -80,7 +80,10 @@ export function Locks({ rights }) {
 function LockList({ range, rights }) {
   const pages = usePages((query) => readRows(query, rights), queryOf(range), 2, { isEmpty: ({ rows }) => !rows.length });
   const locks = pages.data?.rows ?? [];
-  const leaders = useRepeated(() => readLeaders(locks, rights), 0, [locks.map(({ name, token }) => `${name} ${token}`).join("\n")]).data;
+  // Values may be large, so they are read only when their revisions have changed.
+  const versions = useRepeated(() => readLeaders(locks, rights, { keys_only: true }), 2, [locks.map(({ name, token }) => `${name} ${token}`).join("\n")]);
+  const values = useRepeated(() => readLeaders(locks, rights), 0, [JSON.stringify(versions.data)]);
+  const leaders = !versions.error && !values.error && values.data;
   const release = (lock, row) => {
     const describe = ({ label, lease, next }) => html`
       <p>The holder of <${Text} value=${row.title ?? row.name} /> is ${label ? html`<${Text} value=${label} />, with` : "the client with"} lease ${lease}.</p>
@@ -116,7 +119,7 @@ function LockList({ range, rights }) {
   ];
   return html`
     <${Failure} error=${pages.error} />
-    ${pages.data && !locks.length && !pages.next && !pages.previous && html`<${Empty} title="Nothing is locked">Clients acquire a lock with <code>POST /v1/locks/NAME</code>, and campaign with <code>POST /v1/elections/NAME</code>.</${Empty}>`}
+    ${pages.data && !locks.length && !pages.next && !pages.previous && html`<${Empty} title="Nothing is locked${range.prefix === "" ? "" : " in this range"}">Clients acquire a lock with <code>POST /v1/locks/NAME</code>, and campaign with <code>POST /v1/elections/NAME</code>.</${Empty}>`}
     ${locks.length > 0 && html`<${Table} columns=${columns} rows=${locks} keyOf=${({ name }) => name} />`}
     <${Pager} pages=${pages} />
   `;

@@ -66,6 +66,9 @@ export const Failure = ({ error }) =>
 export const NotLive = ({ error }) =>
   html`<${Message} kind="warning">Changes do not reach this page at the moment${error?.status ? `: ${error.message}` : ""}. It tries again.</${Message}>`;
 
+/** Return the sentence that follows an unsuccessful search of the history; nothing if that is complete. */
+export const sinceCompaction = (revision) => (revision ? ` It was compacted up to revision ${number(revision)}, so earlier deletes are unknown.` : "");
+
 export const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
 
 /**
