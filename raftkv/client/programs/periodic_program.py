@@ -290,8 +290,16 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
     if rest and type(more := values.get(rest)) is tuple:
         arguments += more
     # A handler may have replaced the number, as by the signal's name.
-    is_set = any(getattr(signal.getsignal(each), "__code__", None) is frame.f_code for each in signal.valid_signals())
+    is_set = any(_code_of(signal.getsignal(each)) is frame.f_code for each in signal.valid_signals())
     return any(second is caller and (is_set or isinstance(first, int)) for first, second in pairwise(arguments))
+
+
+def _code_of(handler: object) -> object:
+    """Return the code that a call of a function, a ``partial`` or a callable object runs; otherwise ``None``."""
+    while isinstance(handler, partial):
+        handler = handler.func
+    function = handler if inspect.isroutine(handler) else inspect.getattr_static(handler, "__call__", None)
+    return getattr(function, "__code__", None)
 
 
 def _now_text() -> str:

@@ -244,6 +244,27 @@ class RunTests(EveryTestCase):
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler))
         self.check_handler(handler)
 
+    def test_partial_handler_that_names_its_signal(self) -> None:
+        """A handler counts if it was installed through ``partial``, and has replaced the signal's number."""
+
+        def handler(status: int, number: Any, frame: object) -> None:
+            number = signal.Signals(number).name
+            sys.exit(status)
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, partial(handler, 3)))
+        self.check_handler(signal.getsignal(signal.SIGUSR1))
+
+    def test_callable_handler_that_names_its_signal(self) -> None:
+        """A callable object counts as a handler if it is installed, and has replaced the signal's number."""
+
+        class Handler:
+            def __call__(self, number: Any, frame: object) -> None:
+                number = signal.Signals(number).name
+                sys.exit(3)
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, Handler()))
+        self.check_handler(signal.getsignal(signal.SIGUSR1))
+
     def check_handler(self, handler: Any) -> None:
         async def end(_: object) -> None:
             handler(signal.SIGTERM, sys._getframe())  # as Python calls a handler
