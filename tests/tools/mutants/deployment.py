@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.tools.mutants.mutant import Edit, Mutant
 
 PLAN = "tests.unit.cli.test_deploy_plan"
-FOLDER = "tests.unit.cli.test_init"
+FOLDER = "tests.unit.cli.test_folder_guards"
 RUNS = "tests.unit.cli.test_deploy_runs"
 INSTALLER = "tests.unit.cli.test_installer"
 

@@ -283,22 +283,6 @@ class SettingsTests(InitTestCase):
         self.raftkv("init", "--retire", "b.example")
         self.raftkv("init")
 
-    def test_fixed_settings(self) -> None:
-        """No setting can start a node without its data, or in another cluster."""
-        keys = (
-            "raft.dataDir",
-            "raft.nodeID",
-            "raft.peers",
-            "raft.join",
-            "discovery.source",
-            "tls.dir",
-            "controlSocket",
-        )
-        for key in keys:
-            for text, line in ((f"{key}: x", 1), (f"hosts:\n  c.example:\n    {key}: x", 3)):
-                self.set_settings(text)
-                self.assert_refused(f"settings.yaml, line {line}: {key}: found a value, expected none")
-
     def test_mistakes(self) -> None:
         """Both commands name the line of a mistake, and write nothing."""
         for text, message in {
