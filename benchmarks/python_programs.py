@@ -1,13 +1,14 @@
 """Measures what a Python program waits for: ``python -m benchmarks.python_programs``.
 
-These are watches, ``raftkv import`` and a ``LocalCluster``. Unlike in the comparison, ``--baseline`` replaces the
-clients too: each installation runs ``load/python_tasks.py`` with its own interpreter, and has its own node.
+These are watches, calls, ``raftkv import`` and a ``LocalCluster``. Unlike in the comparison, ``--baseline`` replaces
+the clients too: each installation runs ``load/python_tasks.py`` with its own interpreter, and has its own node.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -40,6 +41,22 @@ _SINGLE_EVENTS: Final = 40
 _PAUSE_SECONDS: Final = 0.002  # before a single event, so that the client is idle
 _RELEASE_SECONDS: Final = 0.5  # for a program to release its previous cache
 _IMPORTED_KEYS: Final = 10_000
+#: The calls of ``load/python_tasks.py``, and their repeats in a round.
+_CALLS: Final = {
+    "get": 100,
+    "get_bytes": 100,
+    "set": 40,
+    "lock": 15,
+    "50 shared gets": 8,
+    "50 shared sets": 5,
+    "50 shared sets of 4 KB": 4,
+    "set_many of 100 times 4 KB": 3,
+    "transaction of 4 KB": 30,
+    "transaction with 1,000 records": 4,
+    "get_many of 100": 20,
+    "page of 1,000": 5,
+    "export of 1,000": 3,
+}
 
 
 class Program:
@@ -76,7 +93,11 @@ class History:
         import grpc
 
         self.address, method = cluster.http_address(cluster.leader()), METHODS["/etcdserverpb.KV/Put"]
-        self._channel = grpc.insecure_channel(self.address)
+        if cluster.authority:
+            trust = grpc.ssl_channel_credentials(Path(cluster.authority).read_bytes())
+            self._channel = grpc.secure_channel(self.address, trust)
+        else:
+            self._channel = grpc.insecure_channel(self.address)
         self._put = self._channel.unary_unary(method.path, method.request.encode, method.response.decode)
 
     def overwrite(self, value_bytes: int, events: int) -> Callable[[Program], Result]:
@@ -215,29 +236,52 @@ def _watches(
             table.alternate(row, {key: partial(measures[key[1]], each) for key, each in programs.items()}, rounds)
 
 
+def _calls(table: Rounds, cluster: Cluster, pythons: Mapping[str, str], rounds: int) -> None:
+    """Measure the calls of each system's client, at the same node."""
+    with ExitStack() as stack:
+        address = cluster.http_address(0)
+        programs = {
+            name: stack.enter_context(closing(Program(each, "calls", address))) for name, each in pythons.items()
+        }
+        for call in _CALLS.items():
+            runs = {("asyncio", system): partial(program.ask, *call) for system, program in programs.items()}
+            for warm_up in runs.values():
+                warm_up()
+            table.alternate(f"{call[0]}, CPU µs", runs, rounds)
+
+
 @click.command()
-@click.argument("names", nargs=-1, type=click.Choice([*_CLIENTS, "import", "LocalCluster"]))
+@click.argument("names", nargs=-1, type=click.Choice([*_CLIENTS, "calls", "import", "LocalCluster"]))
 @click.option("--baseline", metavar="PYTHON", help="Measure the raftkv of this interpreter too.")
 @click.option("--etcd/--no-etcd", default=True, help="Whether to measure aetcd on etcd too.")
 @click.option("--etcd-program", type=click.Path(path_type=Path), default=PROGRAM, help="Another than make bench's.")
+@click.option("--tls", is_flag=True, help="Measure watches or calls with TLS, and without etcd.")
 @click.option("--rounds", default=9, type=click.IntRange(1), show_default=True, help="An import has a third of them.")
 @click.option("--scale", default=1.0, show_default=True, help="Factor for the numbers of events and imported keys.")
 def main(
-    names: tuple[str, ...], baseline: str | None, etcd: bool, etcd_program: Path, rounds: int, scale: float
+    names: tuple[str, ...], baseline: str | None, etcd: bool, etcd_program: Path, tls: bool, rounds: int, scale: float
 ) -> None:
     """Measure the watches of the named clients, and the other named tasks; or all."""
-    names = names or (*_CLIENTS, "import", "LocalCluster")
+    names = names or (*_CLIENTS, "calls", "import", "LocalCluster")
     pythons = {"this": sys.executable, **({"baseline": baseline} if baseline else {})}
     table = Rounds()
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=".") as path, ExitStack() as stack:
         folder = Path(path).resolve()
         clusters = {
-            system: stack.enter_context(running(RaftKVCluster(folder / system, 1, python=(python, "-I"))))
+            system: stack.enter_context(running(RaftKVCluster(folder / system, 1, tls=tls, python=(python, "-I"))))
             for system, python in pythons.items()
             if names != ("LocalCluster",)
         }
+        os.environ.pop("RAFTKV_CA", None)
+        if tls and clusters:
+            (folder / "ca.crt").write_bytes(
+                b"".join(Path(str(each.authority)).read_bytes() for each in clusters.values())
+            )
+            os.environ["RAFTKV_CA"] = str(folder / "ca.crt")
+        if "calls" in names:
+            _calls(table, clusters["this"], pythons, rounds)
         if clients := {(name, each): pythons[each] for name in _CLIENTS if name in names for each in pythons}:
-            if etcd:
+            if etcd and not tls:
                 server = EtcdCluster(folder, 1, tls=False, with_v2=False, program=etcd_program)
                 clusters["etcd"] = stack.enter_context(running(server))
                 clients["aetcd", "etcd"] = sys.executable

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import redirect_stdout
 from typing import Any, Final
 
@@ -61,10 +62,17 @@ class Consumer:
         return float(1e6 * (time.process_time() - self._began) / self._count)
 
 
+def _client(flavour: Any, address: str, **options: Any) -> Any:
+    """Make a client. It uses TLS if the environment names a CA."""
+    if authority := os.environ.get("RAFTKV_CA"):
+        return flavour(f"https://{address}", ca=authority, **options)
+    return flavour(f"http://{address}", **options)
+
+
 def _blocking(address: str) -> None:
     from raftkv.client.sync import KVClient
 
-    with KVClient(f"http://{address}") as client:
+    with _client(KVClient, address) as client:
         for consumer in map(Consumer, _requests()):
             with client.watch(prefix=consumer.prefix, from_revision=consumer.revision) as watch:
                 for event in watch:
@@ -86,7 +94,7 @@ async def _asynchronous(client: Any) -> None:
 def _asyncio(address: str) -> None:
     from raftkv.client.aio import KVClient
 
-    asyncio.run(_asynchronous(KVClient(f"http://{address}")))
+    asyncio.run(_asynchronous(_client(KVClient, address)))
 
 
 def _twisted(address: str) -> None:
@@ -94,7 +102,7 @@ def _twisted(address: str) -> None:
 
     from raftkv.client import KVClient
 
-    react(lambda reactor: _asynchronous(KVClient(f"http://{address}", reactor=reactor)))
+    react(lambda reactor: _asynchronous(_client(KVClient, address, reactor=reactor)))
 
 
 def _aetcd(address: str) -> None:
@@ -122,7 +130,7 @@ def _cache(address: str) -> None:
     from raftkv.client.aio import KVClient
 
     async def fill() -> None:
-        async with KVClient(f"http://{address}") as client:
+        async with _client(KVClient, address) as client:
             for (keys,) in _requests():
                 began = time.process_time()
                 async with client.cache("") as cache:
@@ -154,6 +162,51 @@ def _respond_filled(found: int, keys: int, began: float, package: str) -> None:
     _respond(time.process_time() - began, package)
 
 
+def _calls(address: str) -> None:
+    """Respond with the CPU time of a call of the asyncio client in µs, given its name and a number of repeats."""
+    from raftkv.client import Get, Put, Range
+    from raftkv.client.aio import KVClient
+
+    client, keys, large = _client(KVClient, address), [f"calls/{number}" for number in range(1000)], "v" * 4096
+
+    async def lock() -> None:
+        async with client.lock("calls"):
+            pass
+
+    async def export() -> list[str]:
+        return [line async for line in client.export_lines(prefix="calls/")]
+
+    def together(call: Callable[[str], Awaitable[object]]) -> Awaitable[object]:
+        return asyncio.gather(*map(call, keys[:50]))
+
+    calls: dict[str, Callable[[], Awaitable[object]]] = {
+        "get": lambda: client.get(keys[0]),
+        "get_bytes": lambda: client.get_bytes(keys[0]),
+        "set": lambda: client.set(keys[0], "v" * 100),
+        "lock": lock,
+        "50 shared gets": lambda: together(client.get),
+        "50 shared sets": lambda: together(lambda key: client.set(key, "v" * 100)),
+        "50 shared sets of 4 KB": lambda: together(lambda key: client.set(f"large/{key}", large)),
+        "set_many of 100 times 4 KB": lambda: client.set_many({f"large/{key}": large for key in keys[:100]}),
+        "transaction of 4 KB": lambda: client.transaction(success=[Put("large/a", large), Get(keys[0])]),
+        "transaction with 1,000 records": lambda: client.transaction(success=[Range(prefix="calls/", limit=1000)]),
+        "get_many of 100": lambda: client.get_many(keys[:100]),
+        "page of 1,000": lambda: client.page(prefix="calls/", limit=1000),
+        "export of 1,000": export,
+    }
+
+    async def measure() -> None:
+        async with client:
+            await client.set_many(dict.fromkeys(keys, "v" * 100))
+            for name, repeats in _requests():
+                began = time.process_time()
+                for _ in range(repeats):
+                    await calls[name]()
+                _respond(1e6 * (time.process_time() - began) / repeats)
+
+    asyncio.run(measure())
+
+
 def _import(address: str) -> None:
     """Respond with the CPU seconds since the start of Python, so only the first request counts a whole command."""
     from raftkv.cli import main
@@ -182,6 +235,7 @@ _TASKS: Final[dict[str, Callable[[str], None]]] = {
     "aetcd": _aetcd,
     "cache": _cache,
     "aetcd-cache": _aetcd_cache,
+    "calls": _calls,
     "import": _import,
     "LocalCluster": _local_cluster,
 }
