@@ -108,7 +108,7 @@ EVENT: Final[Decoder[_Put | _Delete]] = Decoder(_Put | _Delete)
 EVENTS: Final = Decoder(list[_Put | _Delete])
 
 
-def decode[T](decoder: Decoder[T], source: bytes | str | Mapping[str, Any]) -> T:
+def decode[T](decoder: Decoder[T], source: bytes | Mapping[str, Any]) -> T:
     """Decode the JSON of a successful response, or a part that was parsed already.
 
     :raises UnexpectedAnswer: it is malformed.
@@ -116,10 +116,10 @@ def decode[T](decoder: Decoder[T], source: bytes | str | Mapping[str, Any]) -> T
     found: T
     try:
         try:
-            found = decoder.decode(source) if isinstance(source, bytes | str) else msgspec.convert(source, decoder.type)
+            found = decoder.decode(source) if isinstance(source, bytes) else msgspec.convert(source, decoder.type)
         except ValidationError, RecursionError:
             # A later release may add fields. They are checked here, and ignored as the attributes of an object.
-            parse_json(text := source if isinstance(source, bytes | str) else encode_json(source))
+            parse_json(text := source if isinstance(source, bytes) else encode_json(source))
             found = msgspec.convert(json.loads(text, object_hook=SimpleNamespace), decoder.type, from_attributes=True)
     except (ValueError, RecursionError) as error:
         raise UnexpectedAnswer(200, f"{error}: {source!r:.200}") from None

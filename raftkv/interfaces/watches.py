@@ -35,6 +35,7 @@ class WatchRequest:
     :ivar progress_seconds: the longest time between two reports of the progress, without events.
     :ivar is_progress_regular: whether to report the progress as often with events, too.
     :ivar merges_revisions: whether the receiver accepts several small revisions in one call.
+    :ivar merge_factor: multiplies the size of the values in such a call; 4 allows a whole buffer of the watch.
     :ivar needs_leader: if false, the node's own revision and accounts count when the leader does not answer. The
         caller has to pass the barrier of a stale read first.
     :ivar shares_connection: whether its connection can have other watches, as with gRPC.
@@ -51,6 +52,7 @@ class WatchRequest:
     progress_seconds: float = PROGRESS_SECONDS
     is_progress_regular: bool = False
     merges_revisions: bool = False
+    merge_factor: int = 1
     needs_leader: bool = True
     shares_connection: bool = False
     host: str = ""

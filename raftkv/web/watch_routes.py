@@ -112,6 +112,7 @@ class WatchRoutes:
             interval_seconds = max(poll_seconds, MIN_PROGRESS_SECONDS)
         else:
             interval_seconds = progress_seconds or PROGRESS_SECONDS
+        sends_lists = b"x-raft-event-lists" in exchange.headers
         request = WatchRequest(
             start=start,
             end=end,
@@ -123,6 +124,7 @@ class WatchRoutes:
             progress_seconds=interval_seconds,
             is_progress_regular=progress_seconds is not None,
             merges_revisions=poll_seconds is None,
+            merge_factor=4 if sends_lists else 1,  # a message costs a client as much as two events of 3 KB
         )
         access = exchange.access
         if poll_seconds is not None:
@@ -138,7 +140,7 @@ class WatchRoutes:
             buffer_bytes=self._limits.watch_buffer_bytes,
             clock=self._clock if gives_up_on_errors(exchange.headers, progress="progress" in parameters) else None,
             member_events=self._member_events if b"x-raft-member-events" in exchange.headers else None,
-            sends_lists=b"x-raft-event-lists" in exchange.headers,
+            sends_lists=sends_lists,
         )
         if exchange.method == b"HEAD":
             access.rights.require_range("read", start, end)

@@ -6,8 +6,10 @@ import asyncio
 import inspect
 import math
 import sys
+import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import Any, ClassVar, Final
 
@@ -23,7 +25,9 @@ from raftkv.common.dialing.host_names import Dialing
 from raftkv.common.discovery.certificate_names import certificate_name
 from raftkv.common.tls import ClientTls
 
-_READ_BYTES: Final = 64 * 1024
+_READ_BYTES: Final = 120 * 1024  # glibc would map and unmap larger pieces, which costs a page fault for each 4 KiB
+_HELD_BYTES: Final = 2 * _READ_BYTES  # unread, before a connection is paused
+_thread = threading.local()  # its connections share a buffer, from which each read is copied at once
 
 
 class AsyncioRuntime:
@@ -167,7 +171,7 @@ class AsyncioRuntime:
         finally:
             self._connections.close()
 
-    async def _dial(self, origin: Origin, progress: Progress) -> _StreamPipe:
+    async def _dial(self, origin: Origin, progress: Progress) -> _ProtocolPipe:
         if self._until_loop_ends is None:
             self._until_loop_ends = self._close_with_loop()
             await anext(self._until_loop_ends)
@@ -175,7 +179,7 @@ class AsyncioRuntime:
             if sys.platform == "win32":
                 raise OSError("this system has no UNIX sockets")
             async with timeout(self._connect_timeout_seconds):
-                return _StreamPipe(*await asyncio.open_unix_connection(origin.host, limit=_READ_BYTES))
+                return (await _need_loop().create_unix_connection(_ProtocolPipe, origin.host))[1]
         dialing = progress.dialing = Dialing(origin.host, origin.port)
         resolved = Flag()
         with dialing.look_up(resolved.set) as seconds:
@@ -190,13 +194,13 @@ class AsyncioRuntime:
             no_limit = math.inf if tls and is_under_freezegun() else None
             try:
                 async with timeout(self._connect_timeout_seconds * progress.handshake_factor if tls else None):
-                    ends = await asyncio.open_connection(
-                        sock=connected, ssl=tls, server_hostname=name, ssl_handshake_timeout=no_limit, limit=_READ_BYTES
+                    _, pipe = await _need_loop().create_connection(
+                        _ProtocolPipe, sock=connected, ssl=tls, server_hostname=name, ssl_handshake_timeout=no_limit
                     )
             except OSError as error:
                 dialing.handshake_failed(error)
             else:
-                return _StreamPipe(*ends)
+                return pipe
 
 
 class AsyncioStream:
@@ -220,38 +224,76 @@ class AsyncioStream:
         self._stream.close()
 
 
-class _StreamPipe:
-    """A connection on asyncio's streams, whose reader pauses the socket while its buffer is full."""
+class _ProtocolPipe(asyncio.BufferedProtocol):
+    """A connection, which is paused while its data is not read. asyncio's streams would copy it more often."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader = reader
-        self._writer = writer
+    _transport: Any
+
+    def __init__(self) -> None:
+        if not hasattr(_thread, "buffer"):
+            _thread.buffer = memoryview(bytearray(_READ_BYTES))
+        self._buffer: memoryview = _thread.buffer
         self._loop = asyncio.get_running_loop()
         self._process = this_process()
-        self._process.owns(self)
+        self._received: list[bytes] = []
+        self._held_bytes = 0
+        self._reader: asyncio.Future[None] | None = None
+        self._problem: Exception | None = None
+        self._has_ended = False
 
     def fileno(self) -> int:
         """Return the descriptor of its socket; negative if it is closed."""
-        connected = self._writer.get_extra_info("socket")
+        connected = self._transport.get_extra_info("socket")
         return -1 if connected is None else int(connected.fileno())
 
     async def write(self, data: bytes) -> None:
-        self._writer.write(data)
-        await self._writer.drain()
+        if not self._transport.is_closing():  # otherwise the next read has the reason
+            self._transport.write(data)
 
     async def read(self) -> bytes:
         if self._loop is not asyncio.get_running_loop():  # a watch continues in the next loop with a new connection
             raise OSError("the event loop of the connection has ended")
-        return await self._reader.read(4 * _READ_BYTES)  # asyncio receives so much at once
+        if not self._received and not self._has_ended:
+            self._reader = self._loop.create_future()
+            await self._reader
+        if not self._received and self._problem is not None:
+            raise copy(self._problem)  # the original would get a traceback that refers to this object
+        if self._held_bytes >= _HELD_BYTES and not self._transport.is_closing():
+            self._transport.resume_reading()
+        received, self._received, self._held_bytes = self._received, [], 0
+        return b"".join(received)
 
     def is_quiet(self) -> bool:
-        return not self._reader.at_eof() and not self._writer.is_closing()
+        return not (self._received or self._has_ended or self._transport.is_closing())
 
     def close(self) -> None:
-        if self._process is not this_process():
-            return  # the loop is a copy that shares the parent's epoll descriptor
-        # The lambda keeps the writer alive: in another thread, its finalizer would race with the loop.
-        _call_in(self._loop, lambda: self._writer.transport.abort())
+        if self._process is this_process():  # otherwise the loop is a copy that shares the parent's epoll descriptor
+            _call_in(self._loop, self._transport.abort)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+        self._process.owns(self)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._received.append(bytes(self._buffer[:nbytes]))
+        self._held_bytes += nbytes
+        if self._held_bytes >= _HELD_BYTES:
+            self._transport.pause_reading()
+        self._wake()
+
+    def eof_received(self) -> None:
+        self.connection_lost(None)  # asyncio would first wait until the request is sent
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._has_ended, self._problem = True, exc
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._reader is not None and not self._reader.done():
+            self._reader.set_result(None)
 
 
 async def _bounded[T](work: Coroutine[Any, Any, T], timeout_seconds: float, stop: Flag, progress: Progress) -> T:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import io
 import math
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -384,7 +385,7 @@ def _read_events(message: StreamMessage) -> list[Event]:
 
 
 def _read_fields(message: StreamMessage) -> Fields:
-    return fields_of(Answer(status=200, headers={}, body=message.data.encode()))
+    return fields_of(Answer(status=200, headers={}, body=message.data))
 
 
 _HANDLERS: Final[dict[str, tuple[Callable[[StreamMessage], Any], Callable[..., None]]]] = {
@@ -416,12 +417,12 @@ class StreamMessage:
     """One message of a stream.
 
     :ivar event: its type; ``"message"`` if it has none.
-    :ivar data: its lines of data, joined.
+    :ivar data: its lines of data, joined; UTF-8.
     :ivar id: its position in the stream; ``None`` if it has none.
     """
 
     event: str
-    data: str
+    data: bytes
     id: str | None
 
 
@@ -438,7 +439,7 @@ class MessageParser:
         self._skip_line_feed = False  # the last piece ended in a carriage return
         self._is_first_line = True
         self._event = ""
-        self._data: list[str] = []
+        self._data: list[bytes] = []
         self._id: str | None = None
 
     def feed(self, piece: bytes) -> Iterator[StreamMessage]:
@@ -462,12 +463,13 @@ class MessageParser:
             if self._parts:
                 line = b"".join([*self._parts, line])
                 self._parts.clear()
-            text = line[:-1].decode()
             if self._is_first_line:
                 self._is_first_line = False
-                text = text.removeprefix("\ufeff")
-            if text:
-                self._take_field(text)
+                line = line.removeprefix(BOM_UTF8)
+            if line.startswith(b"data: ") and line.isascii():  # most bytes of a stream, with a single copy
+                self._data.append(line[6:-1])
+            elif line != b"\n":
+                self._take_field(line[:-1].decode())
             elif message := self._finish():
                 yield message
 
@@ -475,7 +477,7 @@ class MessageParser:
         name, _, value = text.partition(":")
         value = value.removeprefix(" ")
         if name == "data":
-            self._data.append(value)
+            self._data.append(value.encode())
         elif name == "event":
             self._event = value
         elif name == "id" and "\0" not in value:
@@ -486,4 +488,4 @@ class MessageParser:
         event, data, number = self._event or "message", self._data, self._id
         self._event, self._data, self._id = "", [], None
         self._held_bytes = 0
-        return StreamMessage(event=event, data="\n".join(data), id=number) if data else None
+        return StreamMessage(event=event, data=b"\n".join(data), id=number) if data else None

@@ -100,7 +100,7 @@ class NewEvents:
             elif size_bytes <= merged_bytes and len(events) <= MERGED_EVENTS:
                 parts = (events,)
             else:
-                parts = _merged(events, merged_bytes)
+                parts = _merged(events, merged_bytes * watch.request.merge_factor)
             for part in parts:
                 if watch.state is not _SYNCED or not send(watch, part, True):
                     break
@@ -338,7 +338,8 @@ class LaggingWatches:
     def _send(self, watch: ServerWatch, events: list[WatchEvent]) -> None:
         """Send the events that were found for a watch, while its receiver can take them."""
         may_merge = watch.request.merges_revisions and not watch.sub_revision and events[-1].revision < self._revision
-        for part in _merged(events, self._host.merged_bytes) if may_merge else by_revision(events):
+        max_bytes = self._host.merged_bytes * watch.request.merge_factor
+        for part in _merged(events, max_bytes) if may_merge else by_revision(events):
             is_whole = part[-1].revision < self._revision
             if not is_whole:
                 self._held[watch] = [part.pop()]

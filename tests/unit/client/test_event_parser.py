@@ -12,11 +12,11 @@ STREAM = (
     b"data:x\r\rdata\n\nevent: none\n\nid: a\0b\ndata: y\n\n"
 )
 MESSAGES = [
-    StreamMessage(event="put", data="{\n 1}", id=None),
-    StreamMessage(event="progress", data="é", id="7"),
-    StreamMessage(event="message", data="x", id=None),
-    StreamMessage(event="message", data="", id=None),
-    StreamMessage(event="message", data="y", id=None),
+    StreamMessage(event="put", data=b"{\n 1}", id=None),
+    StreamMessage(event="progress", data="é".encode(), id="7"),
+    StreamMessage(event="message", data=b"x", id=None),
+    StreamMessage(event="message", data=b"", id=None),
+    StreamMessage(event="message", data=b"y", id=None),
 ]
 
 

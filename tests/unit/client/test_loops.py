@@ -16,7 +16,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.aio import KVClient
-from raftkv.client.aio.runtime import _bounded, _StreamPipe
+from raftkv.client.aio.runtime import _bounded, _ProtocolPipe
 from raftkv.client.http_connections import Progress
 from raftkv.client.runtime import Flag
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
@@ -119,21 +119,21 @@ class LoopTests(SynchronousTestCase):
         self.assertIsInstance(waiting.exception(GUARD_SECONDS), StopAsyncIteration)
         driver.run(self.client.close)
 
-    def test_writer_outlives_the_closing_thread(self) -> None:
-        """A connection that another thread closes keeps its writer, whose finalizer would race with the loop."""
+    def test_connection_closed_by_another_thread(self) -> None:
+        """A connection that another thread closes is closed in its loop, and then freed."""
 
         async def close_in_thread() -> None:
             with socket.create_server(("127.0.0.1", 0)) as server:
-                pipes = [_StreamPipe(*await asyncio.open_connection(*server.getsockname()))]
-                writer, connected = weakref.ref(pipes[0]._writer), pipes[0]._writer.get_extra_info("socket")
+                pipes = [(await asyncio.get_running_loop().create_connection(_ProtocolPipe, *server.getsockname()))[1]]
+                pipe, connected = weakref.ref(pipes[0]), pipes[0]._transport.get_extra_info("socket")
                 thread = threading.Thread(target=lambda: pipes.pop().close())
                 thread.start()
                 thread.join()
-                self.assertIsNotNone(writer())
+                self.assertNotEqual(connected.fileno(), -1)
                 for _ in range(2):  # one turn aborts the transport, and the next one closes the socket
                     await asyncio.sleep(0)
                 self.assertEqual(connected.fileno(), -1)
-                self.assertIsNone(writer())
+                self.assertIsNone(pipe())
 
         asyncio.run(close_in_thread())
 

@@ -15,6 +15,7 @@ from raftkv import errors
 from raftkv.client import Get, Put, Record, UnexpectedAnswer
 from raftkv.client.deferred.http_transport import HTTPTransport
 from raftkv.client.http_connections import Connections
+from raftkv.client.wire_types import WireRecord
 from raftkv.kvstore import commands
 from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS
 from tests import marks
@@ -251,6 +252,34 @@ class LinkTests(ClientTestCase):
         self.serve(self.treq.last)
         self.successResultOf(starting)
         self.assertEqual(len(cache), 600)
+
+    def test_cache_reads_ahead(self) -> None:
+        """A cache asks for one further page before it makes the records of a page, and makes them while it waits."""
+        made: list[WireRecord] = []
+        to_record = WireRecord.to_record
+        self.patch(WireRecord, "to_record", lambda record: made.append(record) or to_record(record))
+        starting = self.client.cache("").start()
+        self.serve(self.treq.last)
+        self.assertIn("continue=1000", second_url := self.treq.last.url)
+        self.assertEqual(len(made), 0)
+        self.clock.advance(0.001)
+        self.assertEqual(len(made), 1000)
+        self.assertEqual(self.treq.last.url, second_url)
+        self.serve(self.treq.last)
+        starting.cancel()
+        self.failureResultOf(starting)
+        self.assertTrue(self.treq.last.cancelled)
+        self.clock.advance(0.001)
+        self.assertEqual(len(made), 1000)
+
+    def test_cache_with_a_malformed_page(self) -> None:
+        """The start fails for a record without a value, also if that is found during the next request."""
+        self.sizes = [0] * 2
+        starting = self.client.cache("").start()
+        self.treq.last.answer(200, {"kvs": [{"key": "0", **NUMBERS}], "count": 2, "continue": "1", "revision": 2})
+        self.clock.advance(0.001)
+        self.serve(self.treq.last)
+        self.error_of(starting, UnexpectedAnswer)
 
     def test_stale_copy_does_not_grow(self) -> None:
         """Nor does it leave time to recover from a page that is too long."""

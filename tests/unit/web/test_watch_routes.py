@@ -83,6 +83,12 @@ class EventTests(StreamTestCase):
         self.write(transaction([], [put(b"a", b""), put(b"b", b"")], []), delete(b"a"))
         self.assertEqual(self.lists(), [("2", "aba")])
 
+    def test_size_of_a_list_of_revisions(self) -> None:
+        """Its values fit into the buffer of the watch."""
+        self.open("/v1/watch?prefix=", "X-Raft-Event-Lists: true")
+        self.write(*[put(bytes([key]), b"x" * 30 * KIB) for key in b"abcd"])
+        self.assertEqual(self.lists(), [("2", "ab"), ("4", "cd")])
+
     def test_lists_of_a_large_revision(self) -> None:
         """A list has at most 32 KiB, or one event. Only the last list of a revision has its id."""
         self.open("/v1/watch?prefix=", "X-Raft-Event-Lists: true")
