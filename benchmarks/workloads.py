@@ -172,6 +172,7 @@ def _mix_works() -> Iterator[Workload]:
         name="python-watch",
         title="Python: the client's CPU time for a watch event",
         kind="python_watch",
+        least_rounds=9,  # single rounds differ by a half
         etcd_client="aetcd",
         measures=(
             Measure(figure="large_event_us", better="lower", label="3 KB"),
@@ -186,7 +187,7 @@ def _mix_works() -> Iterator[Workload]:
         keys=100_000,
         value_bytes=100,
         preloaded=True,
-        weight=_MAJOR,
+        least_rounds=9,
         measures=(
             Measure(figure="fill_seconds", better="lower", label="elapsed"),
             Measure(figure="fill_cpu_seconds", better="lower", label="CPU time of client and nodes"),

@@ -1,6 +1,7 @@
 """Chooses the fence of a write: the lock that it names, or else that of the blocks and the job that surround it.
 
-A context variable lists the surrounding :class:`Scope` objects, so tasks inherit them and threads do not.
+A context variable lists the surrounding :class:`Scope` objects, so tasks inherit them. Threads do only if they
+inherit the context, as on free-threaded Python.
 
 - A scope fences only the writes of the client and the process that hold its lock.
 - The release of a block ends the scope for the tasks that have inherited it. A loss does not.

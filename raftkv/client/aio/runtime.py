@@ -186,7 +186,7 @@ class AsyncioRuntime:
             if seconds:
                 await self.wait(resolved, seconds)
         tls = self._tls.context() if origin.scheme == "https" else None
-        name = tls and certificate_name(origin.host, origin.port)
+        name = certificate_name(origin.host, origin.port) if tls else None
         while True:
             connected = await race(dialing, self._connect_timeout_seconds, this_process().owns, timeout)
             set_tcp_options(connected)

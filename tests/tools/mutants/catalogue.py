@@ -9,6 +9,7 @@ from tests.tools.mutants import (
     authorized_writes,
     backups,
     certificates,
+    client_parsing,
     client_writes,
     clients,
     command_table,
