@@ -118,6 +118,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Services": services.MUTANTS,
     "The Python clients": clients.MUTANTS,
     "Writes of the Python clients": client_writes.MUTANTS,
+    "The clients' parsers": client_parsing.MUTANTS,
     "Shared calls": shared_calls.MUTANTS,
     "Keys from a file": applied_files.MUTANTS,
     "Deployment": deployment.MUTANTS,
