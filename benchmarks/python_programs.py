@@ -50,7 +50,7 @@ _CALLS: Final = {
     "50 shared gets": 8,
     "50 shared sets": 5,
     "50 shared sets of 4 KB": 4,
-    "set_many of 100 times 4 KB": 3,
+    "put_many of 100 times 4 KB": 3,
     "transaction of 4 KB": 30,
     "transaction with 1,000 records": 4,
     "get_many of 100": 20,

@@ -187,7 +187,7 @@ def _calls(address: str) -> None:
         "50 shared gets": lambda: together(client.get),
         "50 shared sets": lambda: together(lambda key: client.set(key, "v" * 100)),
         "50 shared sets of 4 KB": lambda: together(lambda key: client.set(f"large/{key}", large)),
-        "set_many of 100 times 4 KB": lambda: client.set_many({f"large/{key}": large for key in keys[:100]}),
+        "put_many of 100 times 4 KB": lambda: client.put_many({f"large/{key}": large for key in keys[:100]}),
         "transaction of 4 KB": lambda: client.transaction(success=[Put("large/a", large), Get(keys[0])]),
         "transaction with 1,000 records": lambda: client.transaction(success=[Range(prefix="calls/", limit=1000)]),
         "get_many of 100": lambda: client.get_many(keys[:100]),
@@ -197,7 +197,7 @@ def _calls(address: str) -> None:
 
     async def measure() -> None:
         async with client:
-            await client.set_many(dict.fromkeys(keys, "v" * 100))
+            await client.put_many(dict.fromkeys(keys, "v" * 100))
             for name, repeats in _requests():
                 began = time.process_time()
                 for _ in range(repeats):
