@@ -27,7 +27,19 @@ from raftkv.common.tls import ClientTls
 
 _READ_BYTES: Final = 120 * 1024  # glibc would map and unmap larger pieces, which costs a page fault for each 4 KiB
 _HELD_BYTES: Final = 2 * _READ_BYTES  # unread, before a connection is paused
-_thread = threading.local()  # its connections share a buffer, from which each read is copied at once
+
+
+class _ThreadState(threading.local):
+    """The connections of a thread share a buffer, from which each read is copied at once.
+
+    A connection must not keep it: its event loop may continue in another thread.
+    """
+
+    def __init__(self) -> None:
+        self.buffer = memoryview(bytearray(_READ_BYTES))
+
+
+_thread: Final = _ThreadState()
 
 
 class AsyncioRuntime:
@@ -230,9 +242,6 @@ class _ProtocolPipe(asyncio.BufferedProtocol):
     _transport: Any
 
     def __init__(self) -> None:
-        if not hasattr(_thread, "buffer"):
-            _thread.buffer = memoryview(bytearray(_READ_BYTES))
-        self._buffer: memoryview = _thread.buffer
         self._loop = asyncio.get_running_loop()
         self._process = this_process()
         self._received: list[bytes] = []
@@ -275,10 +284,10 @@ class _ProtocolPipe(asyncio.BufferedProtocol):
         self._process.owns(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._buffer
+        return _thread.buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._received.append(bytes(self._buffer[:nbytes]))
+        self._received.append(bytes(_thread.buffer[:nbytes]))
         self._held_bytes += nbytes
         if self._held_bytes >= _HELD_BYTES:
             self._transport.pause_reading()

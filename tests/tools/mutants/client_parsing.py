@@ -29,6 +29,12 @@ MUTANTS = (
         Edit(PARSER, "and len(data) == missing", "and len(data) >= missing"),
     ),
     _mutant(
+        "threads-share-a-buffer",
+        "A connection receives into the buffer of the thread that runs its loop.",
+        Edit("raftkv/client/aio/runtime.py", "class _ThreadState(threading.local):", "class _ThreadState:"),
+        "client.test_loops",
+    ),
+    _mutant(
         "deep-json-is-accepted",
         "JSON has at most 1,024 levels.",
         Edit("raftkv/client/json_codec.py", "if len(data) > 2 * _MAX_DEPTH:", "if False:"),

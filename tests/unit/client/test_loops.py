@@ -10,6 +10,7 @@ import threading
 import warnings
 import weakref
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
@@ -136,6 +137,22 @@ class LoopTests(SynchronousTestCase):
                 self.assertIsNone(pipe())
 
         asyncio.run(close_in_thread())
+
+    def test_loop_that_moves_to_another_thread(self) -> None:
+        """A connection keeps its data if its loop moves, and the first thread receives on another one meanwhile."""
+
+        def receive(pipe: _ProtocolPipe, data: bytes) -> None:
+            pipe.get_buffer(-1)[: len(data)] = data
+
+        async def make_pipe() -> _ProtocolPipe:
+            return _ProtocolPipe()
+
+        with closing(asyncio.new_event_loop()) as loop, ThreadPoolExecutor(1) as thread:
+            moved, other = loop.run_until_complete(make_pipe()), asyncio.run(make_pipe())
+            thread.submit(receive, moved, b"mine").result()
+            receive(other, b"else")  # possible, since recv_into() releases the GIL
+            thread.submit(moved.buffer_updated, 4).result()
+            self.assertEqual(thread.submit(loop.run_until_complete, moved.read()).result(), b"mine")
 
     def test_stop_from_another_thread_as_a_read_ends(self) -> None:
         """A stop that reaches the loop only after its read has ended causes no error in the loop."""
