@@ -101,6 +101,28 @@ class DeleteTests(FolderTestCase):
         self.see(f"Revision {first} deleted")
         self.assertNotIn("does not answer", self.text())
 
+    @marks.more_programs
+    def test_rate_limit(self) -> None:
+        """The search waits at a rate limit, and shows the error only if the repeated request is refused too."""
+        self.put({"a/1": "", "a/2": ""})
+        first, _ = map(self.delete, ("a/1", "a/2"))
+        self.go("folder", "a/", "raftkv export")
+        self.browser.run(
+            """window.realFetch = fetch.bind(window);
+            window.shown = [];
+            window.fetch = async (path, sent) => {
+                if (!path.includes("limit=2000")) return realFetch(path, sent);
+                shown.push(document.body.innerText.includes("over its limit"));
+                return Response.json({error: {code: "overloaded", message: "over its limit"}}, {status: 429});
+            }"""
+        )
+        self.click(MORE)
+        self.see("over its limit")
+        self.wait_for("shown.length > 1")
+        self.assertEqual(self.browser.run("shown.slice(0, 2)"), [False, False])
+        self.pass_responses()
+        self.see(f"Revision {first} deleted")
+
     def test_compaction(self) -> None:
         """The page says that the history was compacted, also if that has happened during its search."""
         self.put({"a/1": "", "a/2": "", "a/3": ""})

@@ -90,15 +90,15 @@ export function useSearch(run, inputs) {
         [origin, left] = [{ end: search.end, isContinued: true }, MAX_SEARCH_REQUESTS];
         report({});
       };
-      const send = async (read) => {
+      const send = async (read, isRepeat) => {
         if (left <= 0 || !isWanted) await show({ isTooLong: true }); // an unwanted search stays here
         left -= 1;
         return read().catch(async (error) => {
           if (!maySucceedLater(error)) throw error;
-          report({ error });
+          if (error.status !== 429 || isRepeat) report({ error }); // a long search reaches a rate limit again and again
           await new Promise((resume) => setTimeout(resume, RETRY_SECONDS * 1000));
           left += 1; // a new search would use up a rate limit again
-          return send(read).finally(() => report({}));
+          return send(read, true).finally(() => report({}));
         });
       };
       const search = { ...origin, send, show };
