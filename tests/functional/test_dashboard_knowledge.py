@@ -169,6 +169,20 @@ class AccountTests(DashboardTestCase):
         self.see("1 lease; those of other users are not listed")
 
     @marks.more_programs
+    def test_lease_that_becomes_hidden(self) -> None:
+        """The row of another user's lease goes with the last key that the user may read."""
+        self.closed_node()
+        lease = self.administer("PUT", "/v1/kv/app/k?ttl=900", b"")["lease"]
+        self.administer("PUT", f"/v1/kv/other/k?lease={lease}", b"")
+        self.log_in_with("app/")
+        self.browser.run(f"location.hash = 'leases/{lease}'")
+        self.see("Time to live", "app/k")
+        self.assertNotIn("belongs to another user", self.text())
+        self.administer("DELETE", "/v1/kv/app/k")
+        self.see("This lease belongs to another user")
+        self.assertNotRegex(self.text(), "Time to live|change one of its keys|no such lease")
+
+    @marks.more_programs
     def test_search_in_several_ranges(self) -> None:
         """The number of keys is a lower bound until the search has reached the user's last range."""
         self.closed_node()

@@ -51,13 +51,13 @@ function LeaseList({ only, seesAll }) {
     ["Time to live", ({ ttl }) => duration(ttl), "numeric"],
     ["Action", (lease) => lease.may_revoke !== false && html`<button type="button" class="danger" onClick=${() => revoke(lease)}>Revoke</button>`, "action"],
   ];
-  const leases = pages.data?.leases ?? [];
   const isForeign = only && pages.error?.document.needs?.right === "admin";
+  const leases = (!isForeign && pages.data?.leases) || [];
   const none = only ? "There is no such lease" : seesAll ? "There are no leases" : "You have no leases";
   return html`
     <div class="detail-head"><h1>${only ? `Lease ${only}` : "Leases"}</h1>${only && html`<a href=${linkTo("leases")}>All leases</a>`}</div>
     ${isForeign ? html`<${Empty} title="This lease belongs to another user">You may read none of its keys.</${Empty}>` : html`<${Failure} error=${pages.error} />`}
-    ${pages.data && !leases.length && !pages.next && !pages.previous && html`<${Empty} title=${none}>${only && "It has ended, or has never existed. "}A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
+    ${pages.data && !isForeign && !leases.length && !pages.next && !pages.previous && html`<${Empty} title=${none}>${only && "It has ended, or has never existed. "}A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
     ${leases.length > 0 &&
     html`
       ${!only && html`<p class="note">${plural(pages.data.count, "lease")}${!seesAll && "; those of other users are not listed"}</p>`}
