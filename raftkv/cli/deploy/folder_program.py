@@ -37,6 +37,7 @@ class FolderProgram:
         self._bundles = {
             its: path for each, its in self.ids.items() for path in folder.glob(f"{BUNDLES}/*{each}.tar.gz")
         }
+        self._unsaved: list[Bundle] = []
 
     def bundle(self, architecture: str) -> Path | None:
         """Return the bundle for some machines, unless it is missing."""
@@ -83,13 +84,15 @@ class FolderProgram:
         if self._wheel:
             record.wheel_id = hashlib.sha256(self._wheel.read_bytes()).hexdigest()[:16]
             self._wheel = _copy(self._wheel, self._folder / WHEELS / record.wheel_id / self._wheel.name)
-        for architecture, path in self._bundles.items():
-            name = f"raftkv-{self._version}-{architecture}-{read_bundle(path).id}.tar.gz"  # a given one may have any
-            self._bundles[architecture] = _copy(path, self._folder / BUNDLES / name)
+        for each in self._unsaved:
+            name = f"raftkv-{each.version}-{each.architecture}-{each.id}.tar.gz"  # a given one may have any
+            self._bundles[each.architecture] = _copy(each.path, self._folder / BUNDLES / name)
+        self._unsaved = []
 
     def _add(self, bundle: Bundle) -> None:
         self.ids[bundle.id] = bundle.architecture
         self._bundles[bundle.architecture] = bundle.path
+        self._unsaved.append(bundle)
         self._version = bundle.version
 
 

@@ -49,6 +49,12 @@ class NewClusterTests(MachinesInFoldersTestCase):
         self.patch(deployment.Deployment, "_restore", lambda *_: None)
         self.assertEqual(self.marks_at_wait("--restore=backup"), [True])
 
+    def test_damaged_bundle_in_the_folder(self) -> None:
+        """A file that no machine needs fails neither a plain run nor a restore."""
+        next(self.folder.glob("bundles/*")).write_bytes(b"")
+        self.assertIn("No machine needs a change", self.deploy())
+        self.deploy("--restore=backup", "--yes")
+
     def test_copy_during_a_restore(self) -> None:
         """From the stop of the old node on, another copy of the folder starts no node."""
         shutil.copytree(self.folder, self.home / "copy")
