@@ -38,10 +38,11 @@ class Bundle:
 
 
 def read_bundle(path: Path) -> Bundle:
-    """Return the description of a bundle. Only the start of the file is read, so later damage does not show."""
+    """Return the description of a bundle, unless any part of the file is damaged."""
     try:
         with gzip.open(path) as file:
             header, text = file.read(tarfile.BLOCKSIZE), file.read(tarfile.BLOCKSIZE)
+            file.seek(0, io.SEEK_END)  # gzip's checksum is there
     except gzip.BadGzipFile, EOFError, zlib.error:
         header = text = b""
     fields = header.startswith(f"{_DESCRIPTION}\0".encode()) and _FIELDS.match(text.decode("latin-1"))

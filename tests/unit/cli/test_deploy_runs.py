@@ -131,6 +131,19 @@ class ProgramTests(MachinesInFoldersTestCase):
         self.assertEqual([each.name for each in self.machines["b"].programs.iterdir()], [self.bundle("1").id])
         self.assertEqual(self.plan(), [])
 
+    def test_cut_copy_of_the_bundle(self) -> None:
+        """It does not replace the folder's, although no machine would unpack it. An intact copy does."""
+        path = self.bundle("1").path
+        self.deploy(path)
+        (kept,), intact = self.folder.glob("bundles/*"), path.read_bytes()
+        path.write_bytes(intact[:-20])
+        self.assert_no_change("is damaged", path)
+        self.assertEqual(kept.read_bytes(), intact)
+        path.write_bytes(intact)
+        kept.write_bytes(intact[:-20])
+        self.deploy(path)
+        self.assertEqual(kept.read_bytes(), intact)
+
     def test_missing_bundle(self) -> None:
         """It is built from the wheel when a machine needs it. No other node restarts, even if its id differs."""
         self.deploy(self.wheel("1"))
