@@ -259,7 +259,8 @@ class ClusterFolder:
         texts = {host: (path, _read_yaml(path)) for host, path in paths.items() if path.exists()}
         if name == SETTINGS_FILE:
             return first_settings(texts)
-        return next((text for _, text in texts.values()), (_FILES / name).read_text())
+        default = "" if self.record.editions else (_FILES / name).read_text()  # it must not replace the user's accounts
+        return next((text for _, text in texts.values()), default)
 
     def _content(self, host: str, config: str = "") -> dict[str, bytes]:
         certificate = self.certificates.node_path(node_id_of(host))
@@ -269,6 +270,9 @@ class ClusterFolder:
             if each.exists() and not (key := each.with_suffix(".key")).exists():
                 advice = f"git does not have it. Copy it from another copy of the folder, or delete {each.name}"
                 raise ConfigurationError(f"{key} is missing; {advice}, and run: raftkv init")
+        if not self._sources[_ACCOUNTS]:
+            advice = "git does not have it. Copy it from another copy of the folder, or from /etc/raftkv on a machine"
+            raise ConfigurationError(f"{self.path / _ACCOUNTS} is missing; {advice}")
         read_key(certificate)  # a wrong key would fail only on its machine
         sources = [
             *(certificate.with_name(name) for name in _OWN_FILES),

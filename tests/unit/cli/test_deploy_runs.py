@@ -288,6 +288,19 @@ class TeamTests(MachinesInFoldersTestCase):
             self.assertEqual(self.git("status", "--porcelain", "raftkv-cluster"), "")
         self.assertIn("maxLeases: 600", self.a.path("/etc/raftkv/node.yaml").read_text())
 
+    def test_clone_without_the_accounts(self) -> None:
+        """The default accounts do not take their place. A host's copy of the file does."""
+        with (self.folder / "accounts.yaml").open("a") as file:
+            file.write("  reports: {roles: [app]}\n")
+        self.deploy()
+        (self.folder / "accounts.yaml").unlink()
+        self.deploy()
+        self.assertIn(b"reports", self.files()["accounts.yaml"])
+        for name in ("accounts.yaml", "a/accounts.yaml"):
+            (self.folder / name).unlink()
+        self.assert_refused("accounts.yaml is missing; git does not have it")
+        self.assert_no_change("accounts.yaml is missing; git does not have it")
+
     def test_certificate_without_its_key(self) -> None:
         """A clone that has only ``http.crt`` does not take its key from the machine."""
         shutil.copy(self.folder / "a/tls.crt", self.folder / "a/http.crt")
