@@ -32,6 +32,7 @@ from raftkv.cli.deploy.folder_settings import (
     read_settings,
 )
 from raftkv.cli.deploy.machine.installer import DROP_IN, KEY_FILE, MANIFEST, SECRETS, UNITS, Manifest
+from raftkv.cli.deploy.machine.system import content
 from raftkv.cli.failures import Failure
 from raftkv.common.file_kinds import read_yaml_file
 from raftkv.common.private_files import private_file
@@ -181,10 +182,12 @@ class ClusterFolder:
         if digest.hexdigest() != record.fingerprint:
             record.fingerprint = digest.hexdigest()
             record.editions.append(secrets.token_hex(6))
+        ignored, own = (_FILES / "gitignore").read_bytes(), content(self.path / ".gitignore") or b""
+        if ignored.splitlines()[0] not in own:  # the user's lines come last, so they decide
+            _write(self.path / ".gitignore", ignored + own)
         for name, data in {
             **{name: text.encode() for name, text in self._sources.items()},
             KEY_FILE: self.keys,
-            ".gitignore": (_FILES / "gitignore").read_bytes(),
         }.items():
             if data and not (self.path / name).exists():
                 _write(self.path / name, data)

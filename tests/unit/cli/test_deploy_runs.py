@@ -288,6 +288,18 @@ class TeamTests(MachinesInFoldersTestCase):
             self.assertEqual(self.git("status", "--porcelain", "raftkv-cluster"), "")
         self.assertIn("maxLeases: 600", self.a.path("/etc/raftkv/node.yaml").read_text())
 
+    def test_own_gitignore(self) -> None:
+        """A file that the user has written gets the secrets once, and its own lines still decide."""
+        path = self.folder / ".gitignore"
+        path.write_text("*.bak\n!raftkv.keys")
+        self.raftkv("init")
+        self.git("init")
+        names = [f"raftkv-cluster/{each}" for each in ("ca.key", "a.bak", "raftkv.keys")]
+        self.assertEqual(self.git("check-ignore", *names).split(), names[:2])
+        path.write_text(edited := path.read_text().replace("*.token\n", ""))
+        self.raftkv("init")
+        self.assertEqual(path.read_text(), edited)
+
     def test_clone_without_the_accounts(self) -> None:
         """The default accounts do not take their place. A host's copy of the file does."""
         with (self.folder / "accounts.yaml").open("a") as file:
