@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -67,8 +68,8 @@ def deploy(mirror: str | None, dry_run: bool, path: Path, as_json: bool, yes: bo
         cleanups.enter_context(locked(path))
         folder = ClusterFolder(path)
         builder = Builder(Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))), mirror)
-        # TMPDIR may be too long for the path of a socket.
-        sockets = Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-", dir="/tmp")))
+        short = "/tmp" if os.access("/tmp", os.W_OK) else None  # TMPDIR may be too long for the path of a socket
+        sockets = Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-", dir=short)))
         ssh = cleanups.enter_context(closing(SshMachines(sockets, _ask_password, _report)))
         deployment = Deployment(folder, ssh)
         cleanups.callback(deployment.tidy)

@@ -7,13 +7,14 @@ import json
 import os
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 from raftkv.cli import deploy_command
 from raftkv.cli.deploy import deployment, folder_program
 from tests import marks
 from tests.functional.manual_commands import blocks
-from tests.unit.cli.fake_machines import MachinesInFoldersTestCase, write_program
+from tests.unit.cli.fake_machines import FakeSsh, MachinesInFoldersTestCase, write_program
 
 TIER = marks.long
 GIT_SECTION = "The folder in git and CI"
@@ -215,6 +216,18 @@ class ProgramTests(MachinesInFoldersTestCase):
         self.patch(deployment.Deployment, "_install", lambda *_, **__: found.append(self.machines["b"].mark.exists()))
         self.deploy("--empty=b", status=1)
         self.assertEqual(found, [True])
+
+    def test_read_only_tmp(self) -> None:
+        """ssh's sockets are in ``/tmp``, whose path is short. Only if that cannot be written, ``TMPDIR`` has them."""
+        folders, access = [], os.access
+        self.patch(
+            deploy_command, "SshMachines", lambda path, *_: folders.append(path.parent) or FakeSsh(self.machines)
+        )
+        self.patch(tempfile, "tempdir", str(self.home))
+        self.plan(self.wheel("1"))
+        self.patch(os, "access", lambda path, *more, **flags: path != "/tmp" and access(path, *more, **flags))
+        self.plan(self.wheel("1"))
+        self.assertEqual(folders, [Path("/tmp"), self.home])
 
     def test_retirement(self) -> None:
         """The command names what stays on the machine."""
