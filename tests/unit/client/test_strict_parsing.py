@@ -29,7 +29,7 @@ from raftkv.errors import BadRequest
 from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.client.fake_pipes import FakePipe, get, run
-from tests.unit.client.test_watch_streams import CUTS, HEAD, REFUSAL, START, change, chunked, cut
+from tests.unit.client.fake_streams import CUTS, HEAD, REFUSAL, START, change, chunked, cut
 
 FIELDS = b'"key":"k","value":"\xc3\xa4","create_revision":1,"mod_revision":2,"version":3,"lease":4'
 EXPECTED = Record(key="k", value="ä".encode(), create_revision=1, mod_revision=2, version=3, lease=4)

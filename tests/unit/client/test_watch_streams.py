@@ -2,33 +2,28 @@
 
 from __future__ import annotations
 
-import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from itertools import pairwise
 from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import Event, Record, UnexpectedAnswer
+from raftkv.client import UnexpectedAnswer
 from raftkv.client.http_connections import Connections, Progress, WireStream
 from raftkv.client.programs.watch_program import MessageParser
 from raftkv.client.runtime import ExchangeFailed
 from raftkv.client.sync import KVClient
 from raftkv.client.sync.runtime import BlockingRuntime
-from raftkv.common.key_text import base64_text, decode_key, is_text, key_fields
 from raftkv.errors import BadRequest, Compacted
 from tests import marks
 from tests.support.property_tests import seeded
 from tests.unit.client.fake_pipes import FakePipe, get, run
+from tests.unit.client.fake_streams import CUTS, HEAD, REFUSAL, START, change, chunked, cut
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
-HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
-START = b'event: progress\nid: 0\ndata: {"revision":0}\n\n'
 COMPACTED = b'event: compacted\ndata: {"compact_revision":99}\n\n'
-REFUSAL = b'HTTP/1.0 400 Bad\r\n\r\n{"error":{"code":"bad_request","message":"no","outcome":"not_applied"}}'
 
 #: The last message and the end of the body, with the error. ``BadRequest`` is the response to the next stream.
 ENDS = (
@@ -39,45 +34,8 @@ ENDS = (
     (b"event: put\ndata: {", b"0\r\n\r\n", BadRequest),
     (b"", b"no size\r\n", BadRequest),
 )
-CUTS = st.lists(st.integers(0, 1000), max_size=40)  # in thousandths of the length
 TEXTS = st.text('a"\\\r\n\0é€😀\u2028\x85\ufeff', max_size=8).map(str.encode) | st.binary(max_size=4)
 CHANGES = st.tuples(TEXTS, st.none() | TEXTS, st.none() | TEXTS, st.sampled_from([0, 7, 2**63 - 1]))
-
-
-def cut(data: bytes, cuts: list[int]) -> list[bytes]:
-    places = sorted({0, len(data), *(len(data) * each // 1000 for each in cuts)})
-    return [data[begin:end] for begin, end in pairwise(places)]
-
-
-def chunked(*pieces: bytes) -> bytes:
-    return b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
-
-
-def change(
-    revision: int, key: bytes, value: bytes | None, previous: bytes | None = None, lease: int = 0, is_last: bool = True
-) -> tuple[bytes, Event]:
-    """Return the message that a node sends for a change, and its event. The value of a delete is ``None``."""
-    numbers = {"create_revision": 1, "mod_revision": revision, "version": 2, "lease": lease}
-
-    def fields(data: bytes) -> dict[str, Any]:
-        text = {"value": data.decode()} if is_text(data) else {"value_base64": base64_text(data)}
-        return {**key_fields(key), **text, **numbers}
-
-    def record(data: bytes | None) -> Record | None:
-        return None if data is None else Record(key=decode_key(key), value=data, **numbers)
-
-    kind: Any = "delete" if value is None else "put"
-    changed = {**key_fields(key), "mod_revision": revision} if value is None else fields(value)
-    document = {"type": kind, "kv": changed, "prev_kv": None if previous is None else fields(previous)}
-    number = f"id: {revision}\n" if is_last else ""
-    return f"event: {kind}\n{number}data: {json.dumps(document, ensure_ascii=False)}\n\n".encode(), Event(
-        type=kind,
-        key=decode_key(key),
-        revision=revision,
-        record=record(value),
-        previous=record(previous),
-        is_last=is_last,
-    )
 
 
 class CutTests(SynchronousTestCase):
