@@ -134,7 +134,8 @@ def _plan(
         return deployment.plan(emptied, adopts=adopt, restarts=restart)
     description = ""
     if backup:  # before the old cluster stops
-        with tempfile.NamedTemporaryFile(dir=folder.path) as keys:  # they may have come from the machines
+        # The keys may have come from the machines. Git ignores this suffix, in case a kill leaves the file.
+        with tempfile.NamedTemporaryFile(dir=folder.path, suffix=".keys") as keys:
             keys.write(folder.keys if any(each.encryption_key_file for each in folder.configs.values()) else b"")
             keys.flush()
             facts = verified_facts(str(backup), keys.name if keys.tell() else None)
