@@ -15,7 +15,7 @@ def _as_builtin(value: object) -> object:
     """Convert an instance of a subclass, such as NumPy's ``float64``."""
     if isinstance(value, int | float):
         return int(value) if isinstance(value, int) else float(value)
-    return str.__str__(value)  # type: ignore[arg-type]  # raises TypeError for anything else
+    return str.__str__(value)  # raises TypeError for anything else
 
 
 encode_json: Final = msgspec.json.Encoder(enc_hook=_as_builtin).encode
