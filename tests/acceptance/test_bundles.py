@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import SkipTest
 
 from raftkv.cli.bundle import build_bundle
-from tests.acceptance import test_pythons
+from tests.acceptance.interpreters import VERSIONS, pythons
 from tests.functional.bundle_test_case import GLIBC_LIBRARY, LOAD_ALL, BundleTestCase
 from tests.functional.processes import PATIENCE_SECONDS, ROOT
 from tests.support.bundles import bundle, copy_source, wheel
@@ -54,7 +54,7 @@ class BuildTests(BundleTestCase):
 
     def test_newest_python(self) -> None:
         """The newest Python builds the same bundle, in an environment that began without pip."""
-        if not (python := test_pythons.pythons().get(test_pythons.VERSIONS[-1])):
+        if not (python := pythons().get(VERSIONS[-1])):
             raise SkipTest("the newest Python is not installed")
         self.output(python, "-E", "-m", "venv", "--without-pip", environment := self.work / "venv")
         pip = (sys.executable, "-m", "pip", "--python", environment / "bin/python")
