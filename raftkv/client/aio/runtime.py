@@ -25,7 +25,7 @@ from raftkv.common.dialing.host_names import Dialing
 from raftkv.common.discovery.certificate_names import certificate_name
 from raftkv.common.tls import ClientTls
 
-_READ_BYTES: Final = 120 * 1024  # glibc would map and unmap larger pieces, which costs a page fault for each 4 KiB
+_READ_BYTES: Final = 256 * 1024  # as for a plain protocol; each read costs two turns of the loop
 _HELD_BYTES: Final = 2 * _READ_BYTES  # unread, before a connection is paused
 
 

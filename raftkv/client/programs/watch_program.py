@@ -337,10 +337,15 @@ class WatchProgram(Iteration[Event]):
     def _handle(self, message: StreamMessage, now: float) -> None:
         if message.event == "unauthorized":  # the next request logs in again, or gets the error with its details
             raise ExchangeFailed("the token or the right of the watch has ended", maybe_received=True)
-        if message.event not in _HANDLERS:
-            return  # a type that only newer servers send
+        if message.event not in _HANDLERS:  # a type that only newer servers send
+            _check_text(message)
+            return
         read, handler = _HANDLERS[message.event]
-        body = read(message)
+        try:
+            body = read(message)
+        except UnexpectedAnswer:
+            _check_text(message)
+            raise
         if self._has_message or self._position is None:
             # The first message of a resumed stream does not count: a node sends it even if it is partitioned.
             self._heard_at = now
@@ -377,6 +382,14 @@ class WatchProgram(Iteration[Event]):
         if self._position is None or revision > self._position:
             self._position = revision
         self._is_resumable = True
+
+
+def _check_text(message: StreamMessage) -> None:
+    """Tell a damaged stream, which is replaced, from a wrong document. Decoding JSON checks the text as well.
+
+    :raises UnicodeDecodeError: the data is not UTF-8.
+    """
+    message.data.decode()
 
 
 def _read_events(message: StreamMessage) -> list[Event]:
@@ -417,7 +430,7 @@ class StreamMessage:
     """One message of a stream.
 
     :ivar event: its type; ``"message"`` if it has none.
-    :ivar data: its lines of data, joined; UTF-8.
+    :ivar data: its lines of data, joined. They may be invalid UTF-8.
     :ivar id: its position in the stream; ``None`` if it has none.
     """
 
@@ -445,7 +458,7 @@ class MessageParser:
     def feed(self, piece: bytes) -> Iterator[StreamMessage]:
         """Yield the messages that are complete with this piece.
 
-        :raises ValueError: a message is too large, or its text is not UTF-8.
+        :raises ValueError: a message is too large, or another field than its data is not UTF-8.
         """
         if self._skip_line_feed and piece:
             self._skip_line_feed = False
@@ -466,7 +479,7 @@ class MessageParser:
             if self._is_first_line:
                 self._is_first_line = False
                 line = line.removeprefix(BOM_UTF8)
-            if line.startswith(b"data: ") and line.isascii():  # most bytes of a stream, with a single copy
+            if line.startswith(b"data: "):  # most bytes of a stream, with a single copy
                 self._data.append(line[6:-1])
             elif line != b"\n":
                 self._take_field(line[:-1].decode())

@@ -44,6 +44,6 @@ class MessageTests(SynchronousTestCase):
             list(parser.feed(b"data: " + b"x" * 60 + b"\n"))
 
     def test_no_text(self) -> None:
-        """Text that is not UTF-8 is refused."""
+        """A field that is not UTF-8 is refused. The watch checks the data when it decodes that."""
         with self.assertRaises(ValueError):
-            list(MessageParser().feed(b"data: \xff\n\n"))
+            list(MessageParser().feed(b"event: \xff\n\n"))
