@@ -15,7 +15,7 @@ _FITS = "document.documentElement.scrollWidth <= innerWidth"
 
 
 class LeaderTests(DashboardTestCase, MixedClusterTestCase):
-    release = "a013b68"  # 0.12.0
+    release = "0.12.0"
 
     def lose_follower(self, *, released: int) -> tuple[Node, Node]:
         """Kill n3 under the leader n2, and let n1 lead. The page is that of n2. Return n1 and n2."""

@@ -11,7 +11,7 @@ from tests.functional.discovering import DiscoveryTestCase
 from tests.functional.processes import Node, is_ready
 from tests.support.released.programs import MixedClusterTestCase, released_program
 
-RELEASE = "a013b68"  # 0.12.0
+RELEASE = "0.12.0"
 
 
 def wipe(*nodes: Node) -> None:
