@@ -14,6 +14,7 @@ import re
 import secrets
 import shlex
 import shutil
+from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
@@ -184,7 +185,7 @@ class ClusterFolder:
             record.editions.append(secrets.token_hex(6))
         ignored, own = (_FILES / "gitignore").read_bytes(), content(self.path / ".gitignore") or b""
         if ignored.splitlines()[0] not in own:  # the user's lines come last, so they decide
-            _write(self.path / ".gitignore", ignored + own)
+            _write(self.path / ".gitignore", ignored + own.removeprefix(BOM_UTF8))  # git skips it only at the start
         for name, data in {
             **{name: text.encode() for name, text in self._sources.items()},
             KEY_FILE: self.keys,

@@ -313,6 +313,14 @@ class TeamTests(MachinesInFoldersTestCase):
         self.raftkv("init")
         self.assertEqual(path.read_text(), edited)
 
+    def test_own_gitignore_with_byte_order_mark(self) -> None:
+        """The user's first rule still holds, although git skips that mark only at the start of the file."""
+        (self.folder / ".gitignore").write_text("passwords.txt\r\n", encoding="utf-8-sig")
+        self.raftkv("init")
+        self.git("init")
+        names = [f"raftkv-cluster/{each}" for each in ("ca.key", "passwords.txt")]
+        self.assertEqual(self.git("check-ignore", *names).split(), names)
+
     def test_clone_without_the_accounts(self) -> None:
         """The default accounts do not take their place. A host's copy of the file does."""
         with (self.folder / "accounts.yaml").open("a") as file:
