@@ -151,4 +151,4 @@ class KeyCommandTests(CommandTestCase):
         self.assertEqual(self.raftkv("import", data=json.dumps(of_etcd)).stdout, "2 keys imported\n")
         self.assertEqual(self.call("get e/ --prefix"), "e/1\thi\ne/2\t\n")
         path.write_text(text + "nonsense\n")
-        self.assertRegex(self.call(f"import {path}", status=1), "line 3, .* No key was changed")
+        self.assertRegex(self.call(f"import {path}", status=1), "line 3: .* No key was changed")

@@ -21,7 +21,7 @@ STEPS = (
     "Stop all surviving nodes",
     "Copy its data directory",
     "and answer yes. Add `--key-file FILE` if the directory is encrypted",
-    "wait** for their longest time to live, counted from step 2",
+    "A wait for locks counts from step 2",
     "Start the node with its unchanged configuration, and wait until it is ready",
     "empty the data directories of all other members, and start them with their unchanged configurations",
     "Run `raftkv status` with the addresses of all nodes, until it shows each of them as leader or follower",
