@@ -167,5 +167,6 @@ class ManualTests(CommandTestCase):
         )
         self.assertIn("[60] PASSED", done.stdout)
         self.assertIn("[large] PASSED", done.stdout)
-        refused = re.findall(r"FAILED \S+\[(\w+)\] - .*assert .*(page_size|payment)", done.stdout)
-        self.assertEqual(refused, [("5O", "page_size"), ("5000", "page_size"), ("payment", "payment")], done.stdout)
+        self.assertEqual(re.findall(r"FAILED \S+\[(\w+)\] - ", done.stdout), ["5O", "5000", "payment"], done.stdout)
+        for cause in ("page_size: found '5O'", "page_size: ValueError: too large", "'payment': 'there is no such"):
+            self.assertIn(cause, done.stdout)

@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -267,6 +268,7 @@ class SettingsProgram[T](CacheProgram):
         current, accepted, fields = state.current, state.accepted, self._model.keys
         pending = {key: write for key, write in writes.items() if key in fields and write.value != accepted.get(key)}
         reasons: dict[str, str] = {}
+        unnamed: dict[str, frozenset[str]] = {}  # the keys that a dataclass's validator has refused together
         mistyped: set[str] = set()
         before = None
         while pending and len(pending) != before:  # one value may need another
@@ -274,12 +276,12 @@ class SettingsProgram[T](CacheProgram):
             for attempt in _attempts(pending, mistyped):
                 if not (changes := {key: pending[key].value for key in attempt if key in pending}):
                     continue
-                values = {key: value for key, value in {**accepted, **changes}.items() if value is not None}
+                values = _changed(accepted, changes)
                 try:
                     current = self._model.build(values)
                 except (Exception, SystemExit) as error:  # a validator can raise anything
-                    reason = str(error) if isinstance(error, InvalidValue) else f"{type(error).__name__}: {error}"
-                    reasons |= dict.fromkeys(changes, reason)
+                    reasons |= dict.fromkeys(changes, _reason_of(error))
+                    unnamed |= dict.fromkeys(changes, frozenset(() if isinstance(error, InvalidValue) else changes))
                     mistyped.update(error.mistyped if isinstance(error, InvalidValue) else ())
                 else:
                     accepted = values
@@ -289,10 +291,29 @@ class SettingsProgram[T](CacheProgram):
         writes = {key: write for key, write in writes.items() if write.value is not None} | pending
         ignored = {key: "there is no such field" for key in writes if key not in fields}
         ignored |= {key: reasons[key] for key in pending}
+        for keys in dict.fromkeys(unnamed[key] for key in pending):
+            refused = [(key, pending[key].value) for key in sorted(keys) if key in pending]
+            if len(refused) > 1:
+                explained = [key for key, _ in refused if unnamed[key] is keys]
+                reason = reasons[explained[0]]
+                ignored |= dict.fromkeys(explained, f"{self._culprit(accepted, refused, reason)}: {reason}")
         lacking = frozenset(key for key in state.lacking if key in pending and key not in accepted)
         return SettingsState(
             current=current, accepted=accepted, ignored=ignored, writes=writes, pending=pending, lacking=lacking
         )
+
+    def _culprit(self, accepted: Mapping[str, bytes], refused: list[tuple[str, bytes | None]], reason: str) -> str:
+        """Return a key whose change brings about a refusal, since a validator's error need not name one."""
+
+        def is_refused(count: int) -> bool:
+            try:
+                self._model.build(_changed(accepted, dict(refused[:count])))
+            except (Exception, SystemExit) as error:
+                return _reason_of(error) == reason
+            return False
+
+        key, _ = refused[bisect_left(range(1, len(refused)), True, key=is_refused)]
+        return key
 
     def _report(self, ignored: Mapping[str, str], pending: Mapping[str, _Write]) -> None:
         """Log each ignored key once, and a field's key again if it gets another invalid value."""
@@ -307,6 +328,14 @@ class SettingsProgram[T](CacheProgram):
                 subject = "its transaction" if len(write.together) > 1 else own
                 reason = f"{subject} is invalid; the attribute 'ignored' of the settings has the reason"
             self._runner.reporter.ignored(self.prefix + key, reason)
+
+
+def _changed(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes]:
+    return {key: value for key, value in {**values, **changes}.items() if value is not None}
+
+
+def _reason_of(error: BaseException) -> str:
+    return str(error) if isinstance(error, InvalidValue) else f"{type(error).__name__}: {error}"
 
 
 def _attempts(pending: Mapping[str, _Write], mistyped: set[str]) -> Iterator[Iterable[str]]:

@@ -266,6 +266,19 @@ class BlockingRuleTests(StoredTestCase):
         self.cluster.wait_for(lambda: bool(self.errors))
         self.assertIn("'s/low'", self.problem(self.start()))
 
+    def test_key_that_a_validator_refuses(self) -> None:
+        """The reason names it, although the whole transaction waits and the validator's text does not."""
+
+        def check(settings: Any) -> None:
+            if settings.field37 > 5:
+                raise ValueError("too large")
+
+        names = [f"field{number}" for number in range(60)]
+        model = make_dataclass("S", [(name, int, 0) for name in names], namespace={"__post_init__": check})
+        self.transact(**dict.fromkeys(names, "9"))
+        with self.client.settings("s/", model, start_within=None) as settings:
+            self.assertEqual(settings.ignored, dict.fromkeys(names, "field37: ValueError: too large"))
+
     def test_builds_at_the_start(self) -> None:
         """Their number does not depend on that of the fields, even if these were written after the typo."""
         builds, build = [], SettingsModel.build
