@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from gc import get_referents
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
 
 _MAX_DEPTH: Final = 1024
 _TOO_DEEP: Final = f"JSON is nested more than {_MAX_DEPTH} levels deep"
+_STEPS: Final = {**dict.fromkeys(b"[{", 1), **dict.fromkeys(b"]}", -1)}
+_OTHER_BYTES: Final = bytes(set(range(256)).difference(_STEPS, b'"'))
 
 
 def _as_builtin(value: object) -> object:
@@ -30,11 +32,15 @@ def parse_json(data: bytes | str) -> Any:
         found = msgspec.json.decode(data)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
-    if len(data) > 2 * _MAX_DEPTH:
-        level = [found]
-        for _ in range(_MAX_DEPTH):
-            if not (level := get_referents(*level)):  # the members of lists and maps; a loop would double the time
-                return found
-        if any(isinstance(each, list | dict) for each in level):
-            raise ValueError(_TOO_DEEP)
+    if len(data) > 2 * _MAX_DEPTH and _is_too_deep(data.encode() if isinstance(data, str) else data):
+        raise ValueError(_TOO_DEEP)
     return found
+
+
+def _is_too_deep(document: bytes) -> bool:
+    """Check the text of a valid document. Its result lacks the values that a repeated key has replaced."""
+    if document.count(b"[") + document.count(b"{") <= _MAX_DEPTH:
+        return False
+    marks = document.replace(rb"\\", b"").replace(rb"\"", b"").translate(None, _OTHER_BYTES)
+    brackets = b"".join(marks.replace(b'""', b"").split(b'"')[::2])  # those outside of strings
+    return max(accumulate(map(_STEPS.__getitem__, brackets), initial=0)) > _MAX_DEPTH

@@ -37,7 +37,7 @@ MUTANTS = (
     _mutant(
         "deep-json-is-accepted",
         "JSON has at most 1,024 levels.",
-        Edit("raftkv/client/json_codec.py", "if len(data) > 2 * _MAX_DEPTH:", "if False:"),
+        Edit("raftkv/client/json_codec.py", "if len(data) > 2 * _MAX_DEPTH and", "if False and"),
     ),
     _mutant(
         "unknown-fields-are-unchecked",
