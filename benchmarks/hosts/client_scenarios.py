@@ -18,7 +18,7 @@ import raftkv.client
 import raftkv.client.aio
 import raftkv.client.sync
 from benchmarks.hosts.host_clusters import CLIENT, RPC_PORT, Figures, RaftKVHosts, in_thread
-from raftkv.client.reactors import own_reactor
+from raftkv.client.host.reactors import own_reactor
 from raftkv.errors import RaftKVError
 
 _FLAVOURS: Final = {

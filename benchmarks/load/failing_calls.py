@@ -114,7 +114,7 @@ class _Crowd:
     """Clients for asyncio. Each method returns what they have sent meanwhile."""
 
     def __init__(self) -> None:
-        from raftkv.client.http_connections import Connections
+        from raftkv.client.sending.http_connections import Connections
 
         self._clients: list[Any] = []
         self._counts: Counter[str] = Counter()

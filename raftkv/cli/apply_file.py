@@ -16,7 +16,7 @@ import yaml
 
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import one_line
-from raftkv.client.number_text import json_number
+from raftkv.client.recipes.number_text import json_number
 from raftkv.common.file_kinds import NotUtf8, decode_text, other_kind
 
 MAX_ALIAS_BYTES: Final = 6 * 1024 * 1024  #: for all aliases together: the highest ``limits.maxTransactionBytes``

@@ -13,7 +13,7 @@ from raftkv.cli.bench.load_target import Via
 from raftkv.cli.bench_output import BenchPlan
 from raftkv.cli.bench_run import BenchRun
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.client.session import SESSION_WINDOW
+from raftkv.client.routing.session import SESSION_WINDOW
 
 _MIB: Final = 1024 * 1024
 _MAX_KEYS: Final = 1_000_000  # their names are in memory during the run

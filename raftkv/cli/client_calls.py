@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
     from raftkv.cli.node_probes import NodeName
     from raftkv.client import Cluster, Fence
-    from raftkv.client.discovered_route import ClientSource
+    from raftkv.client.routing.discovered_route import ClientSource
     from raftkv.client.sync import KVClient
 
 
@@ -69,7 +69,7 @@ def node_urls(addresses: Sequence[str], *, has_tls: bool = False, has_secret: bo
             shown = without_secrets(address)
             raise click.UsageError(f"{shown!r}: give the namespace with --namespace, or in RAFTKV_NAMESPACE.")
         if not _URL.fullmatch(url):
-            from raftkv.client.addresses import parse_addresses
+            from raftkv.client.routing.addresses import parse_addresses
 
             try:
                 parse_addresses(url)
@@ -211,7 +211,7 @@ class ClusterCalls:
         node = self.connect()
         node.close()
         self.reached_url = node.url
-        from raftkv.client.handles import add_advertised
+        from raftkv.client.api.handles import add_advertised
         from raftkv.errors import Forbidden, NotFound, RaftKVError
 
         if self._source is not None:
@@ -383,7 +383,7 @@ def _discover(
     name: str, settings: ConnectionSettings, *, has_secret: bool, patience_seconds: float
 ) -> tuple[ClientSource, list[str]]:
     """Return a source, and at least one URL from it."""
-    from raftkv.client.discovered_route import Discovery, client_source
+    from raftkv.client.routing.discovered_route import Discovery, client_source
     from raftkv.common.discovery.source_model import SourceFailed
 
     try:
@@ -423,8 +423,8 @@ def _parse_lock(context: click.Context, parameter: click.Parameter, given: str |
         raise click.BadParameter("it is empty; to write without a lock, omit the option", context, parameter)
     if not given:
         return None
-    from raftkv.client.environment import parse_fence
-    from raftkv.client.lock_marker import CommandFence
+    from raftkv.client.api.environment import parse_fence
+    from raftkv.client.fences.lock_marker import CommandFence
 
     try:
         fence = parse_fence(given)

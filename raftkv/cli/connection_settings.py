@@ -78,7 +78,7 @@ class ConnectionSettings(NamedTuple):
 
     def keywords(self, urls: Sequence[str]) -> dict[str, Any]:
         """Return the keywords of a client for these addresses. It reads the files again when they are renewed."""
-        from raftkv.client.client_credentials import token_in_file
+        from raftkv.client.routing.client_credentials import token_in_file
 
         token: str | Callable[[], str | None] | None = self.token
         if self.token_file:

@@ -19,7 +19,7 @@ from raftkv.cli.failures import Failure, failure_of
 from raftkv.cli.import_dumps import has_lease, opened_dump
 from raftkv.cli.printing import counted, json_line, one_line, progress_bar, replacing_file
 from raftkv.client import Compare, Fence, Put, Transaction
-from raftkv.client.programs.bulk_program import parts_of_lines
+from raftkv.client.recipes.bulk_program import parts_of_lines
 from raftkv.client.validation import Pair
 from raftkv.common.key_text import encode_key, key_fields, key_list_fields
 from raftkv.errors import BadRequest, RaftKVError, TooLarge

@@ -18,7 +18,7 @@ from typing import IO, Any, Final
 
 from raftkv.cli.json_reader import JsonReader, MalformedJson
 from raftkv.cli.printing import counted, json_line
-from raftkv.client.programs.bulk_program import parts_of_lines
+from raftkv.client.recipes.bulk_program import parts_of_lines
 from raftkv.common.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind, pieces_of
 from raftkv.common.json_library import orjson
 from raftkv.errors import BadRequest

@@ -20,10 +20,10 @@ from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.marker_file import MarkerFile
 from raftkv.cli.printing import counted, one_line, value_fields
 from raftkv.client import Leader, LeaseInfo, LockInfo, SemaphoreInfo
-from raftkv.client.environment import lock_variables
-from raftkv.client.handles import LockHandle
-from raftkv.client.programs.lease_program import KEEPALIVES_PER_TTL
-from raftkv.client.programs.semaphore_program import semaphore_of
+from raftkv.client.api.environment import lock_variables
+from raftkv.client.api.handles import LockHandle
+from raftkv.client.recipes.lease_program import KEEPALIVES_PER_TTL
+from raftkv.client.recipes.semaphore_program import semaphore_of
 from raftkv.common.key_text import encode_key, key_list_fields
 from raftkv.errors import Forbidden, RaftKVError, RequestTimeout
 

@@ -1,4 +1,4 @@
-"""Keeps the file that fences the processes of ``raftkv lock``. :mod:`raftkv.client.lock_marker` reads it."""
+"""Keeps the file that fences the processes of ``raftkv lock``. :mod:`raftkv.client.fences.lock_marker` reads it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import stat
 import tempfile
 from contextlib import suppress
 
-from raftkv.client.lock_marker import MARKER_VARIABLE, marker_text
+from raftkv.client.fences.lock_marker import MARKER_VARIABLE, marker_text
 
 _MODE = stat.S_IRUSR | stat.S_IWUSR
 _KEPT_MODE = _MODE | stat.S_ISVTX  # systemd's cleaner skips files with the sticky bit

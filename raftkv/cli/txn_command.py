@@ -15,8 +15,8 @@ from raftkv.cli.client_calls import ClusterCalls, cluster_command, lock_option
 from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import one_line, value_of
 from raftkv.client import Fence
-from raftkv.client.answers import fields_of
-from raftkv.client.fencing import chosen_fence
+from raftkv.client.fences.fencing import chosen_fence
+from raftkv.client.operations.answers import fields_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers
 from raftkv.client.sync.runtime import run
 from raftkv.common.file_kinds import NotUtf8, decode_text, read_input

@@ -21,8 +21,7 @@ Twisted is imported only when one of the classes for it is used.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from raftkv.client.call_hook import CallReport
-from raftkv.client.discovered_route import Discovery
+from raftkv.client.host.call_hook import CallReport
 from raftkv.client.model import (
     ANY_REVISION,
     DELETE,
@@ -43,8 +42,7 @@ from raftkv.client.model import (
     TransactionResult,
     Unlocked,
 )
-from raftkv.client.record_mapping import CacheSnapshot
-from raftkv.client.reporting import ClientCounters
+from raftkv.client.recipes.record_mapping import CacheSnapshot
 from raftkv.client.requests import (
     Compare,
     Delete,
@@ -76,6 +74,8 @@ from raftkv.client.results import (
     ValueNotText,
     Written,
 )
+from raftkv.client.routing.discovered_route import Discovery
+from raftkv.client.sending.reporting import ClientCounters
 from raftkv.errors import (
     AnswerNotKept,
     BadRequest,

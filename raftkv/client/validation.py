@@ -1,6 +1,6 @@
 """Checks the arguments of calls and the parts of transactions, for the HTTP clients and the native client.
 
-:mod:`raftkv.client.key_calls` applies these checks, so the encoders get only valid arguments.
+:mod:`raftkv.client.api.key_calls` applies these checks, so the encoders get only valid arguments.
 :func:`encode_transaction` writes a transaction with a :class:`TransactionEncoder`: as JSON, or as a command.
 """
 

@@ -19,11 +19,11 @@ from twisted.internet.protocol import connectionDone
 from twisted.internet.testing import StringTransport
 
 from raftkv.client import sync
-from raftkv.client.answers import Answer
-from raftkv.client.handles import CallsHandle
-from raftkv.client.http_call import HTTPRequest
-from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
-from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped, monotonic_clock
+from raftkv.client.api.handles import CallsHandle
+from raftkv.client.operations.answers import Answer
+from raftkv.client.sending.http_call import HTTPRequest
+from raftkv.client.sending.http_connections import Connections, Origin, Progress, WireStream
+from raftkv.client.sending.runtime import ExchangeFailed, Flag, Runtime, Stopped, monotonic_clock
 from raftkv.config import NodeConfig
 from raftkv.persistence.segmented_log import LogSettings
 from raftkv.server.client_ports import PortEnvironment, client_ports
@@ -152,7 +152,7 @@ class _ServerEnd(StringTransport):
 
 
 class _Link:
-    """The connection of one request; a :class:`~raftkv.client.http_connections.Pipe`.
+    """The connection of one request; a :class:`~raftkv.client.sending.http_connections.Pipe`.
 
     :ivar news: set when the node has sent data.
     """
@@ -216,7 +216,7 @@ class _Link:
 
 
 class _MemoryStream:
-    """A :class:`~raftkv.client.runtime.Stream` on a link."""
+    """A :class:`~raftkv.client.sending.runtime.Stream` on a link."""
 
     def __init__(self, link: _Link, stream: WireStream) -> None:
         self._link = link

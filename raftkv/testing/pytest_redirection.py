@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from raftkv.client.handles import ElectionHandle
+from raftkv.client.api.handles import ElectionHandle
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.common.node_urls import TEST_CLUSTERS
 from raftkv.errors import LockNotHeld

@@ -17,13 +17,13 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from raftkv.client.addresses import RPC_OBSERVERS
-from raftkv.client.discovered_route import DiscoveredRoute
-from raftkv.client.handles import RUNNER_OBSERVERS
-from raftkv.client.http_call import HTTPCall, HTTPRequest
-from raftkv.client.programs.address_checks import AddressChecks
-from raftkv.client.programs.call_runner import CallRunner
-from raftkv.client.retry import GiveUp, Route
+from raftkv.client.api.handles import RUNNER_OBSERVERS
+from raftkv.client.routing.addresses import RPC_OBSERVERS
+from raftkv.client.routing.discovered_route import DiscoveredRoute
+from raftkv.client.routing.retry import GiveUp, Route
+from raftkv.client.sending.address_checks import AddressChecks
+from raftkv.client.sending.call_runner import CallRunner
+from raftkv.client.sending.http_call import HTTPCall, HTTPRequest
 from raftkv.common.node_urls import DEFAULT_ADDRESSES, REAL_CLUSTER, endpoint, is_node, nodes_in
 from raftkv.errors import BadRequest
 from raftkv.testing.fork_server import retire_fork_server

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.client.runtime import monotonic_clock
+from raftkv.client.sending.runtime import monotonic_clock
 
 
 def real_wall_clock() -> Callable[[], float]:

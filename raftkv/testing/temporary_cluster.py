@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, Final, Protocol, Self
 
 from raftkv.client import sync
-from raftkv.client.runtime import monotonic_clock
+from raftkv.client.sending.runtime import monotonic_clock
 from raftkv.common.free_ports import reserve_port
 from raftkv.common.node_urls import TEST_CLUSTERS, endpoint
 from raftkv.testing.fork_server import retire_fork_server

@@ -15,7 +15,7 @@ from typing import Any
 from twisted.internet.threads import deferToThread
 
 from raftkv.client import CertificateRefused
-from raftkv.client.client_credentials import token_in_file
+from raftkv.client.routing.client_credentials import token_in_file
 from raftkv.client.sync import KVClient
 from raftkv.errors import Unauthenticated
 from raftkv.transport.certificate_authority import CertificateFolder

@@ -7,7 +7,8 @@ import subprocess
 import sys
 import time
 
-from raftkv.client import retry, sync
+from raftkv.client import sync
+from raftkv.client.routing import retry
 from tests.functional.membership_test_case import MembershipTestCase
 from tests.functional.processes import Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase

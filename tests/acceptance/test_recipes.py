@@ -170,7 +170,7 @@ class RecipeTests(ShopTestCase):
         """A reload that is repeated while the cache cannot be read does not end the program."""
         path = self.folder / "backends.json"
         reload_command = ["sh", "-c", f"cat {path}; echo; read status; exit $status"]
-        caller = self.start("from key_file import *", "raftkv.client.programs.cache_program._REFUSED_SECONDS = 0")[0]
+        caller = self.start("from key_file import *", "raftkv.client.recipes.cache_program._REFUSED_SECONDS = 0")[0]
         self.assertEqual(caller.ask(f"follow(client, 'shop/backends/', {str(path)!r}, {reload_command})"), {})
         self.refusals_are_expected = True
         self.administer("PUT", "/v1/auth/users/shop", {"roles": []})

@@ -8,7 +8,7 @@ import pickle
 from twisted.internet.threads import deferToThread
 
 from raftkv.client import KVClient, NativeClient, RequestTimeout, aio, sync
-from raftkv.client.discovered_route import client_source
+from raftkv.client.routing.discovered_route import client_source
 from tests import marks
 from tests.functional.discovering import DiscoveryTestCase
 from tests.functional.processes import free_port

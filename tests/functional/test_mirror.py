@@ -11,7 +11,7 @@ from typing import Any
 from unittest import skipUnless
 
 from raftkv.cli.mirror.etcd_endpoint import EndpointError, RemoteEndpoint, _GatewayChannel, _GrpcChannel
-from raftkv.client.discovered_route import Discovery, client_source
+from raftkv.client.routing.discovered_route import Discovery, client_source
 from raftkv.common.dialing.host_names import SYSTEM_NAMES
 from raftkv.common.discovery.source_model import SourceFailed
 from tests import marks

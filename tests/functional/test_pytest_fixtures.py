@@ -498,7 +498,7 @@ def test_innocent(raftkv_store, monkeypatch):
 """
 _LEARNING_CLIENT = """
 import os, urllib.request
-from raftkv.client import retry
+from raftkv.client.routing import retry
 from raftkv.client.sync import KVClient
 
 retry._FIRST_CHECK_SECONDS = (3600, 3600)

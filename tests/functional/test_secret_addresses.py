@@ -20,8 +20,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli import main
 from raftkv.cli.client_calls import take_calls
 from raftkv.cli.connection_settings import store_token
-from raftkv.client import RaftKVError, discovered_route, native, sync
-from raftkv.client.environment import client_keywords
+from raftkv.client import RaftKVError, native, sync
+from raftkv.client.api.environment import client_keywords
+from raftkv.client.routing import discovered_route
 from raftkv.common.discovery.source_model import SourceFailed
 from raftkv.config import parse_config
 from raftkv.config.settings_table import SETTINGS

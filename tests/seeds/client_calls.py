@@ -30,8 +30,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher
 
-from raftkv.client import Get, Put, retry
+from raftkv.client import Get, Put
 from raftkv.client.deferred import KVClient
+from raftkv.client.routing import retry
 from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
 from tests.simulator.final_checks import LoggedFailures, describe_event
 from tests.simulator.outcome import paused_collector

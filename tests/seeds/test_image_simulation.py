@@ -7,7 +7,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import session
+from raftkv.client.routing import session
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.image_simulation import run_image_seed
 

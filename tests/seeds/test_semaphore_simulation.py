@@ -9,10 +9,10 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import ClientClosed, Delete, SemaphoreFull
-from raftkv.client.programs import semaphore_waiters
-from raftkv.client.programs.leader_checks import LeaderChecks
-from raftkv.client.programs.lease_program import LeaseKeeper
-from raftkv.client.programs.semaphore_program import SemaphoreProgram
+from raftkv.client.recipes import semaphore_waiters
+from raftkv.client.recipes.lease_program import LeaseKeeper
+from raftkv.client.recipes.semaphore_program import SemaphoreProgram
+from raftkv.client.sending.leader_checks import LeaderChecks
 from raftkv.errors import RequestTimeout
 from tests import marks
 from tests.seeds.seed_search import assert_caught

@@ -7,8 +7,8 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.programs import cache_program, settings_program
-from raftkv.client.programs.settings_program import SettingsProgram
+from raftkv.client.recipes import cache_program, settings_program
+from raftkv.client.recipes.settings_program import SettingsProgram
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.settings_simulation import run_settings_seed
 

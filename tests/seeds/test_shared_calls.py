@@ -7,8 +7,8 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.http_call import HTTPCall
-from raftkv.client.programs import shared_calls
+from raftkv.client.sending import shared_calls
+from raftkv.client.sending.http_call import HTTPCall
 from tests import marks
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.shrinking import Reduction

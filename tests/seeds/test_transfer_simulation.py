@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.calls import Calls
-from raftkv.client.fencing import Scope
+from raftkv.client.api.calls import Calls
+from raftkv.client.fences.fencing import Scope
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.transfer_simulation import run_transfer_seed
 

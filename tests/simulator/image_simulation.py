@@ -14,7 +14,7 @@ from typing import Final
 from twisted.internet.task import deferLater
 
 from raftkv.client.deferred import KVClient
-from raftkv.client.process import this_process
+from raftkv.client.host.process import this_process
 from raftkv.errors import OutcomeUnknown, RequestTimeout
 from tests.simulator.checkers import Violation
 from tests.simulator.client_scenario import ClientScenario

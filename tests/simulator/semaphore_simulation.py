@@ -16,7 +16,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from raftkv.client.deferred import Lock
-from raftkv.client.programs.semaphore_program import QUEUE_SUFFIX
+from raftkv.client.recipes.semaphore_program import QUEUE_SUFFIX
 from raftkv.errors import LockHeld, LockNotHeld, OutcomeUnknown, RequestTimeout
 from raftkv.interfaces import Result
 from raftkv.raft.messages import Entry

@@ -127,7 +127,7 @@ class InputTests(CheckoutTestCase):
 
     def test_parts_beside_nodes(self) -> None:
         """The dashboard counts if a helper mentions it. A module about nodes also ignores clients and the command."""
-        node, client, command, page = "node.py", "client/retry.py", "cli/get_command.py", "web/dashboard/api.js"
+        node, client, command, page = "node.py", "client/routing/retry.py", "cli/get_command.py", "web/dashboard/api.js"
         for name in (client, command, page):
             self.write(f"raftkv/{name}", "")
         self.write("tests/helper.py", "PATH = '/dashboard/api.js'")

@@ -18,7 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import tap
 from raftkv.cli import main
 from raftkv.client import Discovery, Unauthenticated, aio, deferred, native, sync
-from raftkv.client.environment import client_keywords
+from raftkv.client.api.environment import client_keywords
 from raftkv.config import load_config, parse_config
 from raftkv.config.config_file import PATH_KEYS
 from raftkv.errors import ConfigurationError

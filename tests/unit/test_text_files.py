@@ -13,7 +13,7 @@ from raftkv.cli.apply_file import values_in
 from raftkv.cli.connection_settings import take_settings
 from raftkv.cli.import_dumps import Dump
 from raftkv.cli.txn_command import parse_transaction
-from raftkv.client.client_credentials import token_in_file
+from raftkv.client.routing.client_credentials import token_in_file
 from raftkv.common.discovery.source_model import SourceFailed
 from raftkv.common.discovery.source_requests import read_credentials
 from raftkv.config import load_config

@@ -9,9 +9,8 @@ from types import FunctionType, MethodType, TracebackType
 from typing import Any, Concatenate, Final, Self
 
 from raftkv.client.aio.runtime import AsyncioRuntime
-from raftkv.client.call_hook import hooked
-from raftkv.client.calls import Calls
-from raftkv.client.handles import (
+from raftkv.client.api.calls import Calls
+from raftkv.client.api.handles import (
     CacheHandle,
     CandidateHandle,
     ClientHandle,
@@ -26,17 +25,18 @@ from raftkv.client.handles import (
     documented,
     returns,
 )
+from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.host.call_hook import hooked
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
-from raftkv.client.programs.cache_program import CacheProgram
-from raftkv.client.programs.iteration import Iteration
-from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
-from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
-from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
-from raftkv.client.programs.settings_program import SettingsProgram
-from raftkv.client.programs.watch_program import WatchProgram
-from raftkv.client.reporting import write_to_logging
+from raftkv.client.recipes.cache_program import CacheProgram
+from raftkv.client.recipes.iteration import Iteration
+from raftkv.client.recipes.lead_program import CandidateProgram, LeadProgram
+from raftkv.client.recipes.lease_program import LeaseProgram, RegistrationProgram
+from raftkv.client.recipes.lock_program import ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.recipes.settings_program import SettingsProgram
+from raftkv.client.recipes.watch_program import WatchProgram
 from raftkv.client.results import Record
-from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.sending.reporting import write_to_logging
 
 _PLAIN_FUNCTION: Final = (
     "{verb}() got {what}, which is not a coroutine function, and calls it in the event loop. If it blocks, the whole "

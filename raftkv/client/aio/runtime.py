@@ -13,13 +13,13 @@ from copy import copy
 from functools import partial
 from typing import Any, ClassVar, Final
 
-from raftkv.client.addresses import UNIX_SCHEME
 from raftkv.client.aio.timeouts import is_under_freezegun, timeout
-from raftkv.client.answers import Answer
-from raftkv.client.http_call import HTTPRequest
-from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
-from raftkv.client.process import this_process
-from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
+from raftkv.client.host.process import this_process
+from raftkv.client.operations.answers import Answer
+from raftkv.client.routing.addresses import UNIX_SCHEME
+from raftkv.client.sending.http_call import HTTPRequest
+from raftkv.client.sending.http_connections import Connections, Origin, Progress, WireStream
+from raftkv.client.sending.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
 from raftkv.common.dialing.asyncio_race import race
 from raftkv.common.dialing.host_names import Dialing
 from raftkv.common.discovery.certificate_names import certificate_name

@@ -13,15 +13,8 @@ from typing import Any, Concatenate, Self
 
 from twisted.internet.defer import Deferred
 
-from raftkv.client.call_hook import OnCall, hooked
-from raftkv.client.calls import Calls
-from raftkv.client.client_credentials import ClientCredentials, SecretSource
-from raftkv.client.deferred.fenced_callbacks import in_present_scopes
-from raftkv.client.deferred.http_transport import Requester
-from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
-from raftkv.client.discovered_route import Discovery, client_source
-from raftkv.client.fencing import SCOPES
-from raftkv.client.handles import (
+from raftkv.client.api.calls import Calls
+from raftkv.client.api.handles import (
     CacheHandle,
     CallsHandle,
     CandidateHandle,
@@ -37,17 +30,24 @@ from raftkv.client.handles import (
     make_runner,
     returns,
 )
+from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.deferred.fenced_callbacks import in_present_scopes
+from raftkv.client.deferred.http_transport import Requester
+from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
+from raftkv.client.fences.fencing import SCOPES
+from raftkv.client.host.call_hook import OnCall, hooked
+from raftkv.client.host.reactors import without_global
 from raftkv.client.model import Event, FenceLike, Leader, LeaseInfo, LockInfo, Page
-from raftkv.client.programs.cache_program import CacheProgram
-from raftkv.client.programs.iteration import Iteration
-from raftkv.client.programs.lead_program import CandidateProgram, LeadProgram
-from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
-from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
-from raftkv.client.programs.settings_program import SettingsProgram
-from raftkv.client.programs.watch_program import WatchProgram
-from raftkv.client.reactors import without_global
+from raftkv.client.recipes.cache_program import CacheProgram
+from raftkv.client.recipes.iteration import Iteration
+from raftkv.client.recipes.lead_program import CandidateProgram, LeadProgram
+from raftkv.client.recipes.lease_program import LeaseProgram, RegistrationProgram
+from raftkv.client.recipes.lock_program import ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.recipes.settings_program import SettingsProgram
+from raftkv.client.recipes.watch_program import WatchProgram
 from raftkv.client.results import Record
-from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.routing.client_credentials import ClientCredentials, SecretSource
+from raftkv.client.routing.discovered_route import Discovery, client_source
 from raftkv.common.tls import ClientTls, FilePath
 
 

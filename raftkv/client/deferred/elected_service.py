@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raftkv.client.deferred.client import Election, Leadership
-from raftkv.client.fencing import SCOPES, call_within
+from raftkv.client.fences.fencing import SCOPES, call_within
 
 _log = Logger("raftkv.client")
 

@@ -9,7 +9,7 @@ from functools import partial
 
 from twisted.internet.defer import Deferred
 
-from raftkv.client.fencing import SCOPES, call_within
+from raftkv.client.fences.fencing import SCOPES, call_within
 
 
 class _Relayed[T](Deferred[T]):

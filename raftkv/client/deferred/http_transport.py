@@ -19,11 +19,11 @@ from twisted.web.client import ResponseDone
 from twisted.web.http import PotentialDataLoss
 from twisted.web.iweb import IResponse
 
-from raftkv.client.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.deferred.reactor_pipes import Dialer
 from raftkv.client.deferred.treq_agent import ParsedResponseDone, PooledTreq
-from raftkv.client.http_connections import Connections
-from raftkv.client.runtime import ExchangeFailed, ResponseTooLarge
+from raftkv.client.operations.answers import MAX_ANSWER_BYTES, Answer
+from raftkv.client.sending.http_connections import Connections
+from raftkv.client.sending.runtime import ExchangeFailed, ResponseTooLarge
 from raftkv.common.tls import ClientTls
 
 _HELD_BYTES: Final = 256 * 1024  # buffered by a stream before it pauses its connection

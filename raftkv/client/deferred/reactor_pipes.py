@@ -1,4 +1,4 @@
-"""Connections on a reactor, for the pool that all flavours share (:mod:`raftkv.client.http_connections`)."""
+"""Connections on a reactor, for the pool that all flavours share (:mod:`raftkv.client.sending.http_connections`)."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from twisted.internet.error import TimeoutError as ConnectTimeout
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from raftkv.client.addresses import UNIX_SCHEME
-from raftkv.client.http_connections import Origin, Pipe, Progress
-from raftkv.client.reactors import expect_running
-from raftkv.client.runtime import set_tcp_options
-from raftkv.client.tls_pipe import TlsPipe
+from raftkv.client.host.reactors import expect_running
+from raftkv.client.routing.addresses import UNIX_SCHEME
+from raftkv.client.sending.http_connections import Origin, Pipe, Progress
+from raftkv.client.sending.runtime import set_tcp_options
+from raftkv.client.sending.tls_pipe import TlsPipe
 from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.common.discovery.certificate_names import certificate_name
 from raftkv.common.tls import ClientTls
@@ -82,7 +82,7 @@ class Dialer:
 
 
 class _ProtocolPipe(Protocol):
-    """A :class:`~raftkv.client.http_connections.Pipe` on a transport, which is paused while its data is not read.
+    """A :class:`~raftkv.client.sending.http_connections.Pipe` on a transport, which pauses while its data is unread.
 
     :param closing: has a Deferred for each connection, from its :meth:`close` until it has ended.
     """

@@ -16,13 +16,13 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.client.answers import Answer
 from raftkv.client.deferred.http_transport import BodyStream, HTTPTransport, Requester
-from raftkv.client.fencing import keep_scopes_from
-from raftkv.client.http_call import HTTPRequest
-from raftkv.client.process import this_process
-from raftkv.client.reactors import own_reactor
-from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, reactor_clock
+from raftkv.client.fences.fencing import keep_scopes_from
+from raftkv.client.host.process import this_process
+from raftkv.client.host.reactors import own_reactor
+from raftkv.client.operations.answers import Answer
+from raftkv.client.sending.http_call import HTTPRequest
+from raftkv.client.sending.runtime import ExchangeFailed, Flag, Stopped, Task, reactor_clock
 from raftkv.common.tls import ClientTls
 
 _client_log = Logger("raftkv.client")
@@ -31,7 +31,7 @@ _client_log = Logger("raftkv.client")
 def write_to_twisted(
     message: str, *, error: BaseException | None = None, is_warning: bool = False, **fields: Any
 ) -> None:
-    """Write a line to Twisted's log; see :class:`raftkv.client.reporting.WriteLine`."""
+    """Write a line to Twisted's log; see :class:`raftkv.client.sending.reporting.WriteLine`."""
     if error is not None and is_warning:
         _client_log.warn(message, log_failure=Failure(error), isError=False, **fields)  # an error fails trial's tests
     elif error is not None:

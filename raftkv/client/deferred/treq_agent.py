@@ -20,10 +20,10 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import UNKNOWN_LENGTH, IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
-from raftkv.client.answers import Answer
-from raftkv.client.http_call import HTTPRequest
-from raftkv.client.http_connections import Connections, Progress, WireStream, split_url
-from raftkv.client.runtime import ExchangeFailed
+from raftkv.client.operations.answers import Answer
+from raftkv.client.sending.http_call import HTTPRequest
+from raftkv.client.sending.http_connections import Connections, Progress, WireStream, split_url
+from raftkv.client.sending.runtime import ExchangeFailed
 
 # treq accepts only host names that are valid in DNS: no IPv6 address, no path of a socket, no underscore. So each
 # server has its own agent, and treq gets this name for all of them.

@@ -1,4 +1,4 @@
-"""``NativeClient``, which lists the calls of :class:`raftkv.client.key_calls.KeyCalls` as the flavours do."""
+"""``NativeClient``, which lists the calls of :class:`raftkv.client.api.key_calls.KeyCalls` as the flavours do."""
 
 from __future__ import annotations
 
@@ -13,14 +13,12 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 
-from raftkv.client.addresses import parse_rpc_addresses
-from raftkv.client.call_hook import OnCall, hooked
-from raftkv.client.client_credentials import ClientCredentials, SecretSource
+from raftkv.client.api.handles import documented, returns
+from raftkv.client.api.key_calls import Fencing, KeyCalls, Request
 from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
-from raftkv.client.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
-from raftkv.client.handles import documented, returns
-from raftkv.client.key_calls import Fencing, KeyCalls, Request
+from raftkv.client.host.call_hook import OnCall, hooked
+from raftkv.client.host.reactors import expect_running, own_reactor, without_global
 from raftkv.client.model import (
     FenceLike,
     LeaseInfo,
@@ -36,10 +34,8 @@ from raftkv.client.native.dispatcher import (
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.native.pipeline import Pipeline
 from raftkv.client.native.tls_endpoint import TLSEndpoint
-from raftkv.client.programs.bulk_program import OnProgress
-from raftkv.client.programs.update_queues import UpdateQueues
-from raftkv.client.reactors import expect_running, own_reactor, without_global
-from raftkv.client.reporting import ClientCounters, Reporter
+from raftkv.client.recipes.bulk_program import OnProgress
+from raftkv.client.recipes.update_queues import UpdateQueues
 from raftkv.client.requests import Transaction
 from raftkv.client.results import (
     Record,
@@ -47,9 +43,13 @@ from raftkv.client.results import (
     key_bytes,
     value_bytes,
 )
-from raftkv.client.retry import RetryPolicy, Route, time_limit
-from raftkv.client.runtime import Flag, Runtime, reactor_clock
-from raftkv.client.session import SESSION_WINDOW, ClientSession, session_owner
+from raftkv.client.routing.addresses import parse_rpc_addresses
+from raftkv.client.routing.client_credentials import ClientCredentials, SecretSource
+from raftkv.client.routing.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
+from raftkv.client.routing.retry import RetryPolicy, Route, time_limit
+from raftkv.client.routing.session import SESSION_WINDOW, ClientSession, session_owner
+from raftkv.client.sending.reporting import ClientCounters, Reporter
+from raftkv.client.sending.runtime import Flag, Runtime, reactor_clock
 from raftkv.client.validation import Pair, Reading, checked_fence
 from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.common.discovery.certificate_names import certificate_name

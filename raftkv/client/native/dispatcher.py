@@ -14,14 +14,14 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
-from raftkv.client.call_hook import ATTEMPTS
+from raftkv.client.host.call_hook import ATTEMPTS
+from raftkv.client.host.process import this_process
 from raftkv.client.native.decoding import TransactionReader
 from raftkv.client.native.pipeline import CallRequest, NativeRequest, Pipeline
-from raftkv.client.process import this_process
-from raftkv.client.programs.bulk_program import OnProgress
+from raftkv.client.recipes.bulk_program import OnProgress
 from raftkv.client.results import Consistency
-from raftkv.client.retry import check_timeout
-from raftkv.client.session import ClientSession
+from raftkv.client.routing.retry import check_timeout
+from raftkv.client.routing.session import ClientSession
 from raftkv.errors import BadRequest, RaftKVError, TooLarge
 from raftkv.kvstore.command_checks import size_of
 from raftkv.kvstore.command_table import returns_records

@@ -1,4 +1,4 @@
-"""The :class:`~raftkv.client.key_calls.Encoder` for the RPC port: commands of the state machine, and reading methods.
+"""The :class:`~raftkv.client.api.key_calls.Encoder` for the RPC port: the store's commands, and reading methods.
 
 Its arguments have been checked. It only refuses what exceeds the size of a message.
 """

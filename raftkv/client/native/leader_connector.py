@@ -15,11 +15,11 @@ from twisted.internet.interfaces import IDelayedCall, IProtocol, IReactorTime, I
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raftkv.client.addresses import parse_rpc_address_or_none
-from raftkv.client.client_credentials import NO_CREDENTIALS, ClientCredentials
-from raftkv.client.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.results import CertificateRefused, DifferentClusters, NotReached
-from raftkv.client.retry import NOT_VERIFIED, LateHandshakes, Refusals, RetryPolicy, Route, worth_retrying
+from raftkv.client.routing.addresses import parse_rpc_address_or_none
+from raftkv.client.routing.client_credentials import NO_CREDENTIALS, ClientCredentials
+from raftkv.client.routing.discovered_route import LOOKUP_CHECK_SECONDS
+from raftkv.client.routing.retry import NOT_VERIFIED, LateHandshakes, Refusals, RetryPolicy, Route, worth_retrying
 from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.common.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.common.node_urls import COMPARISON_SECONDS

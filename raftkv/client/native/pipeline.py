@@ -17,13 +17,13 @@ from typing import Any, Final
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
-from raftkv.client.call_hook import ATTEMPTS
+from raftkv.client.host.call_hook import ATTEMPTS
 from raftkv.client.native.decoding import is_refusal, refused
 from raftkv.client.native.leader_connector import LeaderConnector
-from raftkv.client.reporting import Reporter
 from raftkv.client.results import CertificateRefused, ClientClosed, Consistency, NotReached
-from raftkv.client.retry import GiveUp, RetryPolicy, RetryState, Route
-from raftkv.client.session import ClientSession
+from raftkv.client.routing.retry import GiveUp, RetryPolicy, RetryState, Route
+from raftkv.client.routing.session import ClientSession
+from raftkv.client.sending.reporting import Reporter
 from raftkv.errors import (
     BadRequest,
     OutcomeUnknown,

@@ -10,7 +10,7 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raftkv.client.runtime import ExchangeFailed, set_tcp_options
+from raftkv.client.sending.runtime import ExchangeFailed, set_tcp_options
 from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.common.dialing.host_names import NO_HANDSHAKE
 from raftkv.common.tls import ClientTls, is_plain_server

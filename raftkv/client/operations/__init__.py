@@ -1,7 +1,7 @@
 """The operations of the HTTP API: for each, the request and how to read its response. There is no I/O here.
 
-A new endpoint needs a function here, and a method in :mod:`raftkv.client.calls` or ``key_calls``. This package is the
-:class:`~raftkv.client.key_calls.Encoder` for HTTP.
+A new endpoint needs a function here, and a method in :mod:`raftkv.client.api.calls` or ``key_calls``. This package is
+the :class:`~raftkv.client.api.key_calls.Encoder` for HTTP.
 """
 
 from raftkv.client.operations.cluster_operations import (

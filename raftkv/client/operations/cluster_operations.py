@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
-from raftkv.client.answers import Fields, fields_of
+from raftkv.client.operations.answers import Fields, fields_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, Query, query_string
 from raftkv.client.results import Cluster, Member, Status
 from raftkv.errors import BadRequest

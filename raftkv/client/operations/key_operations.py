@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final, NoReturn
 
-from raftkv.client.answers import Answer, Fields, fields_of
-from raftkv.client.json_codec import encode_json
 from raftkv.client.model import Counter, DeletedRange, EventType, Page
+from raftkv.client.operations.answers import Answer, Fields, fields_of
+from raftkv.client.operations.json_codec import encode_json
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
     RAW,
@@ -21,6 +21,7 @@ from raftkv.client.operations.operation import (
     seconds_text,
     value_fields,
 )
+from raftkv.client.operations.wire_types import PAGE, RECORD, decode
 from raftkv.client.results import (
     Deleted,
     Record,
@@ -29,7 +30,6 @@ from raftkv.client.results import (
     key_bytes,
 )
 from raftkv.client.validation import EXISTS, LATEST, CheckedFence, Condition, Edges, Reading, positive, range_edges
-from raftkv.client.wire_types import PAGE, RECORD, decode
 from raftkv.errors import BadRequest
 
 PAGE_BYTES: Final = 2 * 1024 * 1024  #: at which a page ends, if the client has chosen its size
@@ -251,7 +251,7 @@ def watch(
     previous: bool = True,
     progress_seconds: float,
 ) -> Operation[NoReturn]:
-    """Open a stream of events. The response is read by :class:`~raftkv.client.programs.watch_program.WatchProgram`.
+    """Open a stream of events. The response is read by :class:`~raftkv.client.recipes.watch_program.WatchProgram`.
 
     :param progress_seconds: the interval of the server's progress messages.
     :raises BadRequest: an argument is invalid.

@@ -8,8 +8,6 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
-from raftkv.client.answers import Answer, Fields, fields_of
-from raftkv.client.json_codec import encode_json
 from raftkv.client.model import (
     ElectionInfo,
     GrantedLease,
@@ -23,6 +21,8 @@ from raftkv.client.model import (
     RevokedLease,
     Unlocked,
 )
+from raftkv.client.operations.answers import Answer, Fields, fields_of
+from raftkv.client.operations.json_codec import encode_json
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
     Operation,

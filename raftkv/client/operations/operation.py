@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-from raftkv.client.answers import Answer, Fields, error_of
+from raftkv.client.operations.answers import Answer, Fields, error_of
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.validation import CheckedFence, Edges, Reading
 from raftkv.common.key_text import decode_key
@@ -86,7 +86,7 @@ class Operation[T]:
             raise unexpected.with_outcome("unknown" if self.is_write else "not_applied") from None
 
     def send(self, runner: Any, timeout: float | None) -> Awaitable[T]:
-        """Carry it out; see :class:`raftkv.client.key_calls.Request`."""
+        """Carry it out; see :class:`raftkv.client.api.key_calls.Request`."""
         sending: Awaitable[T] = runner.call(self, timeout_seconds=timeout)
         return sending
 

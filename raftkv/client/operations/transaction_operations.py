@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftkv.client.answers import Answer, Fields, fields_of
-from raftkv.client.json_codec import encode_json
 from raftkv.client.model import DeletedRange, OperationResult, Page, TransactionResult
+from raftkv.client.operations.answers import Answer, Fields, fields_of
+from raftkv.client.operations.json_codec import encode_json
 from raftkv.client.operations.key_operations import increment_fields, read_counter
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
@@ -19,10 +19,10 @@ from raftkv.client.operations.operation import (
     read_staleness,
     value_fields,
 )
+from raftkv.client.operations.wire_types import PAGE, RECORD, RECORDS, decode
 from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
 from raftkv.client.results import Deleted, Record, UnexpectedAnswer, Written
 from raftkv.client.validation import CheckedFence, Edges, Pair, Reading, encode_transaction
-from raftkv.client.wire_types import PAGE, RECORD, RECORDS, decode
 from raftkv.common.key_text import base64_text
 
 

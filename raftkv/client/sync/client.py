@@ -11,9 +11,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Concatenate, Self
 
-from raftkv.client.call_hook import hooked
-from raftkv.client.calls import Calls
-from raftkv.client.handles import (
+from raftkv.client.api.calls import Calls
+from raftkv.client.api.handles import (
     CacheHandle,
     CandidateHandle,
     ClientHandle,
@@ -28,15 +27,16 @@ from raftkv.client.handles import (
     documented,
     returns,
 )
+from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.host.call_hook import hooked
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
-from raftkv.client.programs.cache_program import CacheProgram
-from raftkv.client.programs.iteration import Iteration
-from raftkv.client.programs.lease_program import LeaseProgram, RegistrationProgram
-from raftkv.client.programs.lock_program import ElectionProgram, LockProgram, ObserveProgram
-from raftkv.client.programs.settings_program import SettingsProgram
-from raftkv.client.programs.watch_program import WatchProgram
+from raftkv.client.recipes.cache_program import CacheProgram
+from raftkv.client.recipes.iteration import Iteration
+from raftkv.client.recipes.lease_program import LeaseProgram, RegistrationProgram
+from raftkv.client.recipes.lock_program import ElectionProgram, LockProgram, ObserveProgram
+from raftkv.client.recipes.settings_program import SettingsProgram
+from raftkv.client.recipes.watch_program import WatchProgram
 from raftkv.client.results import Record
-from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
 from raftkv.client.sync.runtime import BlockingRuntime, leave, run, take
 
 

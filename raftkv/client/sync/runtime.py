@@ -16,18 +16,18 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
 from typing import Any, ClassVar, Final
 
-from raftkv.client.addresses import UNIX_SCHEME
-from raftkv.client.answers import Answer
-from raftkv.client.fencing import SCOPES, call_within
-from raftkv.client.http_call import HTTPRequest
-from raftkv.client.http_connections import Connections, Origin, Pipe, Progress, WireStream
-from raftkv.client.process import refuse_if_uwsgi_will_fork, this_process
-from raftkv.client.programs.call_runner import SETTLING_SECONDS, CallRunner
+from raftkv.client.fences.fencing import SCOPES, call_within
+from raftkv.client.host.process import refuse_if_uwsgi_will_fork, this_process
+from raftkv.client.operations.answers import Answer
 from raftkv.client.results import ClientClosed
-from raftkv.client.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
+from raftkv.client.routing.addresses import UNIX_SCHEME
+from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
+from raftkv.client.sending.http_call import HTTPRequest
+from raftkv.client.sending.http_connections import Connections, Origin, Pipe, Progress, WireStream
+from raftkv.client.sending.runtime import ExchangeFailed, Flag, Stopped, Task, monotonic_clock, set_tcp_options
+from raftkv.client.sending.tls_pipe import TlsPipe
 from raftkv.client.sync.waiting import READABLE, WRITABLE, sleep
 from raftkv.client.sync.worker import SECONDS_TO_END, Cancelled, Job, Timer, Worker, pause
-from raftkv.client.tls_pipe import TlsPipe
 from raftkv.common.dialing.host_names import Dialing
 from raftkv.common.dialing.socket_race import SocketRace
 from raftkv.common.discovery.certificate_names import certificate_name

@@ -19,7 +19,7 @@ from functools import partial
 from types import ModuleType
 from typing import Any, Final, Protocol
 
-from raftkv.client.runtime import monotonic_clock
+from raftkv.client.sending.runtime import monotonic_clock
 
 READABLE: Final[int] = getattr(select, "POLLIN", 1)
 WRITABLE: Final[int] = getattr(select, "POLLOUT", 4)

@@ -30,10 +30,10 @@ from types import BuiltinFunctionType, coroutine
 from typing import Any, Final
 from weakref import WeakSet
 
-from raftkv.client.call_hook import ATTEMPTS
-from raftkv.client.process import on_fork, this_process
-from raftkv.client.reporting import LOGGER, write_to_logging
-from raftkv.client.runtime import monotonic_clock
+from raftkv.client.host.call_hook import ATTEMPTS
+from raftkv.client.host.process import on_fork, this_process
+from raftkv.client.sending.reporting import LOGGER, write_to_logging
+from raftkv.client.sending.runtime import monotonic_clock
 from raftkv.client.sync.waiting import (
     READABLE,
     Mailbox,

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from raftkv.client.answers import Answer
 from raftkv.client.deferred import KVClient
 from raftkv.client.deferred.runtime import TwistedRuntime
-from raftkv.client.http_call import HTTPRequest
-from raftkv.client.http_connections import Connections, Origin, Progress, WireStream
-from raftkv.client.runtime import ExchangeFailed, Flag, Runtime, Stopped
+from raftkv.client.operations.answers import Answer
+from raftkv.client.sending.http_call import HTTPRequest
+from raftkv.client.sending.http_connections import Connections, Origin, Progress, WireStream
+from raftkv.client.sending.runtime import ExchangeFailed, Flag, Runtime, Stopped
 from raftkv.common.shared_calls import CALLS_PATH
 from raftkv.testing.clock import NodeClock
 from tests.simulator.cluster import SimulatedCluster
@@ -64,7 +64,7 @@ class _SimulatedRuntime(TwistedRuntime):
 
 
 class _Link:
-    """The client's end of a connection; a :class:`~raftkv.client.http_connections.Pipe`."""
+    """The client's end of a connection; a :class:`~raftkv.client.sending.http_connections.Pipe`."""
 
     def __init__(self, machine: ClientMachine, runtime: Runtime, timeout_seconds: float, stop: Flag) -> None:
         self._machine = machine

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.tools.mutants.mutant import Edit, Mutant
 
 PARSER = "raftkv/common/dialing/response_parser.py"
-WIRE = "raftkv/client/wire_types.py"
+WIRE = "raftkv/client/operations/wire_types.py"
 
 
 def _mutant(name: str, rule: str, edit: Edit, test: str = "client.test_strict_parsing") -> Mutant:
@@ -37,7 +37,7 @@ MUTANTS = (
     _mutant(
         "deep-json-is-accepted",
         "JSON has at most 1,024 levels.",
-        Edit("raftkv/client/json_codec.py", "if len(data) > 2 * _MAX_DEPTH and", "if False and"),
+        Edit("raftkv/client/operations/json_codec.py", "if len(data) > 2 * _MAX_DEPTH and", "if False and"),
     ),
     _mutant(
         "unknown-fields-are-unchecked",
@@ -59,7 +59,7 @@ MUTANTS = (
         "cache-skips-a-malformed-page",
         "A cache does not start without the records of a page.",
         Edit(
-            "raftkv/client/programs/sized_pages.py",
+            "raftkv/client/recipes/sized_pages.py",
             "for each in pages[0].kvs})\n            del pages[0]",
             "for each in pages.pop(0).kvs})",
         ),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-FENCING = "raftkv/client/fencing.py"
-KEY_CALLS = "raftkv/client/key_calls.py"
-LEASE_PROGRAM = "raftkv/client/programs/lease_program.py"
-PERIODIC_PROGRAM = "raftkv/client/programs/periodic_program.py"
+FENCING = "raftkv/client/fences/fencing.py"
+KEY_CALLS = "raftkv/client/api/key_calls.py"
+LEASE_PROGRAM = "raftkv/client/recipes/lease_program.py"
+PERIODIC_PROGRAM = "raftkv/client/recipes/periodic_program.py"
 
 
 def _mutant(name: str, rule: str, edit: Edit, test: str) -> Mutant:
@@ -76,7 +76,7 @@ MUTANTS = (
     _mutant(
         "run-unfences",
         "The fence of run never ends.",
-        Edit("raftkv/client/programs/lead_program.py", "nullcontext() if self._persists else ", ""),
+        Edit("raftkv/client/recipes/lead_program.py", "nullcontext() if self._persists else ", ""),
         "test_fencing",
     ),
     _mutant(
@@ -88,7 +88,7 @@ MUTANTS = (
     _mutant(
         "refused-write-sent-again",
         "A refused write is sent again only if its fence has ended.",
-        Edit("raftkv/client/programs/call_runner.py", "return bool(has)", "return bool(has) or scope.end() is None"),
+        Edit("raftkv/client/sending/call_runner.py", "return bool(has)", "return bool(has) or scope.end() is None"),
         "test_fencing",
     ),
     _mutant(
@@ -113,7 +113,7 @@ MUTANTS = (
         name="missing-marker-unfences-anywhere",
         rule="A missing file ends a command's fence only in the folder that has had it.",
         reference="our design",
-        edits=(Edit("raftkv/client/lock_marker.py", "marker_text(self.token, path) != self.marker", "False"),),
+        edits=(Edit("raftkv/client/fences/lock_marker.py", "marker_text(self.token, path) != self.marker", "False"),),
         hints=("tests.unit.cli.test_marker_file",),
     ),
     Mutant(
@@ -126,7 +126,7 @@ MUTANTS = (
     _mutant(
         "foreign-lock-from-environment",
         "RAFTKV_LOCK counts only for its own cluster and namespace.",
-        Edit("raftkv/client/environment.py", "not _places(keywords).isdisjoint(places)", "True"),
+        Edit("raftkv/client/api/environment.py", "not _places(keywords).isdisjoint(places)", "True"),
         "test_environment",
     ),
     _mutant(
@@ -144,7 +144,7 @@ MUTANTS = (
     _mutant(
         "release-overtakes-writes",
         "A release waits for the pending writes that carry its token.",
-        Edit("raftkv/client/programs/fenced_writes.py", "[*self._pending.get(fence, ())]", "[]"),
+        Edit("raftkv/client/sending/fenced_writes.py", "[*self._pending.get(fence, ())]", "[]"),
         "test_time",
     ),
     _mutant(
@@ -168,7 +168,7 @@ MUTANTS = (
     _mutant(
         "signal-exit-finishes-job",
         "A job that a signal handler has ended is repeated.",
-        Edit("raftkv/client/programs/periodic_program.py", " and not _is_exit_of_job(ending)", " and False"),
+        Edit("raftkv/client/recipes/periodic_program.py", " and not _is_exit_of_job(ending)", " and False"),
         "test_every",
     ),
     _mutant(

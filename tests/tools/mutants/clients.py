@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-CACHE_PROGRAM = "raftkv/client/programs/cache_program.py"
-LEAD_PROGRAM = "raftkv/client/programs/lead_program.py"
-LEADER_CHECKS = "raftkv/client/programs/leader_checks.py"
-LOCK_PROGRAM = "raftkv/client/programs/lock_program.py"
-PERIODIC_PROGRAM = "raftkv/client/programs/periodic_program.py"
+CACHE_PROGRAM = "raftkv/client/recipes/cache_program.py"
+LEAD_PROGRAM = "raftkv/client/recipes/lead_program.py"
+LEADER_CHECKS = "raftkv/client/sending/leader_checks.py"
+LOCK_PROGRAM = "raftkv/client/recipes/lock_program.py"
+PERIODIC_PROGRAM = "raftkv/client/recipes/periodic_program.py"
 PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
-RECOVERY = "raftkv/client/programs/recovery.py"
-RETRY = "raftkv/client/retry.py"
-SETTINGS_PROGRAM = "raftkv/client/programs/settings_program.py"
+RECOVERY = "raftkv/client/recipes/recovery.py"
+RETRY = "raftkv/client/routing/retry.py"
+SETTINGS_PROGRAM = "raftkv/client/recipes/settings_program.py"
 
 MUTANTS = (
     Mutant(
@@ -26,14 +26,18 @@ MUTANTS = (
         name="id-drawn-before-first-write",
         rule="Copies of a process that has not written have different client IDs.",
         reference="our design",
-        edits=(Edit("raftkv/client/session.py", "self._window = window", "self._window = window; self._draw_id()"),),
+        edits=(
+            Edit("raftkv/client/routing/session.py", "self._window = window", "self._window = window; self._draw_id()"),
+        ),
         hints=("tests.unit.client.test_continued_sessions",),
     ),
     Mutant(
         name="idle-session-skips-nothing",
         rule="Copies of a process whose client was idle use different sequence numbers.",
         reference="our design",
-        edits=(Edit("raftkv/client/session.py", "elif abs(now - self._used_at) >= _IDLE_SECONDS:", "elif False:"),),
+        edits=(
+            Edit("raftkv/client/routing/session.py", "elif abs(now - self._used_at) >= _IDLE_SECONDS:", "elif False:"),
+        ),
         hints=("tests.unit.client.test_memory_images",),
     ),
     Mutant(
@@ -54,7 +58,9 @@ MUTANTS = (
         name="client-moves-to-rival",
         rule="A client does not move to the other cluster at its addresses when its own fails.",
         reference="our design",
-        edits=(Edit("raftkv/client/history_comparison.py", "if own == self._own and address in given", "if False"),),
+        edits=(
+            Edit("raftkv/client/routing/history_comparison.py", "if own == self._own and address in given", "if False"),
+        ),
         hints=("tests.unit.client.test_named_cluster",),
     ),
     Mutant(
@@ -260,7 +266,7 @@ MUTANTS = (
         name="cancellation-leaves-live-node",
         rule="Cancellations with a response between them move nothing.",
         reference="our design",
-        edits=(Edit("raftkv/client/http_call.py", "self.route.unanswered_since.pop(address, None)", "pass"),),
+        edits=(Edit("raftkv/client/sending/http_call.py", "self.route.unanswered_since.pop(address, None)", "pass"),),
         hints=("tests.unit.client.test_own_limits",),
     ),
     Mutant(
@@ -288,7 +294,7 @@ MUTANTS = (
         name="unrepeatable-call-moves",
         rule="A call that cannot be repeated waits for its node.",
         reference="our design",
-        edits=(Edit("raftkv/client/programs/call_runner.py", "if wait or call.is_repeatable:", "if True:"),),
+        edits=(Edit("raftkv/client/sending/call_runner.py", "if wait or call.is_repeatable:", "if True:"),),
         hints=("tests.unit.client.test_leader_checks",),
     ),
     Mutant(
@@ -344,35 +350,35 @@ MUTANTS = (
         name="provisional-copy-counts-as-current",
         rule="A cache is not current, and max_stale refuses reads, until a leader has filled it.",
         reference="our design",
-        edits=(Edit("raftkv/client/programs/cache_program.py", "max(0.0, now - self.read_at)", "0.0"),),
+        edits=(Edit("raftkv/client/recipes/cache_program.py", "max(0.0, now - self.read_at)", "0.0"),),
         hints=("tests.unit.client.test_recovery",),
     ),
     Mutant(
         name="update-drops-lease",
         rule="An update keeps the lease of its key.",
         reference="our design",
-        edits=(Edit("raftkv/client/key_calls.py", "lease=old.lease or None", "lease=None"),),
+        edits=(Edit("raftkv/client/api/key_calls.py", "lease=old.lease or None", "lease=None"),),
         hints=("tests.unit.client.test_update",),
     ),
     Mutant(
         name="semaphore-admits-one-more",
         rule="A waiter holds a slot only when fewer keys than the limit are older than its own.",
         reference="our design",
-        edits=(Edit("raftkv/client/programs/semaphore_program.py", "len(older) >= ", "len(older) > "),),
+        edits=(Edit("raftkv/client/recipes/semaphore_program.py", "len(older) >= ", "len(older) > "),),
         hints=("tests.seeds.test_semaphore_simulation",),
     ),
     Mutant(
         name="semaphore-deletes-living-holder",
         rule="A key of a semaphore without a lease keeps its slot while its lock is held.",
         reference="our design",
-        edits=(Edit("raftkv/client/programs/semaphore_program.py", ")).is_held:", ")).waiting:"),),
+        edits=(Edit("raftkv/client/recipes/semaphore_program.py", ")).is_held:", ")).waiting:"),),
         hints=("tests.unit.client.test_semaphores",),
     ),
     Mutant(
         name="semaphore-deletes-other-key",
         rule="A semaphore deletes only keys that have the name of a place in its queue.",
         reference="our design",
-        edits=(Edit("raftkv/client/programs/semaphore_program.py", " or semaphore_of(record.key) != self._name", ""),),
+        edits=(Edit("raftkv/client/recipes/semaphore_program.py", " or semaphore_of(record.key) != self._name", ""),),
         hints=("tests.unit.client.test_semaphores",),
     ),
     Mutant(
@@ -429,7 +435,7 @@ MUTANTS = (
         name="discovered-node-gets-plain-secret",
         rule="A client sends its secret to a discovered node of another machine only over TLS.",
         reference="our design",
-        edits=(Edit("raftkv/client/http_call.py", "source.with_secret() if credentials.has_secret else ", ""),),
+        edits=(Edit("raftkv/client/sending/http_call.py", "source.with_secret() if credentials.has_secret else ", ""),),
         hints=("tests.functional.test_secret_addresses",),
     ),
 )

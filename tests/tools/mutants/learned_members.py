@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-RETRY = "raftkv/client/retry.py"
+RETRY = "raftkv/client/routing/retry.py"
 HINTS = ("tests.unit.client.test_members",)
 
 MUTANTS = (
@@ -62,7 +62,7 @@ MUTANTS = (
         reference="our design",
         edits=(
             Edit(
-                "raftkv/client/http_call.py",
+                "raftkv/client/sending/http_call.py",
                 "if attempt.address not in",
                 "if operation.is_write and attempt.address not in",
             ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-CLIENT = "raftkv/client/programs/shared_calls.py"
+CLIENT = "raftkv/client/sending/shared_calls.py"
 ROUTE = "raftkv/web/call_routes.py"
 HINTS = ("tests.unit.client.test_shared_calls",)
 

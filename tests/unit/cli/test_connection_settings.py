@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv.cli.bench.load import Load
 from raftkv.cli.client_calls import ClusterCalls, cluster_command, node_urls, take_calls
 from raftkv.cli.connection_settings import store_token, stored_token, take_settings
-from raftkv.client.discovered_route import client_source
+from raftkv.client.routing.discovered_route import client_source
 
 
 class ConnectionSettingsTests(SynchronousTestCase):

@@ -13,8 +13,8 @@ from unittest import mock
 
 from raftkv.cli.marker_file import MarkerFile
 from raftkv.client import LockNotHeld, Put
-from raftkv.client.lock_marker import MARKER_VARIABLE
-from raftkv.client.programs import call_runner
+from raftkv.client.fences.lock_marker import MARKER_VARIABLE
+from raftkv.client.sending import call_runner
 from raftkv.client.sync import KVClient
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
-from raftkv.client.http_call import HTTPRequest
+from raftkv.client.sending.http_call import HTTPRequest
 
 
 class FakePipe:

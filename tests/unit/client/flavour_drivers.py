@@ -22,8 +22,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv.client.aio
 import raftkv.client.sync
-from raftkv.client import session
 from raftkv.client.deferred import KVClient as DeferredClient
+from raftkv.client.routing import session
 from tests.support.running_time import use_running_time
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftkv.client.retry import RetryPolicy
+from raftkv.client.routing.retry import RetryPolicy
 from raftkv.kvstore import commands
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftkv.client import Compare, Delete, Get, Increment, Put, Range
-from raftkv.client.programs.bulk_program import parts_of_lines
+from raftkv.client.recipes.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.native_cases import AgreementTestCase

@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio
-from raftkv.client.programs.call_runner import CallRunner
+from raftkv.client.sending.call_runner import CallRunner
 from raftkv.errors import RaftKVError
 from tests import marks
 from tests.unit.client.fakecluster import FakeCluster

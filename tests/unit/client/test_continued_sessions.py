@@ -12,8 +12,10 @@ from dataclasses import make_dataclass
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import NativeClient, process, session
-from raftkv.client.client_credentials import ClientCredentials
+from raftkv.client import NativeClient
+from raftkv.client.host import process
+from raftkv.client.routing import session
+from raftkv.client.routing.client_credentials import ClientCredentials
 from raftkv.errors import OutcomeUnknown
 from tests import marks
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
@@ -138,7 +140,7 @@ class CollectionTests(SynchronousTestCase):
     def test_exit(self):
         """A session that outlives the globals of modules prints no error when the interpreter exits."""
         program = (
-            "import os; from raftkv.client.session import ClientSession\n"
+            "import os; from raftkv.client.routing.session import ClientSession\n"
             "os.kept = ClientSession(entropy=os.urandom, owner='a'); os.kept.give_back(os.kept.take())"
         )
         done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)

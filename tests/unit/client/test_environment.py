@@ -10,9 +10,10 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.connection_settings import ConnectionSettings
-from raftkv.client import Discovery, Fence, LockNotHeld, Put, Unauthenticated, environment, sync
-from raftkv.client.environment import client_keywords
-from raftkv.client.lock_marker import CommandFence
+from raftkv.client import Discovery, Fence, LockNotHeld, Put, Unauthenticated, sync
+from raftkv.client.api import environment
+from raftkv.client.api.environment import client_keywords
+from raftkv.client.fences.lock_marker import CommandFence
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.programs.watch_program import MessageParser, StreamMessage
+from raftkv.client.recipes.watch_program import MessageParser, StreamMessage
 
 STREAM = (
     b"\xef\xbb\xbf: a comment\r\n\r\nevent: put\r\ndata: {\r\ndata:  1}\r\n\r\n"

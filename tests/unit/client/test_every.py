@@ -27,10 +27,11 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client import StaleCache, handles
-from raftkv.client.programs import periodic_program
-from raftkv.client.programs.lock_program import LockProgram
-from raftkv.client.programs.periodic_program import Schedule
+from raftkv.client import StaleCache
+from raftkv.client.api import handles
+from raftkv.client.recipes import periodic_program
+from raftkv.client.recipes.lock_program import LockProgram
+from raftkv.client.recipes.periodic_program import Schedule
 from raftkv.kvstore import commands
 from raftkv.testing import MemoryStore
 from tests import marks
@@ -800,7 +801,7 @@ class AsyncioTests(EveryTestCase):
         def plain(leadership: object) -> None:
             self.runs.append(self.now)
 
-        with mock.patch("raftkv.client.reporting.LOGGER") as logger:
+        with mock.patch("raftkv.client.sending.reporting.LOGGER") as logger:
             self.term(0, plain)
         self.assertEqual(self.runs, [0])
         lines = [call.args[1][:11] for call in logger.warning.call_args_list]

@@ -22,7 +22,8 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import ElectedService, Fence, KVClient, LockHeld, LockNotHeld, Put, aio
-from raftkv.client.programs import call_runner, lock_program
+from raftkv.client.recipes import lock_program
+from raftkv.client.sending import call_runner
 from raftkv.errors import Forbidden, NoLeader
 from raftkv.kvstore import commands
 from raftkv.testing import MemoryStore

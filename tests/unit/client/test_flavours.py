@@ -13,10 +13,10 @@ from twisted.trial.unittest import SynchronousTestCase
 import raftkv
 import raftkv.client.aio
 import raftkv.client.sync
-from raftkv.client.calls import Calls
-from raftkv.client.handles import CallsHandle
-from raftkv.client.key_calls import KeyCalls
-from raftkv.client.shared_docs import CLIENT, EVERY, LEAD, RUN
+from raftkv.client.api.calls import Calls
+from raftkv.client.api.handles import CallsHandle
+from raftkv.client.api.key_calls import KeyCalls
+from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN
 from tests import marks
 
 # The blocking client first: it must not need an event loop either.

@@ -18,8 +18,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv
 from raftkv.client import KVClient, NativeClient, aio, sync
-from raftkv.client.programs import cache_program
-from raftkv.client.runtime import Flag
+from raftkv.client.recipes import cache_program
+from raftkv.client.sending.runtime import Flag
 from raftkv.errors import BadRequest, Conflict, Forbidden, LockNotHeld, RaftKVError
 from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster

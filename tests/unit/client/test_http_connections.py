@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.answers import Answer
-from raftkv.client.http_call import WAIT_CHECK, WAIT_HEADER, WAIT_REQUEST, HTTPRequest
-from raftkv.client.http_connections import Connections, Origin, Progress, origin_of
-from raftkv.client.runtime import ExchangeFailed
+from raftkv.client.operations.answers import Answer
+from raftkv.client.sending.http_call import WAIT_CHECK, WAIT_HEADER, WAIT_REQUEST, HTTPRequest
+from raftkv.client.sending.http_connections import Connections, Origin, Progress, origin_of
+from raftkv.client.sending.runtime import ExchangeFailed
 from tests.unit.client.fake_pipes import FakePipe, get, run
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Raft-Term: 7\r\n\r\nhi"

@@ -4,7 +4,7 @@ import json
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.json_codec import parse_json
+from raftkv.client.operations.json_codec import parse_json
 
 
 class DepthTests(SynchronousTestCase):

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.error import ConnectionRefusedError as Refused
 
 from raftkv.client import Get, Put
-from raftkv.client.programs import leader_checks
+from raftkv.client.sending import leader_checks
 from raftkv.errors import OutcomeUnknown
 from tests.unit.client.fakes import A, B, C, FakeResponse
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours

@@ -21,10 +21,11 @@ from twisted.python.failure import Failure
 import raftkv.client
 from raftkv import errors
 from raftkv.client import ClientClosed, aio, deferred, sync
-from raftkv.client.fencing import SCOPES
-from raftkv.client.programs import call_runner, grants, lead_program
-from raftkv.client.retry import RetryPolicy
-from raftkv.client.runtime import Task
+from raftkv.client.fences.fencing import SCOPES
+from raftkv.client.recipes import grants, lead_program
+from raftkv.client.routing.retry import RetryPolicy
+from raftkv.client.sending import call_runner
+from raftkv.client.sending.runtime import Task
 from raftkv.kvstore import commands
 from tests import marks
 from tests.unit.client.flavour_drivers import (

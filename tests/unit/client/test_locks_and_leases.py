@@ -8,7 +8,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client import Fence, Leader, LockInfo
-from raftkv.client.programs import lock_program
+from raftkv.client.recipes import lock_program
 from raftkv.kvstore import commands
 from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS

@@ -18,8 +18,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.aio import KVClient
 from raftkv.client.aio.runtime import _bounded, _ProtocolPipe
-from raftkv.client.http_connections import Progress
-from raftkv.client.runtime import Flag
+from raftkv.client.sending.http_connections import Progress
+from raftkv.client.sending.runtime import Flag
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
 from tests.unit.client.flavour_drivers import AsyncioDriver
 

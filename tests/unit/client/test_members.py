@@ -14,9 +14,10 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import KVClient, aio, retry, sync
-from raftkv.client.discovered_route import DiscoveredRoute
-from raftkv.client.retry import Refusals, Route
+from raftkv.client import KVClient, aio, sync
+from raftkv.client.routing import retry
+from raftkv.client.routing.discovered_route import DiscoveredRoute
+from raftkv.client.routing.retry import Refusals, Route
 from raftkv.errors import AnonymousRefused, RequestTimeout
 from raftkv.server import replica
 from tests import marks

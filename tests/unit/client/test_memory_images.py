@@ -7,7 +7,8 @@ from itertools import count
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import NativeClient, session
+from raftkv.client import NativeClient
+from raftkv.client.routing import session
 from raftkv.errors import OutcomeUnknown, PreconditionFailed
 from raftkv.kvstore import commands
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours

@@ -8,10 +8,10 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import DifferentClusters
-from raftkv.client.handles import add_advertised
-from raftkv.client.programs import address_checks
-from raftkv.client.reporting import Reporter
-from raftkv.client.retry import Route
+from raftkv.client.api.handles import add_advertised
+from raftkv.client.routing.retry import Route
+from raftkv.client.sending import address_checks
+from raftkv.client.sending.reporting import Reporter
 from raftkv.kvstore import commands
 from tests.unit.client import native_cases
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours

@@ -9,7 +9,9 @@ import threading
 from twisted.internet import defer
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client import aio, http_call, retry, sync
+from raftkv.client import aio, sync
+from raftkv.client.routing import retry
+from raftkv.client.sending import http_call
 from tests.support.running_time import use_running_time
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.fakes import A, B, C, FakeResponse

@@ -14,8 +14,8 @@ from twisted.internet.defer import Deferred
 from raftkv import errors
 from raftkv.client import Get, Put, Record, UnexpectedAnswer
 from raftkv.client.deferred.http_transport import HTTPTransport
-from raftkv.client.http_connections import Connections
-from raftkv.client.wire_types import WireRecord
+from raftkv.client.operations.wire_types import WireRecord
+from raftkv.client.sending.http_connections import Connections
 from raftkv.kvstore import commands
 from raftkv.kvstore.ranges import NEXT_PAGE_SECONDS
 from tests import marks

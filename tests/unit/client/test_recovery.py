@@ -12,10 +12,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client import StaleCache, results
-from raftkv.client.programs import lease_program
-from raftkv.client.remedies import REMEDIES, Remedy, remedy_of
-from raftkv.client.reporting import Reporter
-from raftkv.client.retry import Backoff, RetryPolicy
+from raftkv.client.recipes import lease_program
+from raftkv.client.routing.remedies import REMEDIES, Remedy, remedy_of
+from raftkv.client.routing.retry import Backoff, RetryPolicy
+from raftkv.client.sending.reporting import Reporter
 from raftkv.kvstore import commands
 from tests import marks
 from tests.unit.client.fakecluster import Request
@@ -56,7 +56,7 @@ class RemedyTests(SynchronousTestCase):
         self.assertEqual(
             found - {errors.RaftKVError},
             set(REMEDIES),
-            "each error needs one place in _SORTED of raftkv/client/remedies.py",
+            "each error needs one place in _SORTED of raftkv/client/routing/remedies.py",
         )
 
     def test_other_classes(self) -> None:

@@ -8,8 +8,8 @@ from twisted.internet.defer import Deferred
 
 from raftkv import errors
 from raftkv.client import ClientClosed
-from raftkv.client.programs.recovery import Recovery, Start
-from raftkv.client.runtime import Flag
+from raftkv.client.recipes.recovery import Recovery, Start
+from raftkv.client.sending.runtime import Flag
 from tests.unit.client.http_case import ClientTestCase
 
 OUTAGE, FULL, NO_ROLE, MISTAKE = errors.NoLeader(), errors.DiskFull(), errors.Forbidden("no"), errors.BadRequest("no")

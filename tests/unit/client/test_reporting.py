@@ -11,7 +11,7 @@ from typing import Any
 from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.reporting import ClientCounters, Reporter
+from raftkv.client.sending.reporting import ClientCounters, Reporter
 from raftkv.errors import NoLeader, Unauthenticated
 from tests.unit.client.flavour_drivers import DeferredDriver, FlavouredTestCase, in_all_flavours
 

@@ -12,12 +12,11 @@ from twisted.trial.unittest import SynchronousTestCase
 import raftkv.client
 from raftkv import errors
 from raftkv.client import CertificateRefused, UnexpectedAnswer, operations
-from raftkv.client.addresses import leader_address, parse_addresses
-from raftkv.client.answers import Answer, error_of
-from raftkv.client.discovered_route import DiscoveredRoute
-from raftkv.client.http_call import Core
 from raftkv.client.operations import Operation
-from raftkv.client.retry import (
+from raftkv.client.operations.answers import Answer, error_of
+from raftkv.client.routing.addresses import leader_address, parse_addresses
+from raftkv.client.routing.discovered_route import DiscoveredRoute
+from raftkv.client.routing.retry import (
     AVOIDED_SECONDS,
     Attempt,
     GiveUp,
@@ -28,8 +27,9 @@ from raftkv.client.retry import (
     Route,
     worth_retrying,
 )
-from raftkv.client.runtime import reactor_clock
-from raftkv.client.session import SESSION_WINDOW, ClientSession
+from raftkv.client.routing.session import SESSION_WINDOW, ClientSession
+from raftkv.client.sending.http_call import Core
+from raftkv.client.sending.runtime import reactor_clock
 from raftkv.client.validation import LATEST
 from tests.unit.client.fakes import A, B, C, FixedRandom
 

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio, sync
 from raftkv.client.results import ClientClosed
-from raftkv.client.runtime import Flag
+from raftkv.client.sending.runtime import Flag
 from raftkv.client.sync import waiting
 from raftkv.client.sync import worker as worker_module
 from raftkv.client.sync.runtime import BlockingRuntime, _SocketPipe, run

@@ -9,7 +9,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client import ClientClosed, SemaphoreFull
-from raftkv.client.programs.semaphore_program import SemaphoreProgram
+from raftkv.client.recipes.semaphore_program import SemaphoreProgram
 from raftkv.kvstore.command_checks import MAX_RANGE_RECORDS
 from tests import marks
 from tests.unit.client.fakecluster import GUARD_SECONDS

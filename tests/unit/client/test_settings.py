@@ -23,9 +23,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client import Event, Put, Record, StaleCache
-from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
-from raftkv.client.programs.settings_program import SettingsProgram
-from raftkv.client.reporting import Reporter
+from raftkv.client.recipes.settings_models import InvalidValue, SettingsModel
+from raftkv.client.recipes.settings_program import SettingsProgram
+from raftkv.client.sending.reporting import Reporter
 from raftkv.kvstore import commands
 from tests import marks
 from tests.support.property_tests import seeded

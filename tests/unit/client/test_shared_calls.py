@@ -11,10 +11,10 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from raftkv import errors
 from raftkv.client import ClientClosed, Fence
-from raftkv.client.answers import Answer
-from raftkv.client.programs.shared_calls import CROWD
-from raftkv.client.runtime import ExchangeFailed, Stopped
-from raftkv.client.session import SESSION_WINDOW
+from raftkv.client.operations.answers import Answer
+from raftkv.client.routing.session import SESSION_WINDOW
+from raftkv.client.sending.runtime import ExchangeFailed, Stopped
+from raftkv.client.sending.shared_calls import CROWD
 from raftkv.common.shared_calls import MAX_CALLS
 from raftkv.web.call_routes import MAX_READ_BYTES
 from tests import marks

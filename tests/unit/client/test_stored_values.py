@@ -12,9 +12,9 @@ import pydantic
 
 from raftkv import errors
 from raftkv.client import Put, StaleCache
-from raftkv.client.programs import cache_program, settings_program
-from raftkv.client.programs.settings_models import SettingsModel
-from raftkv.client.runtime import ExchangeFailed
+from raftkv.client.recipes import cache_program, settings_program
+from raftkv.client.recipes.settings_models import SettingsModel
+from raftkv.client.sending.runtime import ExchangeFailed
 from tests.unit.client.fakes import FakeResponse
 from tests.unit.client.flavour_drivers import BlockingDriver, in_all_flavours
 from tests.unit.client.forking import Child

@@ -15,13 +15,13 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import Event, Record, UnexpectedAnswer
-from raftkv.client.http_connections import Connections, Progress
-from raftkv.client.json_codec import encode_json, parse_json
-from raftkv.client.programs.settings_models import InvalidValue, SettingsModel
-from raftkv.client.runtime import ExchangeFailed, ResponseTooLarge
+from raftkv.client.operations.json_codec import encode_json, parse_json
+from raftkv.client.operations.wire_types import EVENTS, PAGE, RECORD, decode, events_of
+from raftkv.client.recipes.settings_models import InvalidValue, SettingsModel
+from raftkv.client.sending.http_connections import Connections, Progress
+from raftkv.client.sending.runtime import ExchangeFailed, ResponseTooLarge
 from raftkv.client.sync import KVClient
 from raftkv.client.sync.runtime import BlockingRuntime
-from raftkv.client.wire_types import EVENTS, PAGE, RECORD, decode, events_of
 from raftkv.common.dialing.blocking_http import encode_request
 from raftkv.common.dialing.response_parser import MAX_HEAD_BYTES, MalformedHttp, ResponseParser
 from raftkv.common.json_library import orjson

@@ -11,10 +11,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
 from raftkv.client import NativeClient, Put
-from raftkv.client.calls import Calls
-from raftkv.client.key_calls import KeyCalls
-from raftkv.client.programs.lock_program import ElectionProgram
-from raftkv.client.programs.watch_program import WatchProgram
+from raftkv.client.api.calls import Calls
+from raftkv.client.api.key_calls import KeyCalls
+from raftkv.client.recipes.lock_program import ElectionProgram
+from raftkv.client.recipes.watch_program import WatchProgram
 from tests import marks
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.onenode import OneNode

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import UnexpectedAnswer
-from raftkv.client.http_connections import Connections, Progress, WireStream
-from raftkv.client.programs.watch_program import MessageParser
-from raftkv.client.runtime import ExchangeFailed
+from raftkv.client.recipes.watch_program import MessageParser
+from raftkv.client.sending.http_connections import Connections, Progress, WireStream
+from raftkv.client.sending.runtime import ExchangeFailed
 from raftkv.client.sync import KVClient
 from raftkv.client.sync.runtime import BlockingRuntime
 from raftkv.errors import BadRequest, Compacted

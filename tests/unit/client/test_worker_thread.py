@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv
 from raftkv.client import ClientClosed
-from raftkv.client.runtime import Flag
+from raftkv.client.sending.runtime import Flag
 from raftkv.client.sync import KVClient, worker
 from tests.functional.processes import require_package
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster

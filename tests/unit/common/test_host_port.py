@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from raftkv.client.addresses import parse_rpc_address
+from raftkv.client.routing.addresses import parse_rpc_address
 from raftkv.common.discovery.source_model import SourceFailed, usable_addresses
 from raftkv.config import Address
 
