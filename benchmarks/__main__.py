@@ -1,7 +1,5 @@
 """The command that compares raftkv with other systems: ``python -m benchmarks``, or ``make bench``."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """Draws the results as SVG: ratios for the main workloads, and a line chart for each growing one."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from html import escape

@@ -3,8 +3,6 @@
 ``--baseline`` replaces only the client. Both call the same three nodes of this installation, with TLS and a login.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 Each job gets a new cluster. A time is the CPU time of all its servers.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 import time

@@ -3,8 +3,6 @@
 Both clusters run all the time, and get short loads in turn. So a change of the machine's speed affects both.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack

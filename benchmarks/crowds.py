@@ -3,8 +3,6 @@
 A pause is the CPU time of one turn of a node's reactor, so it does not depend on other processes. Elections do.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import statistics

@@ -7,8 +7,6 @@ With ``--engine``, each cluster is one node, and each request is for a key that 
 puts include the child processes for a commit and a snapshot.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import secrets

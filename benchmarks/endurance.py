@@ -1,7 +1,5 @@
 """Shows whether a cluster stays level under the mix while clients come and go: ``python -m benchmarks.endurance``."""
 
-from __future__ import annotations
-
 import math
 import tempfile
 from collections import Counter

@@ -4,8 +4,6 @@ Each system has three nodes with default settings, whose leader is suspended aga
 same failovers. These consist of waiting for timers, so the systems run at the same time.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import sys

@@ -4,8 +4,6 @@ One cluster grows step by step, and a row of a Markdown table is printed for eac
 and node, because it depends less on the number of cores than a rate does.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import resource

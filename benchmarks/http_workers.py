@@ -5,8 +5,6 @@ from one address; figures are medians of short rounds. The rates for four and ei
 a machine of its own, with one core for the node and a worker on each of the others, and the times stay as measured.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

@@ -5,8 +5,6 @@ number of objects. Ranges are read from a single node by another process, while 
 blocked (see :mod:`benchmarks.reactor_pause`).
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

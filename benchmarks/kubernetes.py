@@ -4,8 +4,6 @@ At the scale 1 it has Kubernetes' published limits: 150,000 objects of 4 KB, and
 seconds. Each store has three nodes. It needs the programs that ``make components`` and ``make bench`` install.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading

@@ -3,8 +3,6 @@
 Keys have 31 bytes, and values 100, half of them random. raftkv's directories come from one generated snapshot.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import secrets

@@ -4,8 +4,6 @@
 network namespace for each node; :mod:`benchmarks.hosts` has the scenarios.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

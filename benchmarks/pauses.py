@@ -5,8 +5,6 @@ distinguishes work from waiting. That of other threads shows whether it waited f
 lock) or for other processes. Garbage collections are recorded too.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from array import array

@@ -1,7 +1,5 @@
 """Starts, observes and stops a server of any kind as a child process; CPU time and memory come from ``/proc``."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

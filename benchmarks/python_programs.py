@@ -4,8 +4,6 @@ These are watches, calls, ``raftkv import`` and a ``LocalCluster``. Unlike in th
 the clients too: each installation runs ``load/python_tasks.py`` with its own interpreter, and has its own node.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

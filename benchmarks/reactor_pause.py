@@ -6,8 +6,6 @@ a snapshot is the difference to the same writes without one. The start on the re
 separate process. With ``--delete``, each round writes all keys and deletes them with one command instead.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

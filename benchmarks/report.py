@@ -3,8 +3,6 @@
 Each ratio is the quotient of the two figures beside it, as they are printed. Above 1, it favours raftkv.
 """
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence

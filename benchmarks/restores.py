@@ -3,8 +3,6 @@
 The archives are generated: each of three nodes has a file with one entry for each minute.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

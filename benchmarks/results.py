@@ -1,7 +1,5 @@
 """The samples of a benchmark session, and the table that they make: medians, spreads and ratios between contestants."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import platform

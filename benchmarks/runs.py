@@ -4,8 +4,6 @@ No other contestant has a load meanwhile. The load generator is a separate proce
 are read after the warm-up and at the end.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -4,8 +4,6 @@ A client asks other nodes about a leader that does not answer. That must add no 
 *unanswered* if the client gave it up after sending it, so each may cause a repeat. A *question* is a health check.
 """
 
-from __future__ import annotations
-
 import resource
 import shutil
 import sys

@@ -4,8 +4,6 @@ Each runs in a process of its own, with the keys of :mod:`benchmarks.large_state
 history applies entries of 256 puts, and commits as a node does.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

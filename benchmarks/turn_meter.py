@@ -3,8 +3,6 @@
 It imports nothing of the benchmarks, so that it also runs with another installation of raftkv.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -1,7 +1,5 @@
 """The workloads that are compared: kind and number of requests, and the measured figures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, Literal

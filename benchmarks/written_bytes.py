@@ -1,7 +1,5 @@
 """Counts the bytes that the nodes write to their disks under the mix, snapshots included."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import closing

@@ -1,11 +1,10 @@
 """Configuration of Sphinx: the manual is Markdown (MyST) and reStructuredText, warnings are errors."""
 
-from __future__ import annotations
-
 import inspect
 import pydoc
 import re
 import sys
+from annotationlib import Format, get_annotations
 from pathlib import Path
 from typing import Any
 
@@ -58,12 +57,28 @@ def link_release_notes(app: Sphinx, name: str, source: list[str]) -> None:
     source[0] = source[0].replace("](../NEWS.rst)", "](news.rst)")
 
 
+def quote_annotations(app: Sphinx, member: Any, is_bound: bool) -> None:
+    """Replace a function's annotations by their source text, as ``help()`` shows them."""
+    member = getattr(member, "__func__", member)
+    if not inspect.isfunction(member):
+        return
+    signature = inspect.signature(member, annotation_format=Format.STRING)  # Sphinx may have stored one with values
+    member.__annotations__ = written = get_annotations(member, format=Format.STRING)
+    parameters = [each.replace(annotation=written.get(name, each.empty)) for name, each in signature.parameters.items()]
+    result = signature.return_annotation
+    member.__signature__ = signature.replace(
+        parameters=parameters, return_annotation=result if isinstance(result, str) else written.get("return", result)
+    )
+
+
 def add_return_type(app: Sphinx, kind: str, name: str, member: Any, options: object, lines: list[str]) -> None:
     """Show the return type of each function as ``help()`` does.
 
     For a client's method, Sphinx would take that of the shared coroutine, and could link to another flavour's ``Lock``.
     """
-    if not inspect.isroutine(member) or not isinstance(result := inspect.signature(member).return_annotation, str):
+    if not inspect.isroutine(member):
+        return
+    if not isinstance(result := inspect.signature(member, annotation_format=Format.STRING).return_annotation, str):
         return
     module = inspect.getmodule(pydoc.locate(name.rpartition(".")[0]))
 
@@ -77,6 +92,7 @@ def add_return_type(app: Sphinx, kind: str, name: str, member: Any, options: obj
 
 
 def setup(app: Sphinx) -> None:
+    app.connect("autodoc-before-process-signature", quote_annotations)
     app.connect("autodoc-process-docstring", add_return_type)
     app.connect("source-read", link_release_notes)
     app.connect("source-read", add_navigation)

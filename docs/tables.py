@@ -3,8 +3,6 @@
 Run it as ``python docs/tables.py``. A test checks that the pages are up to date.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

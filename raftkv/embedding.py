@@ -3,8 +3,6 @@
 Signals, log output, the garbage collector, the memory and the end of the process remain the application's.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -5,8 +5,6 @@ it has, and both ports and the clients convert errors by these tables. :class:`P
 :class:`InvariantViolation` and :class:`StorageError` stop the process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import UnionType
 from typing import ClassVar, Final, Literal

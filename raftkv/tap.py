@@ -5,8 +5,6 @@
 This module selects the reactor and the log, so it imports nothing that would install Twisted's default reactor.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib import import_module

@@ -4,8 +4,6 @@ Each module has a process and a folder of its own. Its result is printed and rec
 interruption costs only the modules that it affects. A skipped test counts as a failure.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

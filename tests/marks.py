@@ -4,8 +4,6 @@ A mark decorates a test or a class, and subclasses inherit it. A module has ``TI
 overrides that of its class, which overrides that of its module.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass, field
 from typing import Any

@@ -8,8 +8,6 @@ The dashboard counts only if the test code mentions it. A module with ``ONLY_NOD
 the command, which a node does not import. Such a module may prepare a test with them, but must not assert on them.
 """
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import os

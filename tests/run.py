@@ -8,8 +8,6 @@ A test that lacks a component, such as etcd or an earlier release, skips itself 
 tests are listed in ``_trial_temp/without-components``, so that ``.ci/run`` can repeat them with the components.
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import os

@@ -3,8 +3,6 @@
 Usage: ``python -m tests.tiers TIER [OPTION OF TRIAL...]``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Scenarios in which the Python clients lose their node or their connections. All flavours run at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -3,8 +3,6 @@
 Its arguments are the name of the device and the seconds. It prints a line when the device exists.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -3,8 +3,6 @@
 It is made in the process and the working directory of :mod:`benchmarks.hosts.isolated_run`.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import math

@@ -4,8 +4,6 @@ That process is the host of the clients, and has its own ``/etc/hosts``. However
 and their network. So scenarios can run side by side, and need no cleanup.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

@@ -3,8 +3,6 @@
 No host has a route to this machine's network. Packets are dropped in the router, so that their sender gets no error.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

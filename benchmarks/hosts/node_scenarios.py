@@ -1,7 +1,5 @@
 """Scenarios with a slow or faulty network between the nodes. Clients reach each node without delay."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -3,8 +3,6 @@
 :mod:`benchmarks.load.grpc` is leaner still, but has one kind of call on each connection.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -3,8 +3,6 @@
 The id of a lease is the number in the key of its request, plus one.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections import defaultdict, deque
 from collections.abc import Sequence

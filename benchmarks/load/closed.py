@@ -1,7 +1,5 @@
 """The closed loop of :mod:`raftkv.cli.bench.socket_load` for all systems, with a codec for other HTTP interfaces."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

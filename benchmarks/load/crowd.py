@@ -3,8 +3,6 @@
 One thread serves them with prepared bytes, and parses only enough of a response to know whether it is a success.
 """
 
-from __future__ import annotations
-
 import re
 import resource
 import select

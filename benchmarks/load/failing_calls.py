@@ -3,8 +3,6 @@
 Like ``python_tasks``, it reads and writes lines of JSON, and runs with any installation of raftkv.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ A writer sends ``outstanding`` puts, and the next ones when every watcher has th
 by their keys and not decoded, in all protocols: a thousand clients would not share one core.
 """
 
-from __future__ import annotations
-
 import re
 import select
 import time

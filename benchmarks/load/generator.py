@@ -3,8 +3,6 @@
 The processes are forks of one that has imported the generators, since the imports take longer than a short round.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import multiprocessing

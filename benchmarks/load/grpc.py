@@ -6,8 +6,6 @@ protocol buffers of two fields. Flow control is respected in both directions. A 
 message: an error has only trailers.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The HTTP requests of each system's interfaces: the same key, value size and consistency for all."""
 
-from __future__ import annotations
-
 import base64
 from dataclasses import dataclass, replace
 from typing import Final

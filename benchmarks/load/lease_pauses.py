@@ -3,8 +3,6 @@
 A pause is the CPU time of a node's reactor between two of its answers, so it may be that of a few turns.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import time

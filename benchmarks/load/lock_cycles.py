@@ -1,7 +1,5 @@
 """One client takes a free lock and releases it, again and again, by etcd's lock service."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import closing

@@ -4,8 +4,6 @@ Two fifths are compare-and-swaps, as Kubernetes sends them, two fifths lineariza
 node has one watch on all keys, with previous values. Values differ in size by up to a third, and compress to a half.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ failover.
 There is one connection to each server that stays; lost connections are not replaced.
 """
 
-from __future__ import annotations
-
 import selectors
 import time
 from collections.abc import Callable

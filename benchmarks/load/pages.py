@@ -1,7 +1,5 @@
 """Reads all keys in pages, as Kubernetes lists them. No page was read before, so no cache of pages can help."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import closing

@@ -3,8 +3,6 @@
 It runs in the benchmark's own process, since it reads the CPU time of the servers between its parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Final

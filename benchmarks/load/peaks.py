@@ -3,8 +3,6 @@
 These run in the benchmark's own process, since they observe and slow down the servers.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

@@ -4,8 +4,6 @@ It speaks like :mod:`benchmarks.load.python_tasks`, and likewise runs with any i
 settings are in the environment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -5,8 +5,6 @@ lease for all of a thread's requests, which is less work than any etcd client do
 etcd3gw, which grants a lease for each lock, but neither renews it nor waits for a lock that is held.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 import warnings

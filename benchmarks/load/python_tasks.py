@@ -4,8 +4,6 @@ Each line of its input asks for a measurement, and each line of its output has t
 nothing of ``benchmarks``, so that ``python -I`` can run it with any installation of raftkv.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A node that holds gigabytes, for :mod:`benchmarks.growth`: it writes and verifies values, and reports its use."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -4,8 +4,6 @@ For raftkv this is :class:`raftkv.client.aio.KVClient`. For etcd it is ``grpc.ai
 less work than any etcd client does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -3,8 +3,6 @@
 The noisy tenant has the namespace ``default`` and uses gRPC; the other one uses HTTP.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import socket

@@ -4,8 +4,6 @@ For raftkv this is :class:`raftkv.client.sync.KVClient`. For etcd it is ``grpcio
 messages, which is less work than any etcd client does.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Clients that connect, work for a moment, and leave: whatever a node keeps of them adds up."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

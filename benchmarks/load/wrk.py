@@ -4,8 +4,6 @@ A Lua script makes the requests, with the same keys as the other generators, and
 responses after the warm-up, so that the rate does not include handshakes. Latencies and errors are of the whole run.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

@@ -1,7 +1,5 @@
 """The interface of a compared system and of its cluster."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """etcd with its default settings: writes are synced on a majority before they are acknowledged."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import subprocess

@@ -1,7 +1,5 @@
 """raftkv with its default settings."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -4,8 +4,6 @@ The audit trail of writes, which all nodes share, is the log itself (:mod:`raftk
 records are bounded, and at each bound the user with the most records loses some, not the others.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The leader authorizes each change like any other write. Reads rely on the barrier of the client's admission.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, Literal

@@ -3,8 +3,6 @@
 It admits a request, and returns the store as that client may use it (:class:`~raftkv.access.caller_access.Access`).
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

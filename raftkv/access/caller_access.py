@@ -1,7 +1,5 @@
 """The store as one client may use it, with the rules for the reads and writes of all ports."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial

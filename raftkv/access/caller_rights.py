@@ -1,7 +1,5 @@
 """Checks the rights of one client against the accounts of the moment, and records the decisions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftkv.access.credentials import Principal, Proof, principal_of

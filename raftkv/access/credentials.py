@@ -1,7 +1,5 @@
 """Finds the user whom a token, password, certificate or connection identifies. Pure functions of the accounts."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from hashlib import sha256

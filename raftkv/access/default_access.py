@@ -7,8 +7,6 @@
 The Raft and RPC ports apply the first rule when they accept a connection (:mod:`raftkv.transport.tls_endpoints`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Requests that stay open, and end when they lose their right: watches, and waits for locks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

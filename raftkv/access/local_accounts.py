@@ -1,7 +1,5 @@
 """The accounts as one node knows them: whether they can be trusted, and which open requests depend on them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final

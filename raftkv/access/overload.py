@@ -5,8 +5,6 @@ Late requests are refused while the node is *overloaded*: many of them, of sever
 the queue does not shrink. The ports know which requests always pass. ``docs/decisions/overload.md`` has the reasons.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

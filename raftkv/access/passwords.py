@@ -1,7 +1,5 @@
 """Hashes and checks passwords, one at a time and outside the reactor, and slows down clients that guess them."""
 
-from __future__ import annotations
-
 import hmac
 import math
 from collections.abc import Callable

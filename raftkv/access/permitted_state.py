@@ -1,7 +1,5 @@
 """The state of the store as one client may read it. Reads are authorized here, with the bounds that are really read."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Finds the key that the log names for a slow request, in the forms of all ports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.kvstore.command_table import ROWS

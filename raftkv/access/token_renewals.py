@@ -5,8 +5,6 @@ token's end; see :func:`raftkv.kvstore.account_commands.renew_token`. When a tok
 expires, the open requests are checked, so that its watches and waits end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final

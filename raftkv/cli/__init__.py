@@ -4,8 +4,6 @@
 starts quickly. ``client_calls`` has the options and the client that commands share.
 """
 
-from __future__ import annotations
-
 from raftkv.daemon.quick_imports import quick_imports
 
 with quick_imports():

@@ -7,8 +7,6 @@ A key beside the prefix, the *record*, has a digest of each applied value; see `
   after the other, and that of each changed key, so no other write is lost.
 """
 
-from __future__ import annotations
-
 import difflib
 import hashlib
 import operator

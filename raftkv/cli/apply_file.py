@@ -4,8 +4,6 @@ It works on PyYAML's events, since the library's loaders turn ``NO`` into a bool
 names a place and quotes nothing, since a wrong file may contain a secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Arguments as people type them: durations, text, passwords, files, and values that begin with a dash."""
 
-from __future__ import annotations
-
 import io
 import math
 import os

@@ -1,7 +1,5 @@
 """``raftkv login``, ``logout``, ``auth`` and ``audit``: who may use a cluster, and who did."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 It uses blocking sockets without a reactor, since nothing else runs meanwhile.
 """
 
-from __future__ import annotations
-
 import http.client
 import io
 import json

@@ -1,7 +1,5 @@
 """``raftkv bench``: its options and their validation. ``bench_run`` runs the benchmark, ``bench_output`` prints."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final, Literal
 

@@ -3,8 +3,6 @@
 Results go to standard output. Progress goes to standard error, and only if that is a terminal.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import shlex

@@ -4,8 +4,6 @@ The load runs in its own process (:mod:`raftkv.cli.bench.generator_process`). Th
 deletes the keys also after a signal.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections import Counter

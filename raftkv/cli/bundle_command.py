@@ -1,7 +1,5 @@
 """``raftkv bundle``: writes bundles, and installs nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path

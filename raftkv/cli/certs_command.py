@@ -1,7 +1,5 @@
 """``raftkv certs``: a certificate authority for the nodes and users of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

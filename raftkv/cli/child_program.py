@@ -1,7 +1,5 @@
 """Runs a user's program for ``raftkv lock``, ``elect`` and ``service run``, so that it does not outlive its lease."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

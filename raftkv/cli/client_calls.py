@@ -12,8 +12,6 @@ A command gets a :class:`ClusterCalls` from :func:`cluster_command`::
 Errors of the client need no handling: ``raftkv.cli`` reports them as text or JSON, see :mod:`raftkv.cli.failures`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

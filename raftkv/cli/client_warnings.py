@@ -1,7 +1,5 @@
 """Prints the warnings of the client library, such as a refused keepalive, and those of a command itself."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Checks of a running cluster, from the documents ``/v1/cluster`` and ``/v1/cluster/status``."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

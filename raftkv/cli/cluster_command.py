@@ -4,8 +4,6 @@ It starts one process for each configuration file, reports leader changes, and s
 the nodes through their control sockets or HTTP ports, and has no state of its own.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """``raftkv completion``: prints a script with which a shell completes commands, options and keys."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from os.path import commonprefix
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """``raftkv config`` and ``reload``: the errors and settings of a configuration file, and its reload by a node."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

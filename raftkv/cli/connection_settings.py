@@ -3,8 +3,6 @@
 A token is never an argument, since other users of the machine can read those.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Sequence

@@ -2,8 +2,6 @@
 cluster of one from it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

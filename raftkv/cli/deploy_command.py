@@ -1,7 +1,5 @@
 """``raftkv deploy``: its options, and what it shows. ``deploy/deployment.py`` has the steps."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """``raftkv doctor``: checks a cluster, and the machine that it runs on, and says what to do about each problem."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import time

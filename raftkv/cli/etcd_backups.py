@@ -1,7 +1,5 @@
 """What ``raftkv snapshot`` reports about a snapshot of etcd that it reads or writes, and when it refuses one."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

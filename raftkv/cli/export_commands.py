@@ -1,7 +1,5 @@
 """``raftkv export`` and ``import``: keys as lines of JSON. Backups of a whole cluster are ``raftkv snapshot``."""
 
-from __future__ import annotations
-
 import json
 import sys
 from base64 import b64decode

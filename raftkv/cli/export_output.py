@@ -4,8 +4,6 @@ A killed process cannot mark its output, and a closing line would break the prog
 line. So an unfinished output never ends at the end of a record.
 """
 
-from __future__ import annotations
-
 import select
 from contextlib import ExitStack, suppress
 from typing import IO, Final, Self

@@ -3,8 +3,6 @@
 Exit statuses are listed in ``docs/commands.md``.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import IO, TYPE_CHECKING, Any
 

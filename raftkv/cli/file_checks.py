@@ -3,8 +3,6 @@
 The latter are no errors, since the file may be meant for another machine.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ This does not import the client library, which takes several times as long as th
 than to be printed is left to the library: the caller sends the request again with it.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import socket

@@ -3,8 +3,6 @@
 Scripts call it often, so it builds no other command, and imports the client library only if it needs that.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Asks each address that ``status`` or ``doctor`` was given, and checks that all belong to one cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """``raftkv watch``, ``history`` and ``compact``: future and past changes of keys."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections import deque

@@ -3,8 +3,6 @@
 The input may have any size; only one line or record is in memory at a time.
 """
 
-from __future__ import annotations
-
 import base64
 import codecs
 import io

@@ -1,7 +1,5 @@
 """``raftkv init``: creates the folder of a cluster with TLS and logins, and changes its hosts."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads a JSON document of any size, one element of its lists and maps at a time."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """``raftkv set``, ``delete``, ``incr`` and ``ls``."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence

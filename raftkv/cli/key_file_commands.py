@@ -1,7 +1,5 @@
 """``raftkv keys``: creates and changes the file with the keys for encryption at rest; and the option that reads it."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Configuration files of a local cluster: writes them into an empty folder, finds them there again, and adds TLS."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime

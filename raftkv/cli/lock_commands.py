@@ -1,7 +1,5 @@
 """``raftkv lease``, and the commands that hold a lease while a program runs: ``lock`` and ``elect``."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Checks of this machine for the node that a configuration file describes; the node need not run."""
 
-from __future__ import annotations
-
 import os
 import resource
 import statistics

@@ -1,7 +1,5 @@
 """Keeps the file that fences the processes of ``raftkv lock``. :mod:`raftkv.client.fences.lock_marker` reads it."""
 
-from __future__ import annotations
-
 import os
 import stat
 import tempfile

@@ -1,7 +1,5 @@
 """``raftkv status`` and ``member``: show and change the members of a cluster."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Asks the members of a cluster for their status, also if their advertised addresses lead elsewhere from here."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """``raftkv mirror``: its options and its output. The work is done by :mod:`raftkv.cli.mirror`."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import signal

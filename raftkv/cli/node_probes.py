@@ -1,7 +1,5 @@
 """Asks the server at an address which node of which cluster it is, without sending a token."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

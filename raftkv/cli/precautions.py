@@ -3,8 +3,6 @@
 They are the same for a restore, a recovery and a migration; ``docs/backup.md`` explains them.
 """
 
-from __future__ import annotations
-
 from textwrap import indent
 from typing import Final
 

@@ -3,8 +3,6 @@
 Keys, values and names come from other users, so control characters in them are escaped for the terminal.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -1,7 +1,5 @@
 """``raftkv run``: one node in the foreground, as with ``twistd -n raftkv``, but without the ``twistd`` script."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

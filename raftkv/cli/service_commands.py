@@ -1,7 +1,5 @@
 """``raftkv service``: registers other programs in the store, and lists them."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """``raftkv snapshot``: backups of a cluster, and new clusters from backups."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

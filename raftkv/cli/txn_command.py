@@ -1,7 +1,5 @@
 """``raftkv txn``: translates conditions and operations from text into the document of ``POST /v1/txn``."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

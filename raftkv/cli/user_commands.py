@@ -1,7 +1,5 @@
 """``raftkv user``, ``role``, ``token`` and ``namespace``: show and change accounts. The cluster validates them."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Mapping, Sequence

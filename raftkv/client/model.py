@@ -3,8 +3,6 @@
 All flavours of the client return these classes, and those of :mod:`raftkv.client.results`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final, Literal, Protocol

@@ -1,7 +1,5 @@
 """The parts of transactions: conditions, operations, and nested transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal

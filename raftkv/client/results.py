@@ -3,8 +3,6 @@
 The other errors are in :mod:`raftkv.errors`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@
 :func:`encode_transaction` writes a transaction with a :class:`TransactionEncoder`: as JSON, or as a command.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -4,8 +4,6 @@ A file is recognized by its beginning, so that a command that cannot read it nam
 contain a secret, so an error quotes only a file of the expected kind.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Chooses a free port for a node that starts later."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Parses and formats ``host:port``, for settings, members, discovery and the clients."""
 
-from __future__ import annotations
-
 import re
 from ipaddress import ip_address
 from typing import Final

@@ -5,8 +5,6 @@ for clients that require this field. In Python it is a ``str`` with the error ha
 of a file.
 """
 
-from __future__ import annotations
-
 from binascii import b2a_base64
 from collections.abc import Sequence
 from typing import Any, Final

@@ -3,8 +3,6 @@
 It is not part of the client, which takes the command too long to import.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import zlib

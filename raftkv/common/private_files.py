@@ -1,7 +1,5 @@
 """Writes files with secrets outside of a data directory, such as backups, exports and keys, and syncs files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

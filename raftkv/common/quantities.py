@@ -1,7 +1,5 @@
 """Reads numbers with units, such as ``64MiB`` or ``1m30s``, alike in a node's file and in the command's options."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import Decimal

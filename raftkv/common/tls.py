@@ -4,8 +4,6 @@ It needs only the standard library, so that the light client and the command can
 certificate is left to :mod:`raftkv.transport.tls_contexts`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

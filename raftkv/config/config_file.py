@@ -1,7 +1,5 @@
 """Loads a :class:`~raftkv.config.NodeConfig` from a YAML file, and checks settings that depend on each other."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

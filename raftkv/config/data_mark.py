@@ -4,8 +4,6 @@ It is on another disk than the data, so it tells an emptied node from a new one.
 bootstraps none. Nodes only look for the file; the installer or the operator creates and removes it.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

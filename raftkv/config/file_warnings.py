@@ -1,7 +1,5 @@
 """Warnings about a valid configuration: settings that work, but probably not as intended."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

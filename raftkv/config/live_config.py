@@ -1,7 +1,5 @@
 """The configuration that is in force, and its reload from the file. Services apply the changes themselves."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import fields, replace

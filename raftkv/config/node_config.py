@@ -3,8 +3,6 @@
 The meaning and the range of each field are described in :mod:`raftkv.config.settings_table`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import os

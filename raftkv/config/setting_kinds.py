@@ -5,8 +5,6 @@ is not changed to ``1.1``, and numbers may be in quotes. Ambiguous values are re
 ``1,500``.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Mapping

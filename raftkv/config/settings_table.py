@@ -4,8 +4,6 @@ To add a setting, add a field with its default to :mod:`raftkv.config.node_confi
 involve several settings are in :mod:`raftkv.config.config_file`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import dataclass
 from typing import Final

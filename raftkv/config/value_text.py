@@ -1,7 +1,5 @@
 """Writes the values of settings as text that the parser reads as the same values."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 The settings and their types come from :data:`~raftkv.config.SETTINGS`.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

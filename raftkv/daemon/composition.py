@@ -4,8 +4,6 @@ Whatever can prevent a start (configuration, data directory, ports) is detected 
 terminal. After that, it may fork and start the services in the child.
 """
 
-from __future__ import annotations
-
 import random
 import secrets
 import socket

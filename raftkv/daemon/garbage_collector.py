@@ -15,8 +15,6 @@ Frozen objects are still freed by reference counting. Only a reference cycle tha
 freed. See ``docs/decisions/pauses.md``.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import time

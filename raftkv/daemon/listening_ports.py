@@ -4,8 +4,6 @@ If a port is in use, the start has to fail with a message on the terminal. Servi
 is bound earlier and passed to the reactor later.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Services that hold the pid file and the lock of the data directory while the node runs."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from typing import Protocol

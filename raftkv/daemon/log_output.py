@@ -4,8 +4,6 @@ twistd creates the log observer itself, from a name in ``--logger``. So :func:`c
 :func:`observer` uses them.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

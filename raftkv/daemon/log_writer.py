@@ -1,7 +1,5 @@
 """Writes the process's log in a thread, so that a destination that blocks holds up neither requests nor a stop."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

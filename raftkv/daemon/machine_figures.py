@@ -1,7 +1,5 @@
 """Figures about the machine of a node, which ``GET /v1/status`` reports and ``raftkv doctor`` judges."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

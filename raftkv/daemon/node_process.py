@@ -4,8 +4,6 @@ Twisted's defaults do not suit a node: its clock is the wall clock, which can ju
 signal instead of with status 0; and twistd exits with 0 after an error.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import select

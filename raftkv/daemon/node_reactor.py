@@ -5,8 +5,6 @@ iteration, which costs more than many of the events. This reactor also handles m
 clients to its :class:`~raftkv.transport.scheduler.Scheduler` when a turn has become long.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

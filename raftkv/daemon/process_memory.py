@@ -3,8 +3,6 @@
 :mod:`raftkv.server.memory.memory_monitor` judges the figures.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -4,8 +4,6 @@ A node imports 900 modules, and the garbage collector would visit their objects 
 the whole process, so only entry points use this module.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ the right owner, the effective user is changed earlier. It is changed back for o
 do: to listen on a port below 1024, or to create a file in ``/run``.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -3,8 +3,6 @@
 The protocol is that of ``sd_notify(3)``: datagrams to the socket that the environment names.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import socket

@@ -1,7 +1,5 @@
 """Converts a commit into the chunks of a snapshot without loading its state, which may fill the node's memory."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Container, Iterator
 from itertools import chain, islice

@@ -8,8 +8,6 @@ frozen layer.
 the node renames it. So a job that was cancelled, or that outlives its node, has no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 without that engine refuse the directory. A change that a crash interrupts is repeated by the next start.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable

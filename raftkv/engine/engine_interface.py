@@ -4,8 +4,6 @@ All methods raise :exc:`raftkv.errors.CorruptData` for a damaged or missing file
 disk, and :exc:`raftkv.errors.StorageError` for other failures of the disk.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ the child asks for each of its items. The child ends when its input is closed, s
 killed. Encryption keys also pass only through that pipe.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -19,8 +19,6 @@ key in LMDB                 value
 =========================== =========================================================================================
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from itertools import takewhile

@@ -8,8 +8,6 @@ LMDB trusts its pages, so a damaged one can kill the process. :mod:`faulthandler
 database, and from then on the database counts as damaged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import faulthandler

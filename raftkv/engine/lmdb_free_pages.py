@@ -4,8 +4,6 @@ LMDB never shrinks its file, and has no call that lists the free pages. So this 
 the format of LMDB 0.9 on 64 bits. It changes nothing unless the list accounts for exactly the pages that are not used.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

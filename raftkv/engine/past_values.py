@@ -3,8 +3,6 @@
 The files have no index. It is built while one is written or read, and takes 8 bytes of memory for each value.
 """
 
-from __future__ import annotations
-
 import weakref
 from array import array
 from bisect import bisect_left

@@ -6,8 +6,6 @@ RocksDB frees the space of a replaced value only if a compaction happens to reac
 each table has an estimate of the dead bytes in its files, and files with many of them are compacted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

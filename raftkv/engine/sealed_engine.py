@@ -4,8 +4,6 @@ The name of an encrypted table ends with the label of its cipher. So the names i
 also for an incomplete table. Tables that share files have the same label.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The records in a table of an engine, as the base of an overlay."""
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_right
 from collections.abc import Callable, Sequence

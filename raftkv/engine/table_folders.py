@@ -1,7 +1,5 @@
 """What the engines on a real disk have in common: each table is a folder, and tables share files by hard links."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -7,8 +7,6 @@ condition that the list is still the one that was read, and the call begins agai
 here than it means to, so it is refused. The built-in role ``admin`` is granted as ``root``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 

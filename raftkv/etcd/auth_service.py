@@ -1,7 +1,5 @@
 """etcd's Auth service: logins, and raftkv's users and roles in etcd's terms. ``account_service`` changes them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.access.caller_access import Access

@@ -5,8 +5,6 @@ requested after the last read has arrived, so all of them are linearizable. The 
 the same turn, so they still share a log entry or a round of heartbeats.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final

@@ -6,8 +6,6 @@ take no revision, and expire by themselves.
 An apiserver makes its second call only 15 minutes after its start, so Kubernetes is also recognized by one of its keys.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from raftkv.kvstore import commands

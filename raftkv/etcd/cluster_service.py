@@ -1,7 +1,5 @@
 """etcd's Cluster and Maintenance services, as far as they have a meaning for raftkv."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftkv.config import Address

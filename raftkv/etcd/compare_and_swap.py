@@ -5,8 +5,6 @@ the compare fails, nothing has changed, and the call takes effect at a lineariza
 demands the right to read the key (:func:`raftkv.kvstore.authorization.rights_for`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.config import Limits

@@ -4,8 +4,6 @@ etcd's clients expect a revision in one message, or in fragments with nothing be
 complete, and already has the framing of its transport: even a copy of a million events would be a pause.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.common.json_library import orjson

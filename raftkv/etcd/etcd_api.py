@@ -1,7 +1,5 @@
 """etcd's v3 API of one node, without a transport. Every call of gRPC and of the JSON gateway passes through here."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ Handlers are coroutines. :class:`EtcdCall` resumes them within the callbacks of 
 is faster, and the state must be read within the callback of its barrier.
 """
 
-from __future__ import annotations
-
 import hashlib
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence

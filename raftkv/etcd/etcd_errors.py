@@ -1,7 +1,5 @@
 """The errors of etcd's API: gRPC status codes, and the texts that etcd's clients compare literally."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv import errors

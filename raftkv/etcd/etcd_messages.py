@@ -3,8 +3,6 @@
 The protobuf classes are created from this table at import, so no generated code has to match the installed library.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """Translates between the permissions of etcd's roles and the grants of raftkv's."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftkv.etcd.etcd_messages import PermissionType

@@ -3,8 +3,6 @@
 The locks of etcd's client libraries do not use the Lock service. They delete their key, and do not retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from google.protobuf.message import DecodeError

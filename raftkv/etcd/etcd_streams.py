@@ -1,7 +1,5 @@
 """The life of a stream of etcd's API: queued requests, back-pressure and its end. Also the stream of keepalives."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """etcd's KV and Lease services. Keys, revisions and leases are those of raftkv's own API."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Final

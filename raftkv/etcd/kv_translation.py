@@ -4,8 +4,6 @@ A single key is read by ``GET`` and deleted by ``DELETE``. Its previous record i
 a ``GET`` before the write, so one request can take two operations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

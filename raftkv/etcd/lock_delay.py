@@ -4,8 +4,6 @@ These locks are keys, so the state machine does not know them. Go's client libra
 begins with the put of its key.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -5,8 +5,6 @@ same keys without these services, so both kinds of clients exclude each other. A
 ``docs/decisions/lock-grants.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ A received message is a protobuf object, which has defaults for absent fields. A
 is faster to create. The JSON functions of the protobuf library are not used: they take longer than a write to the log.
 """
 
-from __future__ import annotations
-
 import re
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterable, Iterator, Mapping

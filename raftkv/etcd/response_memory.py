@@ -4,8 +4,6 @@ A read reserves memory while it collects records. Only one read, the first, wait
 for each other. Any other read that finds no room discards its records, and begins again when it is the first.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Literal, Protocol

@@ -1,7 +1,5 @@
 """One timer for all calls that wait for the same condition, such as the loss of the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime

@@ -4,8 +4,6 @@ etcdctl demands this size, but does not look at the content. etcd's blocks are a
 own snapshot file, zeros, and a trailer with the size of that file.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """etcd's call ``Snapshot``: sends a backup in raftkv's format, in a form that ``etcdctl snapshot save`` accepts."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import closing
 from typing import Final

@@ -1,7 +1,5 @@
 """Reads ranges with etcd's sorting and bounds from this node's state, in steps and at one revision."""
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence

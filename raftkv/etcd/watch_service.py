@@ -1,7 +1,5 @@
 """etcd's Watch service: any number of watches on one stream, each of them a watch of the store."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial

@@ -4,8 +4,6 @@ Tests can replace each service by a fake. Callbacks named ``done`` are called ex
 may be called before the method returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple

@@ -4,8 +4,6 @@ The leader has checked the rights of the caller. This module checks only what ke
 exist, ``anonymous`` is no administrator, a closed cluster has one, and an open one has no user with ``etcd_namespace``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Each function raises :exc:`~raftkv.errors.BadRequest` for an invalid argument. T
 whether the object existed before)`` or ``(ACCOUNT_CONFLICT, reason)``. The commands cannot be in a session.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A document that was read can be written back: fields that only describe, such as
 functions that return a command raise :exc:`~raftkv.errors.BadRequest` with the name of the invalid field.
 """
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b64decode
 from collections.abc import Collection, Mapping

@@ -4,8 +4,6 @@
 :mod:`raftkv.kvstore.authorization`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ The leader calls this before it proposes a write, and every node for the reads t
 an entry is applied, since a later version with a corrected rule would then reach another state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import itemgetter
 from typing import Final

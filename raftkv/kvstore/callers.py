@@ -1,7 +1,5 @@
 """The caller of a write, and its author: the caller as an entry of the log records it."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple

@@ -8,8 +8,6 @@ The functions ``checked_*`` are the only rules for keys, values, bounds, names a
 also on its short paths.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final

@@ -5,8 +5,6 @@ without a row fails at import. Sessions, fences and transactions have the proper
 readers of this table follow themselves. The simulator's reference store must not use the table, since it checks it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, Final

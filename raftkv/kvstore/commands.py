@@ -10,8 +10,6 @@ exist, nothing changes and the status says so.
 A range is ``start, end``: ``start <= key < end``. ``end`` is ``b""`` for no upper end.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from operator import itemgetter

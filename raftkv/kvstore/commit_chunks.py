@@ -10,8 +10,6 @@ They are those of a snapshot without records and history, and these kinds, which
 - ``(LEASED, keys, leases)``, which the engine adds: the keys that have a lease.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, chain, islice

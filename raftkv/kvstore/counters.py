@@ -1,7 +1,5 @@
 """The arithmetic of counters: values that are decimal numbers of 64 bits."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.kvstore.commands import NOT_A_NUMBER, OUT_OF_RANGE, Result

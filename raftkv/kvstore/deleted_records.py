@@ -3,8 +3,6 @@
 It is not part of the state, and does its work when it is asked. So a cluster without an engine pays nothing for it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 

@@ -16,8 +16,6 @@ CRC-32C is fast, and sufficient to detect accidental differences; the digest doe
 here are their definition, used when a state is restored and in tests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from operator import mul

@@ -4,8 +4,6 @@ That table has the last changes of any kind, and every user can fill it with tok
 the displaced changes are kept beside it. Like the authors of revisions, they are in snapshots, but not in the digest.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from typing import Final, NamedTuple

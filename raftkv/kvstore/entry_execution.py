@@ -8,8 +8,6 @@ A command that may visit many keys is a generator. If it does not end within the
 and the entry continues in later steps. All other commands are plain calls, which are faster than generators.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

@@ -12,8 +12,6 @@ values, since these are the state before it.
 A starting node loads the changes of its snapshot after it has begun to serve, see :meth:`History.postpone`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence

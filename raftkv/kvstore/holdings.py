@@ -4,8 +4,6 @@ The leader compares it with the limits of the cluster before it proposes a comma
 :mod:`raftkv.kvstore.quotas` with those of the namespace when the command is applied.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftkv.errors import LimitReached

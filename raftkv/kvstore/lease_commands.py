@@ -7,8 +7,6 @@ The token of a lock is the revision at which it was acquired. This revision is n
 key changes. So each holder has a greater token than the previous ones, and than all earlier writes (B62).
 """
 
-from __future__ import annotations
-
 from raftkv.kvstore.accounts import Accounts
 from raftkv.kvstore.callers import Author
 from raftkv.kvstore.command_table import leases_of

@@ -3,8 +3,6 @@
 It only reads the store and the entries. If it cannot be sure of a result, it gives none.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.kvstore.callers import NODE_AUTHOR, Author

@@ -4,8 +4,6 @@ Renewing a lease keeps them, and ending it deletes them, so both are writes to e
 right to read one of its keys. The reasons for the rules are in ``docs/decisions/replicated-accounts.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, filterfalse, takewhile
 

@@ -7,8 +7,6 @@ A lease is a tuple that is replaced as a whole, so a snapshot needs only a copy 
 of a snapshot, since each record has the number of its lease.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable, Iterator

@@ -4,8 +4,6 @@ During the delay, each requested lock has a *blocker*: a holder that is no clien
 delay ends. So queues, waits and expiry work as always.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS, LOCK_HELD, Command, Result

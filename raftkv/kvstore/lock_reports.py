@@ -1,7 +1,5 @@
 """Decides whether a node may report a lock or a lease by its own state, see ``docs/decisions/lock-grants.md``."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.kvstore.store import Store

@@ -5,8 +5,6 @@ that of the log. :mod:`~raftkv.kvstore.lease_commands` executes the commands. A 
 whole, so a snapshot needs only a copy of the dictionary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ stored as they are, and sort before all others, since none begins with ``0xFF``.
 it proposes them, and their results before it answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from operator import itemgetter

@@ -4,8 +4,6 @@ Such an entry is refused while the state has data that needs a higher level, and
 cannot hold. Stored logs must replay to the same state, so nothing here may change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from operator import itemgetter

@@ -9,8 +9,6 @@ A snapshot reads the blocks themselves, and gets a copy of one only before that 
 garbage collector visits once; with a new list for each block, one collection would visit all keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, pairwise, starmap

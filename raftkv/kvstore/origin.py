@@ -5,8 +5,6 @@ communicating. So the offline tools leave the choice of what differs between the
 first entry begins with ``BEGIN_HISTORY``. No client is served before it. ``docs/decisions/backup.md`` has the reasons.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 REVISION_MARGIN: Final = 1_000_000_000  #: more than any cluster writes between a backup and its loss

@@ -4,8 +4,6 @@ Commands change only the top layer. A commit freezes that layer and writes it to
 base. The records are the same before and after, so the state does not depend on the time of commits.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from functools import partial

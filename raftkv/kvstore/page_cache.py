@@ -5,8 +5,6 @@ keys that the history names in between are read again. Rights are checked before
 found by their stored keys, which begin with the namespace.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable, Sequence

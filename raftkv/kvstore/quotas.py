@@ -4,8 +4,6 @@ A quota is a condition on the replicated state, so it is checked when a write is
 advance which branch a transaction takes, or whether a pending write creates its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ For an earlier revision, the current and the deleted keys are merged in order, a
 So the time for a page depends on the keys in it, not on the size of the range or the number of changes.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_left
 from collections.abc import Callable, Iterator

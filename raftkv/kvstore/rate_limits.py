@@ -1,7 +1,5 @@
 """Limits the requests per second of users and namespaces. The counts belong to one node, and are not replicated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import ceil
 

@@ -1,7 +1,5 @@
 """The values that reads of the store return. Each is the state of one moment."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftkv.kvstore.digest import Record

@@ -4,8 +4,6 @@ A dictionary grows by moving all its keys at once, which takes up to 40 ms at 17
 keys that it has in its first dictionary, and spreads new ones over small ones. No key is ever moved between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, cycle, repeat
 from typing import Final

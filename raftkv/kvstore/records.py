@@ -11,8 +11,6 @@ While a snapshot is taken, the old record is kept whenever a write replaces one 
 There is at most one for each key. Without a snapshot this costs one comparison.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress, repeat
 from operator import itemgetter

@@ -7,8 +7,6 @@ With a storage engine, a record in a slot may have the length of a large value i
 ``docs/decisions/engine-commits.md``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy

@@ -1,7 +1,5 @@
 """Rights, the roles that grant them, and the permissions that several roles add up to."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple

@@ -8,8 +8,6 @@ A result is stored as one bytes object, with its fingerprint. Tuples would make 
 objects for each client. ``docs/decisions/full-memory.md`` says what bounds their memory.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice

@@ -24,8 +24,6 @@ Equal states have equal bytes, however they were reached (B40). A new kind of ch
 readers refuse unknown versions, levels and kinds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Estimates the memory that the state in a snapshot will take, without loading it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

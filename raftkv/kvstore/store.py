@@ -2,8 +2,6 @@
 :mod:`raftkv.kvstore.entry_execution`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain, islice
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Restores a store from the chunks of a snapshot, in small portions, and verifies it."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterable

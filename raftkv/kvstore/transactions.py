@@ -10,8 +10,6 @@ With ``ETCD_RULES``, all conditions are checked first, also those of nested tran
 Operations and conditions on ranges run in steps, see :mod:`raftkv.kvstore.work_steps`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, cast
 

@@ -3,8 +3,6 @@
 The index is derived from the history, and is neither stored nor part of the state.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence

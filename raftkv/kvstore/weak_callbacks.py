@@ -1,7 +1,5 @@
 """Callbacks from a part of the store to its owner. With a reference cycle, a replaced store would stay in memory."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from types import MethodType

@@ -3,8 +3,6 @@
 Such work is a generator that yields when its :class:`WorkBudget` is spent. Its result never depends on the budget.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain
 from sys import getsizeof

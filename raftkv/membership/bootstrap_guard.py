@@ -4,8 +4,6 @@ With an empty data directory, such a node has no peer to ask, and bootstraps a s
 the first voter on another machine, since only then does the cluster outlive this node's disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from twisted.logger import Logger

@@ -10,8 +10,6 @@ A node promises one set in each *attempt*, and a set includes the attempt of eac
 only if its set cannot get all promises. So two sets with a common node are never both founded.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Iterable, Mapping

@@ -3,8 +3,6 @@
 :mod:`raftkv.membership.discovered_founding` decides how a node without data starts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

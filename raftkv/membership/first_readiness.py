@@ -4,8 +4,6 @@ A tool that replaces machines reads only the health check. The node serves reque
 :mod:`~raftkv.membership.member_replacement` takes the votes of the machines that are gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ data, so it prevents the founding. Nodes with and without a key for their files 
 is known to have had data abstains: it may join, but neither founds a cluster nor counts for the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType

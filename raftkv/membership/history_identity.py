@@ -4,8 +4,6 @@ Clusters that were founded from equal files have the same cluster id, and entrie
 would mix their logs. ``docs/decisions/founding.md`` has the rules and their reasons.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ It asks one address after the other until a leader has committed it as a member,
 writes it to disk and starts the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The configuration itself names the learners to promote (``promoting``), so that 
 size of the cluster is known, :mod:`~raftkv.membership.voter_choice` decides which of them vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

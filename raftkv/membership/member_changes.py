@@ -4,8 +4,6 @@ It consists of functions without side effects. :mod:`~raftkv.membership.membersh
 start and when it is finished.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace

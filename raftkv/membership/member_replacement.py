@@ -4,8 +4,6 @@ A replaced voter becomes a *former member*: a learner that :mod:`~raftkv.members
 returns. ``docs/decisions/automatic-steps.md`` has the reasons for the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from typing import Final

@@ -5,8 +5,6 @@ Any node accepts the requests and forwards them to the leader; the response foll
 transfer itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 

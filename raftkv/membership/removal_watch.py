@@ -4,8 +4,6 @@ It learns this from the log, which the leader sends to it up to that entry. A no
 it has had no leader for long, it requests the committed configuration from the other members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

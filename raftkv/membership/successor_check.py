@@ -4,8 +4,6 @@ A follower needs only its connections with the leader, so its health says little
 :mod:`raftkv.raft.succession` chooses the successor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

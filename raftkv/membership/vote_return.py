@@ -3,8 +3,6 @@
 The leader's :mod:`~raftkv.membership.learner_promotion` changes the voters.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.internet import defer

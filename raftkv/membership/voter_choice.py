@@ -5,8 +5,6 @@ A whole set of new machines gets all votes instead, and the old voters become *s
 vote of an absent voter. :mod:`~raftkv.membership.learner_promotion` observes the members, and proposes the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The metrics, the manual and the tools for operators use this table. The services
 raised.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -5,8 +5,6 @@ other. So the first reading sets a goal, the end of the leader's log, and a vote
 caller reads ``/v1/cluster`` and ``/v1/cluster/status``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass

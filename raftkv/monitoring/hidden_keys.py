@@ -4,8 +4,6 @@ A line can name a key in four ways: in the field ``key``, as the ``repr`` of byt
 exception, or in a missing right. The field ``route`` is exempt, since the access log exists to show the paths.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

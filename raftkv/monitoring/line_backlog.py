@@ -1,7 +1,5 @@
 """The lines that wait for a slow destination, for the process's log and for the audit file. Their owners write them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable
 from typing import Final

@@ -1,7 +1,5 @@
 """Limits the warnings that clients, peers or a lasting condition can cause again and again."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable
 from math import inf

@@ -1,7 +1,5 @@
 """Compares a file of accounts with those of a cluster, for ``raftkv auth apply``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads a YAML file of namespaces, roles and users, for ``auth.initial`` and ``raftkv auth apply``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 The entries are replayed, since only the state shows which branch a transaction took and which keys a range had.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from raftkv.access.reads.audit_trail import AuditEntry, AuditQuery, entries_from

@@ -8,8 +8,6 @@ term of the previous entry must match at each transition between files: then the
 (section 5.3). That holds only within one history, so the files of other histories are never used.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

@@ -3,8 +3,6 @@
 The file gets its name after it was received completely, synced and read back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator, Sequence

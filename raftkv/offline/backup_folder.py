@@ -3,8 +3,6 @@
 Backups are ordered by their names, and none is deleted because of its age: a wrong clock must not remove them.
 """
 
-from __future__ import annotations
-
 import fcntl
 import re
 import shutil

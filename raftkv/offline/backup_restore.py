@@ -12,8 +12,6 @@ are compacted: :meth:`raftkv.kvstore.store.Store.begin_anew`. No client keeps a 
 after the backup is unknown.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import shutil

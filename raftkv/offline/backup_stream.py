@@ -1,7 +1,5 @@
 """Backups in pipes: writes a received one to a stream, and keeps one from a stream in a file while it is used."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ The file consists of pages. The first two are *meta* pages, and the newer one na
 are buckets. Each bucket is another tree, or has its only page inside that value. Only meta pages have checksums.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice

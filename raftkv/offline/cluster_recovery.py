@@ -9,8 +9,6 @@ remaining work are written to ``meta`` in one step. A crash before that leaves t
 crash later on, the next start does the remaining work, which can be repeated.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reports the content of a stopped node's data directory, and its damage. Only reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

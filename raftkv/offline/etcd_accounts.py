@@ -1,7 +1,5 @@
 """Translates the users and roles of a backup for etcd's database. No user gains a right to a key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

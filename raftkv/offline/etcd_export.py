@@ -4,8 +4,6 @@ A backup has its records in the order of keys, and etcd's database in that of re
 file while SQLite sorts their places. :mod:`raftkv.offline.etcd_accounts` translates the accounts.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sqlite3

@@ -4,8 +4,6 @@ Leases and accounts are created by ordinary commands. The records keep their rev
 stay in etcd's file until the snapshot of the new cluster is written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, Final

@@ -4,8 +4,6 @@ The database has each change since the last compaction, in the order of revision
 temporary file, and values are read where they are. So the memory depends on the leases and accounts, not on the keys.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import struct
 from collections.abc import Iterator

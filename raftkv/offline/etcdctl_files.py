@@ -1,7 +1,5 @@
 """Recognizes the files that ``etcdctl snapshot save`` writes, from etcd or from raftkv, and verifies their checksum."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import closing
 from dataclasses import replace

@@ -4,8 +4,6 @@ A node whose file names no other node founds a cluster of one. The command has a
 empty directories what founders otherwise agree on over the network.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections import Counter

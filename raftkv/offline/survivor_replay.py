@@ -1,7 +1,5 @@
 """Reads the log of a stopped node, and computes the state after its last entry, whether or not that was committed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -13,8 +13,6 @@ Each is one line of JSON and a line with its checksum. If a crash interrupts the
 creates it again (B44). Files that a new directory would not have are never overwritten without ``meta``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any

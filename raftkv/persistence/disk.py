@@ -9,8 +9,6 @@ in a directory with the attribute ``C`` (``chattr +C``), which new files and fol
 for them, but each file of a node has its own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

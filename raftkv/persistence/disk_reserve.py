@@ -10,8 +10,6 @@ keeps a file that only occupies space. When the disk is full, the space is used 
 The file is restored when there is enough free space again. Everything here blocks, and may be called by any thread.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

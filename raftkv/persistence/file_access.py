@@ -4,8 +4,6 @@ A file is written under a temporary name, synced and renamed, and the folder is 
 or the new one. Everything here blocks.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

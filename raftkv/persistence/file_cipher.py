@@ -5,8 +5,6 @@ right master key produces. The checksum of the header covers it. So a missing or
 payload is read, and a payload that cannot be decrypted afterwards is damaged.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable, Iterable

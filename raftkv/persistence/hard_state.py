@@ -5,8 +5,6 @@ newer one. A slot consists of two copies of one sector. If a bit flips in one co
 to the older slot would forget a vote (B1). A reader takes the newest valid copy.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A key is 32 bytes in base64 or hex. A first line ``none`` means that no key is a
 it may contain a key.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

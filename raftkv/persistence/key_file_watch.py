@@ -1,7 +1,5 @@
 """Notices a lost or replaced key file while the node still has its keys in memory, and so can save its data."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

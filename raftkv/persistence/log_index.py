@@ -10,8 +10,6 @@ that a slow follower delays no sync. Written records are never overwritten, so a
 can be read without it. If its segment is removed in between, the read returns nothing.
 """
 
-from __future__ import annotations
-
 import threading
 from array import array
 from bisect import bisect_left, bisect_right

@@ -31,8 +31,6 @@ map of these parts with its own checksum precedes the payload. The map uses seve
 one, so it contains no zero bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from enum import IntEnum, IntFlag

@@ -11,8 +11,6 @@ The next start removes the old segments. The log is short, because entries befor
 Everything here blocks, except for :meth:`LogRepair.request` and :meth:`LogRepair.take`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from crc32c import crc32c

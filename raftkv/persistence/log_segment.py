@@ -14,8 +14,6 @@ be removed.
 An interrupted batch was never reported as durable. All of it is removed and overwritten with zeros.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The normal reader (:mod:`~raftkv.persistence.segmented_log`) stops at the first 
 returns the readable entries (:mod:`~raftkv.persistence.surveyed_log`), the segments and the damage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """The keys of a running node: which ones its files need, and their replacement by a reload."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -4,8 +4,6 @@ File managers, storage appliances and operators put other files there, such as `
 of a segment. A node neither reads nor deletes those, so it lists a folder only with :func:`own_names`.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Final

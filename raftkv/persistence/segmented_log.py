@@ -6,8 +6,6 @@ entries or the new ones. The formats are in :mod:`~raftkv.persistence.log_segmen
 :mod:`~raftkv.persistence.log_record`. Everything here blocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass

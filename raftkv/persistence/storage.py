@@ -13,8 +13,6 @@ either is sent before the write is reported. An ordinary append needs one sync.
 After an error nothing more is written, and no sync is repeated (B43), because the content of the disk is then unknown.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

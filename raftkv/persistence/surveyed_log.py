@@ -7,8 +7,6 @@ with the same entry are equal up to it, section 5.3). If only a payload is damag
 entry, and nothing is unconfirmed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

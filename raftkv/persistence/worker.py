@@ -6,8 +6,6 @@
 * :class:`BlockingCalls` runs single functions, with a Deferred for each.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 import traceback

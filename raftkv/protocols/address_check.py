@@ -1,7 +1,5 @@
 """Checks after the start that the advertised addresses of a node can be reached."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

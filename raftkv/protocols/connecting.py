@@ -5,8 +5,6 @@ Twisted's ``ClientService`` is not used: it regards a connection as successful b
 connection is lost while it is being prepared, and logs every attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random

@@ -9,8 +9,6 @@ take. Subclasses limit the memory of partial messages. Every violation closes th
 read any further.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace

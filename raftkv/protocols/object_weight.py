@@ -4,8 +4,6 @@ The size of a message does not bound it: two bytes of nested maps take 200 as Py
 array reserves the space for elements that may never arrive. msgpack has no limit for the total.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 _VALUE_BYTES: Final = 32  # a small object, or the place of one in its array

@@ -4,8 +4,6 @@ Each side sends something at least once a second. The connection reports its tra
 the rules are in ``docs/decisions/peer-connections.md``.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftkv.transport.sending import SILENCE_SECONDS, host_responds

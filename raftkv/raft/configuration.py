@@ -4,8 +4,6 @@ Defines how configurations change, and which one is in force at each index of th
 may be proposed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

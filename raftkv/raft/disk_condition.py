@@ -5,8 +5,6 @@ The driver measures the free space, and this module subtracts the space that the
 ``leadership`` and ``replication`` handle a full or stalled disk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ that the node knew at its creation is on disk. Otherwise a node could forget its
 same term (section 5.2).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Holds the election timer, the votes of one campaign, and the promise to a leader
 changed by ``node``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from raftkv.raft import quorum

@@ -3,8 +3,6 @@
 ``node`` has already checked that the sender is the leader of the current term.
 """
 
-from __future__ import annotations
-
 from raftkv.errors import InvariantViolation
 from raftkv.raft.messages import (
     AppendEntries,

@@ -4,8 +4,6 @@
 step down, and does not change the role itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

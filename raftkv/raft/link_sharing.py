@@ -5,8 +5,6 @@ without limit, and its reads would time out. The leader therefore pauses new ent
 limited, since the follower may be slow for a reason of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftkv.raft.progress import PeerProgress

@@ -4,8 +4,6 @@ Only the end of the log is in memory. The driver reads older entries from the di
 (:class:`~raftkv.raft.ready.EntriesWanted`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ candidateId; ``sender`` and ``to`` are member ids, which the connection implies 
 "before the first entry".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import dataclass_transform

@@ -5,8 +5,6 @@ A peer has one of three states. *Probe*: the last matching index is unknown, so 
 entry, and nothing is sent until the snapshot has arrived. ``replication`` sends the messages.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from enum import Enum

@@ -4,8 +4,6 @@ During a joint configuration (section 6), agreement needs separate majorities of
 ones. Otherwise ``outgoing`` is empty and does not count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from enum import Enum
 

@@ -9,8 +9,6 @@ Unlike in the thesis, a promise is independent of the election timer: a follower
 or sees a later term. And the follower determines its duration, so that nodes with different settings are compatible.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The output of the core: entries to write, messages to send and committed entries to apply; and its status."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

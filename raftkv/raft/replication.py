@@ -4,8 +4,6 @@ Holds the progress of all peers, and computes the commit index from it. A new le
 progress of an earlier term remains (Figure 2, volatile state on leaders; B15).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

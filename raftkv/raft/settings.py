@@ -1,7 +1,5 @@
 """Settings of the core, in ticks and bytes. ``raftkv.config`` converts seconds to ticks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -3,8 +3,6 @@
 The parts of a node share one :class:`ServerState`. Only ``node`` changes the role.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from raftkv.errors import InvariantViolation

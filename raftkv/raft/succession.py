@@ -3,8 +3,6 @@
 The rank only chooses successors and orders campaigns. It never decides a vote, so any voter leads when it must.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Long operations: done in steps between other work of the reactor, and reported in the log."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ In the first two states the process listens on all ports, and reports why it wai
 stopped, and those of the next one start on the same ports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any

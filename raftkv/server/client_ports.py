@@ -4,8 +4,6 @@ It opens no socket. A process, ``MemoryStore``, the simulator, tests and benchma
 :class:`PortEnvironment` that they pass, and in how connections arrive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial

@@ -5,8 +5,6 @@ reserve when there is enough space. It rejects no writes and frees no space: the
 and which writes are accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial

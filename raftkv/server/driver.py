@@ -4,8 +4,6 @@ Everything that arrives in one turn of the reactor (messages, proposals, reads, 
 core first and then handled by one ``Ready``. The driver makes no decisions of Raft, and knows nothing of commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol, runtime_checkable

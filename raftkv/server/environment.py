@@ -3,8 +3,6 @@
 A process passes the real ones, the simulator passes simulated ones; a node has no other access to them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext

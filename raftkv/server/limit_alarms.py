@@ -4,8 +4,6 @@ These are the limits on what clients keep, such as sessions or watches: no retry
 memory have alarms of their own. Limits on pending requests pass by themselves, and a quota concerns one namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 

@@ -10,8 +10,6 @@ committed entries. This node then continues without a vote until it has caught u
 answered, one of the others may have the entry, and the node continues to ask.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

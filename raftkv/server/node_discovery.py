@@ -1,7 +1,5 @@
 """Creates the services that ``discovery.source`` adds to a node."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import replace

@@ -3,8 +3,6 @@
 :mod:`raftkv.membership` finds the cluster of a node that has no data yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """Connections of a node to the other members and to the leader."""
 
-from __future__ import annotations
-
 import math
 import random
 import secrets

@@ -3,8 +3,6 @@
 Requests that arrive during such a pause are read after it. So they seem fast to :mod:`raftkv.server.slow_requests`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A leader that lacks connections, and a node that cannot reach its leader, ask other members for newer addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 

@@ -4,8 +4,6 @@
 starts and stops these services in order, and reports the status of the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Logs the slow requests that the ports report, with their causes, and keeps the latest ones for the status."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

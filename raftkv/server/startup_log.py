@@ -1,7 +1,5 @@
 """Logs the configuration of a node at its start and at a reload, with warnings about risky settings."""
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from raftkv.config import Address, NodeConfig

@@ -1,7 +1,5 @@
 """Serves the ports of a node that does not participate in its cluster yet: every request fails with the reason."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Requests carry no measurements, which would cost time in each of them. So the ca
 in which the node spent most of that request's time.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple

@@ -5,8 +5,6 @@ differs, but one history can have several ids (``docs/decisions/founding.md``). 
 the incarnations of the members. All are random, and files with a common mark are from one history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 Marks = frozenset[str]  #: empty if the history is unknown

@@ -15,8 +15,6 @@ renamed.
 The file name contains the first and the last index and the digest, so a copy can be checked by itself.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator, Sequence

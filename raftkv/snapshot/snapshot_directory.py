@@ -3,8 +3,6 @@
 All calls have to come from one thread at a time.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence

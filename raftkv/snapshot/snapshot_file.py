@@ -4,8 +4,6 @@ A new file is written under a temporary name, synced and read back before it get
 name was complete when it was written.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ In an encrypted file, the head has the next format version and the label of the 
 encrypted after its compression. Checksums and digest cover the encrypted bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """Decides when a snapshot is due, and how much of the log can then be removed. Pure functions."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Restores a snapshot: a worker reads the chunks, and the reactor thread loads them in short time slices."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial

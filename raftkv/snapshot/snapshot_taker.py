@@ -3,8 +3,6 @@
 The reactor thread creates the chunks in short time slices, and a worker writes them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

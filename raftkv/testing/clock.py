@@ -4,8 +4,6 @@
 of one process: it can drift. While its process is paused, its calls wait; after the end of the process, they never run.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable

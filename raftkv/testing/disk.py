@@ -10,8 +10,6 @@ memory runs short or the power fails, and no later sync writes them. After a fai
 unsynced. The speed of the disk is up to the worker that uses it, see :mod:`raftkv.testing.worker`.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -3,8 +3,6 @@
 Each node has a thread and a reactor of its own, so a test can block, or run any event loop.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -4,8 +4,6 @@ The store is a real node with the real HTTP API, on a simulated disk and clock, 
 port, file or thread: it runs whenever one of its clients waits for it.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import threading

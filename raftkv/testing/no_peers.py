@@ -1,7 +1,5 @@
 """The transport and the forwarder of a node without a network. A member that is added to its cluster never answers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Nodes for tests in an environment that has only ``raftkv-client``: processes of the ``raftkv`` command."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Fixtures for pytest, which loads this module in every run. The server is imported only when a test needs a node."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext

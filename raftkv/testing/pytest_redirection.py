@@ -3,8 +3,6 @@
 :mod:`raftkv.testing.pytest_plugin` registers these hooks only with the option ``raftkv_session``.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

@@ -6,8 +6,6 @@ node listens at the address, or if an earlier test has created the client.
 It wraps the methods that make requests only while a fixture is active, so that other programs pay nothing for it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The wall clock of nodes and clients in the process of a test, which may use freezegun or time-machine."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

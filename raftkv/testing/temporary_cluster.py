@@ -3,8 +3,6 @@
 ``raftkv-client`` has this module too, so it imports nothing of the server.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

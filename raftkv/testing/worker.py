@@ -1,7 +1,5 @@
 """A worker on a virtual clock, in place of a thread: it finishes batches late, in order, or never."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A limit on the bytes that all connections of a port buffer together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.transport.memory_account import Share

@@ -1,7 +1,5 @@
 """A certificate authority in a folder: creates, renews and revokes the certificates of nodes and users."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Reads certificates, keys and revocation lists in PEM format, with errors that name the file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """What is known about the other side of a connection, apart from what it sends. Protocols decide what that allows."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The control socket: a UNIX socket on which only the node's user and root reach the HTTP API."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -4,8 +4,6 @@ A node that cannot open its next log segment has to stop. So descriptors for fil
 The clients of the HTTP port and the RPC port share the others.
 """
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ A connector forms cycles with its factory and its transport. If the node has fro
 stay in memory with its unsent data.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.interfaces import IAddress

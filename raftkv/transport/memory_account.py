@@ -4,8 +4,6 @@ Its size follows the memory that the node has left. The holders keep their own c
 configuration, and ask the account besides. ``docs/decisions/full-memory.md`` has the reasons.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The TLS of a node: keeps its certificates current, and closes the connections that a change forbids."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ The node's own reactor and the simulator provide them. A node also runs on other
 Linux; :func:`reactor_calls` decides what it gets there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -5,8 +5,6 @@ through here. The scheduler refuses nothing, but reports how long input has wait
 reasons.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

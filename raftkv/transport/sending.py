@@ -4,8 +4,6 @@ Twisted sends written data in the next turn of the reactor, which takes two more
 data is waiting in the transport, it can be sent at once.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

@@ -5,8 +5,6 @@ so the flow control of the socket's transport applies unchanged. The caller prov
 certificate.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress

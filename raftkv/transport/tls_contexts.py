@@ -1,7 +1,5 @@
 """The content of ``tls.dir`` at one moment: checked, as TLS contexts, and as the judge of other sides' certificates."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from contextlib import suppress

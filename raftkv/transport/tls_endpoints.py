@@ -4,8 +4,6 @@ The protocol of an accepted connection is connected at once, so that the limits 
 their handshake. It receives data only after the certificate was accepted.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

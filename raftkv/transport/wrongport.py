@@ -4,8 +4,6 @@ The first bytes of a connection distinguish HTTP, TLS and the msgpack protocol o
 defines its own response.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, Literal
 

@@ -3,8 +3,6 @@
 They parse the requests; :class:`raftkv.access.account_management.AccountManagement` carries them out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ The functions that read the documents are in the modules ``*_routes``; tests che
 Each variant of a request has its own name, which code generators need.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, get_args
 
 from raftkv.access.reads.lease_listing import LISTED, MAX_LISTED

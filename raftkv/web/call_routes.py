@@ -6,8 +6,6 @@ the metrics and the audit record that it has alone, and a write can be repeated 
 A call whose result is ``null`` has had no effect, and has to be sent alone. That bounds the size of the response.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 The node checks the documents that describe a change of the members, since the RPC port accepts them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import asdict
 from typing import Any, Final

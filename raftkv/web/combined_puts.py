@@ -1,7 +1,5 @@
 """Combines the small puts of HTTP/1.1, of which each connection has only one at a time, into few writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

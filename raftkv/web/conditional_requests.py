@@ -6,8 +6,6 @@ for the raw bytes. A condition on a write concerns the key itself, so both tags 
 Conditions on dates are ignored, as the RFC demands of a server without modification dates.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

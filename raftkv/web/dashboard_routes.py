@@ -4,8 +4,6 @@ The page itself reads and changes everything through the JSON API. ``/`` is also
 only clients that prefer HTML get the page, with the status of the check.
 """
 
-from __future__ import annotations
-
 import gzip
 from dataclasses import dataclass
 from functools import cached_property

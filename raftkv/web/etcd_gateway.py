@@ -3,8 +3,6 @@
 Only converts between HTTP and the messages of :class:`~raftkv.etcd.etcd_api.EtcdApi`, which also authorizes the calls.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

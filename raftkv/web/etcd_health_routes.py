@@ -1,7 +1,5 @@
 """etcd's health checks over HTTP, so that existing probes and load balancers continue to work. They need no login."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import parse_qs
 

@@ -4,8 +4,6 @@ A browser's ``EventSource`` reconnects after the end of a stream, but gives up f
 (section 9.2.2). If its watch cannot begin yet, the stream therefore opens and waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import batched, pairwise

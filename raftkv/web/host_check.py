@@ -5,8 +5,6 @@ A web page can let its own host name resolve to the address of a node. Its reque
 and cannot complete a TLS handshake, so a client with either needs no check.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

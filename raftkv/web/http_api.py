@@ -3,8 +3,6 @@
 The modules ``*_routes`` declare the routes, and the application routes and dispatches all of them to :meth:`Api.serve`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

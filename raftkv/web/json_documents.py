@@ -3,8 +3,6 @@
 Each error names the field, and what was expected.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

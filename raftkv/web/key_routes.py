@@ -1,7 +1,5 @@
 """Routes for single keys: read, set, delete and increment."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -9,8 +9,6 @@ exchange. That skips the request object and the rendering of ``twisted.web``, wh
 rest of a small request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

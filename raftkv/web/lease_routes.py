@@ -3,8 +3,6 @@
 These lists show the present state, unlike ranges of keys: each page is read at its own revision.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

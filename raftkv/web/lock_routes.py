@@ -4,8 +4,6 @@ An election is the lock ``elections/{name}`` with a key of the same name, which 
 is created in the revision that is the lock's token, and deleted when the lock is released.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

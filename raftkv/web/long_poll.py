@@ -4,8 +4,6 @@ A small response is sent at once when it is complete. A large one is streamed wh
 revision can change a million keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 The manual's table is made from this one. :mod:`raftkv.web.prometheus_metrics` exports the values.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 

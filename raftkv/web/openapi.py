@@ -1,7 +1,5 @@
 """Describes the HTTP API in OpenAPI 3.1, from the declarations of its routes: ``GET /openapi.json``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final

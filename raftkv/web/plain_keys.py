@@ -4,8 +4,6 @@ It makes the same calls of the store as :mod:`raftkv.web.key_routes`, and sends 
 That module serves requests that are invalid, have other headers than the usual ones, or come from a new caller.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ counter of the library takes longer than the rest of a small request. Each node 
 can contain several nodes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterator, Sequence

@@ -4,8 +4,6 @@ All pages of a range are read at the revision of the first one. A small response
 in pieces as fast as the client reads, so that it neither fills the memory nor blocks the node.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator, Iterator
 from functools import partial

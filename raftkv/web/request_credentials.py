@@ -1,7 +1,5 @@
 """Reads the credentials and the namespace of a request. :mod:`raftkv.access` decides what they are worth."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Mapping

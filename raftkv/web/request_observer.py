@@ -1,7 +1,5 @@
 """Counts each HTTP request in the metrics when it ends, and reports it to the node if it was slow."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

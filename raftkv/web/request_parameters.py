@@ -3,8 +3,6 @@
 Pure functions. Each error names the parameter or header, and what was expected.
 """
 
-from __future__ import annotations
-
 import re
 from binascii import a2b_qp
 from collections.abc import Collection, Mapping

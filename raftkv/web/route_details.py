@@ -1,7 +1,5 @@
 """What authors of clients need to know beyond a route's summary and schemas, for the ``description`` in OpenAPI."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 The modules ``*_routes`` declare them above their handlers; :mod:`raftkv.web.klein_app` has an example.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final, Literal

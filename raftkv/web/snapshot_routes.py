@@ -3,8 +3,6 @@
 A download supports conditions and ranges (RFC 9110, 13 and 14), so that an interrupted one can be resumed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final

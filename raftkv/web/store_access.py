@@ -7,8 +7,6 @@ session encloses the check of the lock, so that a retry gets the first response 
 Functions receive callbacks instead of returning a ``Deferred``, which would cost time in each request.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import partial

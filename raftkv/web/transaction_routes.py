@@ -5,8 +5,6 @@ the document is known; the limits of a whole transaction are checked with the co
 (:mod:`raftkv.kvstore.command_checks`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

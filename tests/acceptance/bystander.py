@@ -9,8 +9,6 @@ The name of a harm is an activity (``lock``, ``watch``, ``expiry``, ``delete``, 
 and the class of an error: the client's, :class:`Late` or :class:`Wrong`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter, deque

@@ -3,8 +3,6 @@
 A root made by debootstrap stands in for the base image. All mounts are private to one command, and end with it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ Each process has the image's user, variables and command, its own network namesp
 stand in for the image's paths, and this machine for the base image.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

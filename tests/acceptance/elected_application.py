@@ -4,8 +4,6 @@ Its arguments are the flavour of the client, which is also its name, and the add
 change. The job appends its token to the key ``tokens``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

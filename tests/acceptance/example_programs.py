@@ -3,8 +3,6 @@
 The examples run unchanged. Thin modules around them add the id of the process to each page and to each log line.
 """
 
-from __future__ import annotations
-
 import configparser
 import contextlib
 import http.client

@@ -5,8 +5,6 @@ The environment has the addresses and the token. The clients start together at S
 The process prints a line for each completed handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

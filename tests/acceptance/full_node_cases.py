@@ -1,7 +1,5 @@
 """The requests that a full node must survive: at least one for each operation of its tables of routes and calls."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator

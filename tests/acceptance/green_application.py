@@ -1,7 +1,5 @@
 """An application with a client at the top of its module, for gunicorn and for Celery."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Gives a test the network namespaces of :mod:`benchmarks.hosts`."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SkipTest, TestCase
 
 from benchmarks.hosts.namespaces import Network, missing

@@ -1,7 +1,5 @@
 """Scenarios for :mod:`benchmarks.hosts` that count outcomes, and measure no time."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

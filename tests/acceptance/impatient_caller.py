@@ -3,8 +3,6 @@
 It alternates reads and writes, and prints the time and the result of each. The environment has the addresses.
 """
 
-from __future__ import annotations
-
 import itertools
 import signal
 import sys

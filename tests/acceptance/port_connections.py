@@ -1,7 +1,5 @@
 """Blocking connections to the ports of a real node. Each reads from its socket only when asked, so it can stall."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 from collections import deque

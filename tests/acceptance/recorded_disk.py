@@ -4,8 +4,6 @@ QEMU's driver ``blklogwrites`` records, FUSE exports its device as a file, and a
 in private namespaces.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

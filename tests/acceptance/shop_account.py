@@ -1,7 +1,5 @@
 """Starts a closed cluster of one with the account ``shop`` of ``docs/accounts.md``."""
 
-from __future__ import annotations
-
 import re
 
 from raftkv.client.sync import KVClient

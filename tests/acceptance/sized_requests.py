@@ -1,7 +1,5 @@
 """A table of the requests whose size or result users control, for ``test_sized_requests``."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Each alert rule fires for its fault in a real cluster, ends with it, and fires for no other fault."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

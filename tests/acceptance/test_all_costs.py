@@ -1,7 +1,5 @@
 """The sweep of costs, with all requests and all kinds of things."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.unit.costs.bursts import BURSTS, growing_turns

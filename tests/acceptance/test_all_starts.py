@@ -1,7 +1,5 @@
 """Every combination of data directories, settings and order with which three simulated nodes can start."""
 
-from __future__ import annotations
-
 from concurrent.futures import ProcessPoolExecutor
 from itertools import chain
 from multiprocessing import get_context

@@ -1,7 +1,5 @@
 """The manual's pipelines around ``raftkv apply`` and ``export``, as they are printed, with jq, yq and Traefik."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

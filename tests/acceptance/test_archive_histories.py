@@ -1,7 +1,5 @@
 """Archives and backups of real clusters: one that is founded again, ordinary changes, and the manual's restore."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

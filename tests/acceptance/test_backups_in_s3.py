@@ -1,7 +1,5 @@
 """The recipe that copies backups to S3, with rclone as the client and as a local server."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

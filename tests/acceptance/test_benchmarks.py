@@ -1,7 +1,5 @@
 """The benchmarks that take long even at their smallest size."""
 
-from __future__ import annotations
-
 from tests.functional.benchmark_runs import LONG_RUNS, BenchmarkTestCase
 
 

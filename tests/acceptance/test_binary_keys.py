@@ -1,7 +1,5 @@
 """Keys that are not UTF-8, with real programs: etcdctl, released nodes and clients, the commands and the dashboard."""
 
-from __future__ import annotations
-
 from tests.functional.commands import CommandTestCase
 from tests.functional.dashboard_user import DashboardTestCase
 from tests.functional.etcdctl import EtcdctlTestCase

@@ -1,7 +1,5 @@
 """The manual as Sphinx builds it, in Chromium: the types of the Python reference, and the search."""
 
-from __future__ import annotations
-
 import atexit
 import subprocess
 import sys

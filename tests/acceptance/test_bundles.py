@@ -1,7 +1,5 @@
 """Bundles as operators build them, and on systems that differ from this one."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

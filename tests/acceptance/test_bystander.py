@@ -1,7 +1,5 @@
 """The bystander reports harm, and only that."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import FailTest
 
 from raftkv.client.sync import KVClient

@@ -1,7 +1,5 @@
 """Runs the real Celery: the manual's advice for django-celery-beat under a crash, and the reload of a worker."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The distribution ``raftkv-client`` in environments of its own, and the manual's examples for frameworks."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Real nodes that withhold commit indexes, beside the last release that does not."""
 
-from __future__ import annotations
-
 import time
 
 from tests.support.released.programs import MixedClusterTestCase

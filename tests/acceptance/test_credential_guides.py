@@ -1,7 +1,5 @@
 """The manual's steps for credentials and for a mistaken write. The commands come from the pages."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The commands that the dashboard shows for a folder, in several shells and with a long history."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from unittest import SkipTest

@@ -1,7 +1,5 @@
 """Each form of the dashboard changes only what a person has edited; the table is in ``dashboard_forms``."""
 
-from __future__ import annotations
-
 from tests.functional.dashboard_forms import FORMS, FormTestCase
 
 

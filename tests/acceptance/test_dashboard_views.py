@@ -3,8 +3,6 @@
 The screenshots stay in the folders of the tests.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Real nodes with an engine delete more than their memory holds, under a supervisor that kills each at its limit."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The commands of ``docs/deployment.md`` as printed, on machines with systemd, while an application writes."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

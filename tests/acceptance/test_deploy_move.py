@@ -1,7 +1,5 @@
 """A cluster that 0.12.0 has installed with pip moves to bundles, and goes back, while an application writes."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """Ten random jobs of ``raftkv deploy`` for each seed. ``RAFTKV_DEPLOY_SEEDS=1-20`` selects the seeds."""
 
-from __future__ import annotations
-
 import os
 
 from tests.support.machines.random_jobs import RandomJobsTestCase

@@ -1,7 +1,5 @@
 """What can go wrong with ``raftkv deploy`` and ``install.sh``, on machines with systemd."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The files for containers, used as their page says."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Each source with and without TLS, with all clients; and sources that fail or need credentials."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from typing import Any

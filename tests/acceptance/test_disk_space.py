@@ -1,7 +1,5 @@
 """Deleted values give their disk space back, on real file systems and with all engines."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

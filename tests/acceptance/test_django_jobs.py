@@ -1,7 +1,5 @@
 """Runs the manual's jobs with Django and SQLAlchemy against a real PostgreSQL, which closes their connections."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

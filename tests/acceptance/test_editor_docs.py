@@ -1,7 +1,5 @@
 """Asks Pyright's language server what an editor shows for each call of the clients."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -3,8 +3,6 @@
 Each node has a network namespace, and the application has another one. The test itself uses the control sockets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Storage engines with encryption: changes under load, backups, offline commands, older releases, and power losses."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 

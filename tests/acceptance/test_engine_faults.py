@@ -1,7 +1,5 @@
 """Long tests of nodes with each engine: many kills, disks that fill up, and the data of a released revision."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

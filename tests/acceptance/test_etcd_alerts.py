@@ -1,7 +1,5 @@
 """An alert that was written for etcd, in a real Prometheus with the job name of ``docs/migration.md``."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.functional.prometheus import PrometheusTestCase

@@ -1,7 +1,5 @@
 """raftkv beside a real etcd, with many seeds."""
 
-from __future__ import annotations
-
 from tests.functional.beside_etcd import BesideEtcdFollowerTestCase, BesideEtcdTenantTestCase, BesideEtcdTestCase
 
 ONLY_NODES = True

@@ -6,8 +6,6 @@ then runs itself again in namespaces of its own, which needs root.
 Patroni's scenarios are only in its repository: set ``RAFTKV_PATRONI_SOURCE`` to a checkout of release 4.1.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Traefik, CoreDNS and Vault with a node as their etcd, and gRPC behind Traefik and HAProxy with TLS on both sides."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

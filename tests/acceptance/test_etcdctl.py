@@ -1,7 +1,5 @@
 """etcdctl on real nodes, and beside a real etcd."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Checks the types in the manual's examples, with the default settings that a reader has."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

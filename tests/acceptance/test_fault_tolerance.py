@@ -1,7 +1,5 @@
 """Whether a simulated cluster of five can lose a node; it can lose one more after most faults."""
 
-from __future__ import annotations
-
 from tests.seeds import test_fault_tolerance
 
 

@@ -5,8 +5,6 @@ All processes share two cores, so that a larger machine is strained too. Nothing
 The times vary threefold on one machine, so they are only printed. A smaller fleet bounds the number of handshakes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

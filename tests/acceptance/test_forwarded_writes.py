@@ -1,7 +1,5 @@
 """Writes without a sequence number through real followers whose leader is suspended."""
 
-from __future__ import annotations
-
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor

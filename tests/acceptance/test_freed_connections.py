@@ -1,7 +1,5 @@
 """Real nodes and workers free closed connections, lost links and replaced stores."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Repeats the tests of freed requests through a worker of the leader."""
 
-from __future__ import annotations
-
 from tests.unit.daemon.workers.memory_worker import ClientSocket, MemoryWorker
 from tests.unit.ports import test_freed_requests
 

@@ -1,7 +1,5 @@
 """Clients in a program whose time freezegun has stopped, or advances with each look at a clock."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from itertools import product

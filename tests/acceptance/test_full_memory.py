@@ -1,7 +1,5 @@
 """Real nodes are filled until they refuse, under a supervisor that kills each of them at its memory limit."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import Any
 

@@ -6,8 +6,6 @@ meets every kind of data and every way. With ``RAFTKV_FULL_READERS=all``, each t
 Each test prints the growth of the nodes for each request, and fails at its end with all the faults that it has seen.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

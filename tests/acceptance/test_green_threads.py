@@ -1,7 +1,5 @@
 """The blocking client under gevent and eventlet: in each order of patching, with TLS, in gunicorn and in Celery."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The guides of the manual, one after the other on one cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A real node meets a second history of its cluster, before and after its upgrade."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.support.released.programs import MixedClusterTestCase, released_program

@@ -1,7 +1,5 @@
 """``httpWorkers``: the tests of the API once more through workers, and failures of their processes."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

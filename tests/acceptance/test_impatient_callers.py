@@ -1,7 +1,5 @@
 """Programs that cancel each call after a short time leave a suspended leader. The times are printed, not checked."""
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

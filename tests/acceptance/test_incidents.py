@@ -3,8 +3,6 @@
 ``test_alerts.py`` has a fault for each rule, with static targets. This is about labels and the Grafana page.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """Real programs whose background work starts under a lock, or in a job."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The folders of ``raftkv init`` on machines with IP addresses. The tests of ``raftkv deploy`` have names."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

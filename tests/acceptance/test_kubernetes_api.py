@@ -1,7 +1,5 @@
 """What a control plane needs of its store, with each engine, and with etcd as the control."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from itertools import islice

@@ -1,7 +1,5 @@
 """A real kube-apiserver beyond the limits of responses and of the history, which are scaled down."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.functional.kubernetes import CONFIG_MAPS, Apiserver, KubernetesTestCase, compactions

@@ -1,7 +1,5 @@
 """The page about Kubernetes, with a real kubectl and kube-apiserver. Plain processes stand in for the pods."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

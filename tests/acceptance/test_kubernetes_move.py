@@ -3,8 +3,6 @@
 Each machine is a folder with the certificates that kubeadm creates, and each of its addresses is a port on loopback.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

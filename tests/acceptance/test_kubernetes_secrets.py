@@ -1,7 +1,5 @@
 """A real kube-apiserver beyond the default limits of responses and of the history."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from tests.functional.kubernetes import KubernetesTestCase, version_of

@@ -1,7 +1,5 @@
 """Large values on real nodes: deletes that end a full disk, and states that stopped revision ad3ab6f."""
 
-from __future__ import annotations
-
 import random
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Clients that learn the members: behind nginx, and beside the last release."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

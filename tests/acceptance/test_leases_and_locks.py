@@ -1,7 +1,5 @@
 """Leases and locks of the Python client during outages of a node, and with calls that are cancelled at any moment."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from random import Random

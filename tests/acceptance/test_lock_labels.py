@@ -1,7 +1,5 @@
 """The labels of locks with real nodes and storage engines."""
 
-from __future__ import annotations
-
 from tests.support.released.programs import MixedClusterTestCase
 
 ONLY_NODES = True

@@ -1,7 +1,5 @@
 """Long reads on real nodes: beside the last release, by a slow client, and as JSON."""
 
-from __future__ import annotations
-
 import base64
 import time
 from contextlib import nullcontext

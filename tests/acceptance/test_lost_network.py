@@ -1,7 +1,5 @@
 """A client whose machine loses its network."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

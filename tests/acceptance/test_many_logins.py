@@ -1,7 +1,5 @@
 """A user reaches its real limit of tokens, in a cluster with a node of the last release."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.functional.canaries import PASSWORD

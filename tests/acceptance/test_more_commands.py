@@ -1,7 +1,5 @@
 """Further cases of the commands and the clients."""
 
-from __future__ import annotations
-
 from unittest import TestSuite
 
 from tests import marks

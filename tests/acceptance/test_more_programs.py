@@ -1,7 +1,5 @@
 """Further cases with browsers, other stores, other libraries and the benchmarks."""
 
-from __future__ import annotations
-
 from unittest import TestSuite
 
 from tests import marks

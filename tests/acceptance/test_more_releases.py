@@ -1,7 +1,5 @@
 """Further cases with the data and the nodes of earlier releases."""
 
-from __future__ import annotations
-
 from unittest import TestSuite
 
 from tests import marks

@@ -1,7 +1,5 @@
 """Simulates the fixed seeds for which ``make long`` has no time."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.seeds.fixed_seeds import add_tests

@@ -1,7 +1,5 @@
 """Further cases of faults and operations with real nodes."""
 
-from __future__ import annotations
-
 from unittest import TestSuite
 
 from tests import marks

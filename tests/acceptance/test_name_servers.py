@@ -3,8 +3,6 @@
 Each test runs again in a process with its own network and ``resolv.conf``, which lists the servers of the test.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Schemathesis' boundary values for every parameter of ``/openapi.json``, for which ``make long`` has no time."""
 
-from __future__ import annotations
-
 from tests.functional import test_openapi
 
 ONLY_NODES = True

@@ -1,7 +1,5 @@
 """Clients that are generated from ``/openapi.json``, the manual's lock in a shell script, and npm's client of etcd."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

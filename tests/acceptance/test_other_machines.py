@@ -1,7 +1,5 @@
 """What other machines get from a node by default, and with each waiver. The machines are network namespaces."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

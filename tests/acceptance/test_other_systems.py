@@ -1,7 +1,5 @@
 """The source uses only what the standard library has on macOS and, in the clients, on Windows."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The locks of etcd's Go client, on connections that overload a real node."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stale reads on real followers, beside a node of the last release."""
 
-from __future__ import annotations
-
 from tests.functional.processes import STEADY, FunctionalTestCase, Node, free_port
 from tests.support.released.programs import released_program
 

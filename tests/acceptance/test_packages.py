@@ -1,7 +1,5 @@
 """The source distribution and the wheel, as users install them from a package index."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

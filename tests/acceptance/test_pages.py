@@ -1,7 +1,5 @@
 """A page in Chromium that watches keys through nginx while nodes die and come back."""
 
-from __future__ import annotations
-
 from unittest import skipUnless
 
 from tests.functional.browser import CHROMIUM, Browser

@@ -1,7 +1,5 @@
 """The connections between real nodes: beside the last release, and to a paused process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Runs ``every`` in real servers, in each place that the manual names."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -3,8 +3,6 @@
 No operator runs: the test translates the fields as the operator does, which copies a secret's text unchanged.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import shlex

@@ -3,8 +3,6 @@
 ``RAFTKV_POWER_LOSSES`` sets the number of random moments that each test tries.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """``raft.leaderPriority`` and reads on real nodes, one of which runs the last release."""
 
-from __future__ import annotations
-
 import signal
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """The configurations in ``deploy/proxies``, unchanged, with a network namespace for each machine."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import http.client

@@ -1,7 +1,5 @@
 """The clients under each supported Python. ``.ci/run`` runs the quick tests only with the newest."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Three deploys and an operator write one prefix, while five leaders are killed and five are suspended."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

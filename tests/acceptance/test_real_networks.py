@@ -1,7 +1,5 @@
 """Real nodes and clients on slow and faulty networks. ``python -m benchmarks.network`` measures the times."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 They use the manual's account ``shop`` on a closed cluster, and the times to live of the examples.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -1,7 +1,5 @@
 """A short rehearsal, so that the long ones keep working."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``raftkv recover`` with the data and the nodes of the last release."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

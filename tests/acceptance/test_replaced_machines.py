@@ -1,7 +1,5 @@
 """Real nodes that are replaced under new names, also beside earlier releases."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Two nodes have 2 GiB, and a follower has 512 MiB. The requests of a burst arrive
 while they are sent. Their clients read nothing. Each test prints the peaks of the nodes for each burst.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import resource

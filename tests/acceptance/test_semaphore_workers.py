@@ -1,7 +1,5 @@
 """Semaphores on real nodes: the last release, and a long queue."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -1,7 +1,5 @@
 """Two kube-apiservers and Patroni share three nodes with TLS, RocksDB and encryption, as in ``docs/tenants.md``."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

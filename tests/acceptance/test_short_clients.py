@@ -1,7 +1,5 @@
 """A client for each request, at a node that allows ten sessions."""
 
-from __future__ import annotations
-
 import signal
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """A follower answers each request of ``sized_requests`` as the leader does, and no other client's write fails."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

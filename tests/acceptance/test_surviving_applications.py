@@ -3,8 +3,6 @@
 ``RAFTKV_FAULTS=full_quota,restore`` selects faults. The full disk needs root, or user namespaces.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

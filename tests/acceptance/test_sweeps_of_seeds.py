@@ -1,7 +1,5 @@
 """Simulations of every case of a kind, and repeated runs of a seed."""
 
-from __future__ import annotations
-
 from unittest import TestSuite
 
 from tests import marks

@@ -1,7 +1,5 @@
 """What real nodes report to systemd at a start and a restart. ``make systemd`` tests the unit itself."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from datetime import UTC, datetime

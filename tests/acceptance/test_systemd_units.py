@@ -1,7 +1,5 @@
 """The units at a boot and under faults, in containers with systemd. ``make systemd`` tests ``MemoryMax``."""
 
-from __future__ import annotations
-
 from tests.support.bundles import bundle
 from tests.support.machines.containers import HOSTS, MachinesTestCase, wait_until
 from tests.support.machines.deployed_cluster import CURL, commands

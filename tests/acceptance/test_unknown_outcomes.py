@@ -1,7 +1,5 @@
 """The manual's advice for a write with an unknown outcome, followed through a failover of real nodes."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

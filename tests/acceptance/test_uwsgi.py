@@ -1,7 +1,5 @@
 """Runs the manual's Django example under the real uWSGI, which forks without Python's hooks. pip compiles it."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import re

@@ -1,7 +1,5 @@
 """The lowest and the newest versions that ``setup.cfg`` allows, installed and run."""
 
-from __future__ import annotations
-
 import configparser
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Real nodes: a frozen node with an abandoned wait for a lock, and leases and readiness during a long delete."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

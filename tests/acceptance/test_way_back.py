@@ -1,7 +1,5 @@
 """Real etcd checks, restores, serves and changes the files of ``raftkv snapshot to-etcd``."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 The workers have the manual's account ``shop``, in a namespace. Each test counts runs and failed requests.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The clients and the command with Windows' own Python, under Wine, beside a node on Linux."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

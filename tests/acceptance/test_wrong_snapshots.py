@@ -1,7 +1,5 @@
 """Real nodes repair a wrong snapshot: with encryption, with the engines, and beside 0.2.0."""
 
-from __future__ import annotations
-
 import subprocess
 
 from raftkv.cli.key_file_commands import keyring_of

@@ -3,8 +3,6 @@
 The task ``calls`` prints what it has read. The tasks ``watch`` and ``lock`` wait until Ctrl-C.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """The base class for tests that back up and restore real processes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from typing import Any

@@ -1,7 +1,5 @@
 """The arguments with which each program in ``benchmarks/`` ends soonest, and a test case that runs it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

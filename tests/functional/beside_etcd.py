@@ -4,8 +4,6 @@ Each known difference is left out where the requests are drawn or the responses 
 ``docs/etcd.md`` or ``tests/tools/conformance/README.md`` lists it.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Callable

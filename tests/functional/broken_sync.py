@@ -1,7 +1,5 @@
 """Code for a node's process that makes its syncs fail."""
 
-from __future__ import annotations
-
 # Found by the child's interpreter before anything else: syncs fail once a file named "break" lies there.
 BROKEN_SYNC = """
 import errno, os

@@ -1,7 +1,5 @@
 """Runs Chromium without a window, controlled by the Chrome DevTools Protocol over a pipe."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

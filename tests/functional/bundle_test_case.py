@@ -1,7 +1,5 @@
 """The base class of tests that run an unpacked bundle."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

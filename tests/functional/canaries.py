@@ -1,7 +1,5 @@
 """Secrets that can be recognised, and the search for them after each functional test (B71)."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterator

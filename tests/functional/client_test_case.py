@@ -1,7 +1,5 @@
 """The base class for tests of the Python clients against real processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 They run under every supported Python, and import only the client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import ctypes

@@ -1,7 +1,5 @@
 """Starts a cluster of one that requires TLS and a login."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.functional.canaries import PASSWORD

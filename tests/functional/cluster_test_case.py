@@ -1,7 +1,5 @@
 """The base class for tests of a cluster of real processes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftkv.client import KVClient

@@ -1,7 +1,5 @@
 """A test case for the dashboard's folders, which runs the commands that the page shows."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

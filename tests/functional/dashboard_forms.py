@@ -3,8 +3,6 @@
 A form that writes belongs into :data:`FORMS`, with an edit for each of its fields.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

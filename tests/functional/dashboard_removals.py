@@ -4,8 +4,6 @@ In its texts, ``NAME`` is a new name, ``LEASE`` a new lease, and ``TOKEN`` that 
 counts the changes of the other client.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

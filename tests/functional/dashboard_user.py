@@ -1,7 +1,5 @@
 """Uses the dashboard in Chromium by the texts that a user sees."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from hashlib import sha256
 from unittest import SkipTest

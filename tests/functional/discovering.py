@@ -1,7 +1,5 @@
 """Nodes that share one configuration file, their sources, and clients of all kinds. Everything stays on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Real processes with storage engines, and damage to their tables."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.functional.cluster_test_case import ClusterTestCase

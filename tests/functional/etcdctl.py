@@ -1,7 +1,5 @@
 """Runs etcd's command, and with it Go's client library, for tests."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Sequence
 

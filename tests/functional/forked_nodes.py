@@ -4,8 +4,6 @@ Forks share the hash seed of their parent, so each node of a test has a parent o
 program of these parents.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Programs that use real clients of etcd's JSON gateway. Arguments: the program, a local port, and ``NAME=VALUE``."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

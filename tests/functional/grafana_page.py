@@ -1,7 +1,5 @@
 """Says what the first row of ``deploy/grafana/raftkv.json`` would show, by the rules of Grafana's stat panel."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A node for ``greenprograms``."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 ``WHEN`` says when gevent or eventlet patches the process. The program prints the names of the checks that passed.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import resource

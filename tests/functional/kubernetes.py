@@ -1,7 +1,5 @@
 """Runs a real kube-apiserver on loopback, with nodes or an etcd as its store."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

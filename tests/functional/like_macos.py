@@ -1,7 +1,5 @@
 """Code that makes a process on Linux resemble one on macOS. It is no substitute for the real system."""
 
-from __future__ import annotations
-
 # For a file sitecustomize.py. Each F_FULLFSYNC adds a line with the file's inode to "full-syncs" beside it.
 LIKE_MACOS = """
 import errno, fcntl, os, resource, select, socket, struct, sys, time

@@ -1,7 +1,5 @@
 """Clients that record which writes were acknowledged and which values were read, for later checks."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import threading

@@ -1,7 +1,5 @@
 """The base class for tests that change a cluster of real processes while clients write."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

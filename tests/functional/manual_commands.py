@@ -1,7 +1,5 @@
 """Finds the commands in the pages of the manual, with the output that they show."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

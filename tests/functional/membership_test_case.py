@@ -1,7 +1,5 @@
 """The base class for tests that change the members of a cluster of real processes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.functional.cluster_test_case import ClusterTestCase

@@ -1,7 +1,5 @@
 """Runs nodes as child processes, and ends them after each test."""
 
-from __future__ import annotations
-
 import contextlib
 import fnmatch
 import http.client

@@ -1,7 +1,5 @@
 """Runs Prometheus with the files in ``deploy/prometheus``, with all their durations shortened."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Runs HTTP proxies in front of nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Sends raw bytes and frames to the ports of a real process."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

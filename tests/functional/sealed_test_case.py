@@ -1,7 +1,5 @@
 """The base class for real nodes with a storage engine and encryption: plants secrets, and searches files for them."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

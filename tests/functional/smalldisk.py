@@ -5,8 +5,6 @@ As root, they are mounted directly. Otherwise each node starts in its own user a
 it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The commands for accounts, and the others against a closed cluster with TLS."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """``raftkv auth apply`` with a real node."""
 
-from __future__ import annotations
-
 import json
 
 from tests.functional.commands import CommandTestCase

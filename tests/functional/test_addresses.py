@@ -1,7 +1,5 @@
 """Clusters whose nodes change their addresses, and ports that cannot be reached."""
 
-from __future__ import annotations
-
 import shutil
 
 import yaml

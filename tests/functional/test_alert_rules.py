@@ -1,7 +1,5 @@
 """The alert rules on given series, evaluated by promtool. ``tests/acceptance/test_alerts.py`` has real faults."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

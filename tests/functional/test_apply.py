@@ -1,7 +1,5 @@
 """``raftkv apply`` on real nodes: rights, namespaces and TLS, a large file, a restore, and the manual's test."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

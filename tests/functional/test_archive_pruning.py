@@ -1,7 +1,5 @@
 """Runs the manual's command that prunes an archive."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

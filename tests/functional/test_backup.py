@@ -1,7 +1,5 @@
 """Backups of a running cluster, restored as another cluster."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``raftkv bench`` against real clusters."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The benchmarks run, so that a reader can repeat the figures of the manual."""
 
-from __future__ import annotations
-
 from tests import marks
 from tests.functional.benchmark_runs import SHORT_RUNS, BenchmarkTestCase
 

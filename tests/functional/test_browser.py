@@ -1,7 +1,5 @@
 """A page in Chromium that reads and watches keys."""
 
-from __future__ import annotations
-
 from unittest import skipUnless
 
 from tests import marks

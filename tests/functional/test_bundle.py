@@ -1,7 +1,5 @@
 """The bundle of this checkout, unpacked in a folder whose name has a space."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """Caches and registrations of each flavour, while leaders die, and while the cluster is restored from backups."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.client import Put

@@ -1,7 +1,5 @@
 """All four clients against real, closed nodes with TLS."""
 
-from __future__ import annotations
-
 import pickle
 import tempfile
 import time

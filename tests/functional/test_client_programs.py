@@ -1,7 +1,5 @@
 """Clients in programs with forks, pools, signals and several event loops; see ``clientprograms``."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import subprocess

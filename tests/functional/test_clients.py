@@ -1,7 +1,5 @@
 """The three Python clients against a cluster of three nodes, also while nodes are killed or paused."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from typing import Any

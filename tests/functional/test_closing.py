@@ -1,7 +1,5 @@
 """The ways of the security page from an open cluster to a closed one."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from pathlib import Path

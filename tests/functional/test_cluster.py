@@ -1,7 +1,5 @@
 """A cluster of three nodes under load, while nodes are killed, paused and restarted. No acknowledged write is lost."""
 
-from __future__ import annotations
-
 import signal
 import time
 

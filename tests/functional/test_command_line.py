@@ -1,7 +1,5 @@
 """The ``raftkv`` command against real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """``raftkv completion`` in real shells: a command line is typed into a terminal, with tabs."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -1,7 +1,5 @@
 """A key that an operator has set with a time to live, through the control socket of an open cluster."""
 
-from __future__ import annotations
-
 from raftkv.client.sync import KVClient
 from raftkv.errors import Forbidden
 from tests.functional.commands import CommandTestCase

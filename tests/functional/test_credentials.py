@@ -1,7 +1,5 @@
 """Real certificates, password hashes and files on a closed node."""
 
-from __future__ import annotations
-
 import json
 import signal
 import ssl

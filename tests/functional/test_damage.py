@@ -1,7 +1,5 @@
 """Logs with a flipped bit: the node repairs its log from the others, or reports the damaged file."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

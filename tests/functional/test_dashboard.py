@@ -1,7 +1,5 @@
 """The dashboard in Chromium."""
 
-from __future__ import annotations
-
 import json
 import signal
 from unittest import skipUnless

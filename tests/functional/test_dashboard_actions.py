@@ -1,7 +1,5 @@
 """An action of the dashboard does what its button and its question say, and an unknown outcome is called so."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.functional.dashboard_forms import FORMS

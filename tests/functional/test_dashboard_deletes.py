@@ -1,7 +1,5 @@
 """The dashboard goes back through the deletes of a folder."""
 
-from __future__ import annotations
-
 from tests import marks
 from tests.functional.dashboard_folders import FolderTestCase
 

@@ -1,7 +1,5 @@
 """The page of a folder, its copy and its delete. The table in ``dashboard_forms`` has their ordinary cases."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """The dashboard changes only what a person asks for, and discards no input without a question."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

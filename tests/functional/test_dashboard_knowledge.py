@@ -1,7 +1,5 @@
 """The dashboard states only what it knows: after a change of leader, after a failure, and to a user with few rights."""
 
-from __future__ import annotations
-
 from tests import marks
 from tests.functional.canaries import PASSWORD
 from tests.functional.commands import run_here

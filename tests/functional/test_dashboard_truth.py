@@ -1,7 +1,5 @@
 """The dashboard's lists are complete or mark their gaps, and it says when it is refused or out of date."""
 
-from __future__ import annotations
-
 import signal
 import socket
 

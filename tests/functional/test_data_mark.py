@@ -1,7 +1,5 @@
 """Real nodes with the file ``has-data`` beside their configuration files. Nodes of 0.12.0 ignore that file."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests import marks

@@ -1,7 +1,5 @@
 """A command that ends with status 0 has delivered all of its output, also if the system takes only parts of a write."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

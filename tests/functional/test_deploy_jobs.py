@@ -1,7 +1,5 @@
 """``raftkv deploy`` on machines with systemd. ``tests/acceptance`` has more seeds and cases."""
 
-from __future__ import annotations
-
 from tests.support.machines.random_jobs import RandomJobsTestCase
 
 

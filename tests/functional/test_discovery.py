@@ -1,7 +1,5 @@
 """One short case for each source; ``tests/acceptance/test_discovery_matrix.py`` has all combinations."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 

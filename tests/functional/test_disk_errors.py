@@ -1,7 +1,5 @@
 """Failing disk writes: the size limit of a running process's files is set below the next offset (B43, B49)."""
 
-from __future__ import annotations
-
 import random
 import resource
 import subprocess

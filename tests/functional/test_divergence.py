@@ -1,7 +1,5 @@
 """A node whose state differs from the others' stops serving, fetches the leader's state, and serves again."""
 
-from __future__ import annotations
-
 import time
 
 from tests import marks

@@ -1,7 +1,5 @@
 """``raftkv doctor`` against real nodes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import time

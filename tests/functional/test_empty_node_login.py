@@ -1,7 +1,5 @@
 """A login at a node with an empty data directory, which waits for the other members."""
 
-from __future__ import annotations
-
 import contextlib
 
 from tests.functional.commands import CommandTestCase

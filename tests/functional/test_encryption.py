@@ -1,7 +1,5 @@
 """Encryption at rest on real nodes (B99)."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

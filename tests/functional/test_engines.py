@@ -1,7 +1,5 @@
 """Nodes with ``raft.engine: rocksdb`` and ``lmdb``."""
 
-from __future__ import annotations
-
 import base64
 import shutil
 

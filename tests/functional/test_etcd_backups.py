@@ -1,7 +1,5 @@
 """``etcdctl snapshot save``, followed by ``raftkv snapshot restore``."""
 
-from __future__ import annotations
-
 import json
 
 from tests.functional.backup_test_case import BackupTestCase

@@ -1,7 +1,5 @@
 """raftkv beside a real etcd. ``tests/acceptance`` has more seeds."""
 
-from __future__ import annotations
-
 from tests.functional.beside_etcd import BesideEtcdTestCase
 
 

@@ -1,7 +1,5 @@
 """etcd's JSON gateway on real nodes: beside a real etcd, and under the clients that use it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from random import Random

@@ -1,7 +1,5 @@
 """gRPC on real nodes, under three implementations of HTTP/2: Go's, gRPC's C core, and nghttp2 (B107)."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs the commands of the page "How raftkv is tested"."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """TLS to a host name with a final dot, which tells DNS to skip its search domains, but is in no certificate."""
 
-from __future__ import annotations
-
 import ssl
 
 from raftkv.cli.bench.socket_load import connect

@@ -1,7 +1,5 @@
 """Commands as the first process of a container, for which Linux drops each signal without a handler."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 They use the default ports, so each page gets a network of its own, in which no other program listens.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

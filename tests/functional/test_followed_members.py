@@ -1,7 +1,5 @@
 """Running clients that learn the members of real clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

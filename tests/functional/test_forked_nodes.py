@@ -1,7 +1,5 @@
 """The forks that stand in for new interpreters in the functional tests."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor

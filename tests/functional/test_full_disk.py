@@ -1,7 +1,5 @@
 """Nodes on file systems of a few MiB that fill up (B50)."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

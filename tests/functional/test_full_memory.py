@@ -1,7 +1,5 @@
 """A real node whose data reaches its memory limit."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """The blocking client in green threads; ``tests/acceptance/test_green_threads.py`` has the other combinations."""
 
-from __future__ import annotations
-
 from tests import marks
 from tests.functional import green_node
 

@@ -1,7 +1,5 @@
 """Clusters whose nodes have ``auth.initial``."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from base64 import b64encode

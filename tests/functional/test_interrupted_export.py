@@ -1,7 +1,5 @@
 """``raftkv export`` is ended by a signal while it waits for a node."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """Idle clients, malformed input, and nodes of other clusters on the ports of a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import re

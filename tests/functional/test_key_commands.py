@@ -1,7 +1,5 @@
 """The commands for keys, their history, transactions, leases and exports."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The key-value API on three nodes, with requests like curl's, to any node, also while a node ends."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import threading

@@ -1,7 +1,5 @@
 """On a running node, the Klein application routes and dispatches the requests for keys."""
 
-from __future__ import annotations
-
 from tests.functional.processes import FunctionalTestCase
 
 #: Runs at the start of the node and of its worker. It removes one route, and prints each endpoint that Klein executes.

@@ -1,7 +1,5 @@
 """A real kube-apiserver with a node as its external etcd."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from tests.functional.kubernetes import CONFIG_MAPS, KubernetesTestCase

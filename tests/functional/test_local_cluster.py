@@ -1,7 +1,5 @@
 """``raftkv cluster``: a local cluster in the foreground."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import socket

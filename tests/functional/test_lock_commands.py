@@ -1,7 +1,5 @@
 """``raftkv lock`` and ``elect`` with real programs."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

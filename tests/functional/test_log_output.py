@@ -1,7 +1,5 @@
 """The log of a real node: when its destination is not read, and when the node is encrypted."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import os

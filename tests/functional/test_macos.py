@@ -1,7 +1,5 @@
 """Nodes, commands and fixtures without the calls that macOS lacks. They are removed; macOS itself is not run."""
 
-from __future__ import annotations
-
 import sys
 
 from tests.functional.commands import CommandTestCase

@@ -3,8 +3,6 @@
 ``RAFTKV_REWRITE=1`` updates the pages; review the difference like code.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

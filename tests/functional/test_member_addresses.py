@@ -1,7 +1,5 @@
 """Commands that ask all members, through a forwarded port."""
 
-from __future__ import annotations
-
 import json
 
 from tests.functional.canaries import PASSWORD

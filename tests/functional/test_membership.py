@@ -1,7 +1,5 @@
 """Changes of the members: a cluster grows under load, loses its leader for good, and gets new nodes."""
 
-from __future__ import annotations
-
 import http.client
 import signal
 import time

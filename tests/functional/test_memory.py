@@ -1,7 +1,5 @@
 """The memory of nodes with a lagging follower and a long log."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The metrics of a real node, as Prometheus reads them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """B108: ``raftkv mirror`` between real nodes of raftkv and of etcd."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

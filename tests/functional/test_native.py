@@ -1,7 +1,5 @@
 """The native client against three nodes: it returns the same as the HTTP client, also when a node is killed."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The native client with a host name."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 

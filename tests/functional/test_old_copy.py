@@ -1,7 +1,5 @@
 """A voter that starts from an old copy of its data directory, beside nodes of the last release."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

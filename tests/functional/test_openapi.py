@@ -1,7 +1,5 @@
 """Schemathesis, which generates requests from ``/openapi.json``, against a real node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Their output has ids, sizes and times that differ in each run, so only its words are compared with the page.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``raftkv role set`` and ``user set`` beside other changes, and beside a node of the last release."""
 
-from __future__ import annotations
-
 from raftkv.cli import user_commands
 from tests.functional.commands import CommandTestCase
 from tests.functional.processes import STEADY

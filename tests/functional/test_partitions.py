@@ -1,7 +1,5 @@
 """The manual's recipe for workers that share partitions, with real nodes and worker processes."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

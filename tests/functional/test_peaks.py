@@ -1,7 +1,5 @@
 """The benchmark's measurements at the limits of a cluster, at a small size."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads, conditional requests, watches and health checks through common HTTP proxies."""
 
-from __future__ import annotations
-
 import http.client
 import shutil
 import subprocess

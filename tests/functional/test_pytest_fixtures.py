@@ -1,7 +1,5 @@
 """The fixture ``raftkv_env`` keeps an application's tests away from the cluster that the environment names."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

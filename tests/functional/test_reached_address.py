@@ -1,7 +1,5 @@
 """The address with which a node lists itself, for a client that has reached it under another name."""
 
-from __future__ import annotations
-
 import grpc
 
 from raftkv.config import parse_config

@@ -1,7 +1,5 @@
 """Recovery from the loss of a majority: the survivor becomes a new cluster, and the old members cannot rejoin."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

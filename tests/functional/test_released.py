@@ -5,8 +5,6 @@ that must be readable from them. ``features.*`` has the same for single nodes wi
 ``restored.*`` for a restored one. ``make released FLAGS=--data`` writes them.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

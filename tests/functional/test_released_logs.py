@@ -1,7 +1,5 @@
 """The state machines of the released revisions and of this one apply the same logs, and open each other's snapshots."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

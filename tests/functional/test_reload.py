@@ -1,7 +1,5 @@
 """Reloads of a real node's configuration, and the check of ``Host``."""
 
-from __future__ import annotations
-
 import http.client
 import signal
 import socket

@@ -1,7 +1,5 @@
 """One backup that is restored twice with the same files, and the locks of a restored cluster."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Nodes that lose their disks and return with the same name, and nodes that start for the first time."""
 
-from __future__ import annotations
-
 import shutil
 import time
 

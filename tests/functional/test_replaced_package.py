@@ -1,7 +1,5 @@
 """The package is replaced while a node runs, so the jobs of its engine are run by another release."""
 
-from __future__ import annotations
-
 from tests.functional.processes import ROOT, FunctionalTestCase, Node
 from tests.support.released.programs import released_program
 

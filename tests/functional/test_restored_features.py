@@ -1,7 +1,5 @@
 """A restored cluster has all features, without any step of an operator."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.functional.commands import CommandTestCase, run_here

@@ -1,7 +1,5 @@
 """``raftkv run``: one node in the foreground, without the ``twistd`` script."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

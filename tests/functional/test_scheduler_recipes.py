@@ -1,7 +1,5 @@
 """The manual's recipes for Celery beat and APScheduler, with a real node."""
 
-from __future__ import annotations
-
 import atexit
 import logging
 import re

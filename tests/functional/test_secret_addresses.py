@@ -1,7 +1,5 @@
 """A secret reaches an address without a scheme only over TLS, and an error quotes no secret in an address."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Secrets of a closed cluster: where they must not appear, who cannot use them, and what a backup keeps."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import socket

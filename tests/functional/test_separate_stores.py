@@ -1,7 +1,5 @@
 """Nodes whose files lack their peers, and clients and commands that get all their addresses."""
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """``raftkv service`` and ``register_service``."""
 
-from __future__ import annotations
-
 import json
 import signal
 

@@ -1,7 +1,5 @@
 """How a node starts, refuses to start, and stops."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """What a node shows while it waits for the other members to repair its log."""
 
-from __future__ import annotations
-
 import contextlib
 
 from tests.functional.processes import FunctionalTestCase

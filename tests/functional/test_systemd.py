@@ -1,7 +1,5 @@
 """A node under systemd: its messages, and the unit."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

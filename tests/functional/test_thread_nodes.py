@@ -1,7 +1,5 @@
 """``raftkv.testing.LocalCluster`` with its faults, and the fixtures for pytest."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Real nodes with TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import pickle

@@ -1,7 +1,5 @@
 """The client for Twisted sends through treq."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from typing import Any

@@ -1,7 +1,5 @@
 """A node whose advertised addresses lead to another cluster, as they can behind a forwarded port."""
 
-from __future__ import annotations
-
 import json
 
 from raftkv.client import KVClient, NativeClient

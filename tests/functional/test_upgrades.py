@@ -1,7 +1,5 @@
 """Clusters of the last release are upgraded node by node while clients write, and older nodes do no harm."""
 
-from __future__ import annotations
-
 from tests.functional.load_test_case import LoadTestCase
 from tests.functional.processes import STEADY, free_port
 from tests.support.released.programs import MixedClusterTestCase, released_program

@@ -1,7 +1,5 @@
 """Clients that resume a watch at a cluster that was restored from a backup."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Watches on a cluster: events are complete and in order, also when the leader is killed or a node ends."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -1,7 +1,5 @@
 """A node with ``httpWorkers``."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

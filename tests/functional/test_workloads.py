@@ -1,7 +1,5 @@
 """The load generators of ``python -m benchmarks`` against a real node."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import closing
 from dataclasses import replace

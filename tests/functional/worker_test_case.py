@@ -1,7 +1,5 @@
 """The base class for tests of a node with HTTP worker processes."""
 
-from __future__ import annotations
-
 import http.client
 import re
 from concurrent.futures import ThreadPoolExecutor

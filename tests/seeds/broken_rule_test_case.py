@@ -1,7 +1,5 @@
 """The base class for tests that break a rule and expect the simulator to notice."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -13,8 +13,6 @@ It checks:
 Usage: ``python -m tests.seeds.client_calls FIRST [COUNT]``. A single seed prints its calls and faults.
 """
 
-from __future__ import annotations
-
 import sys
 from argparse import ArgumentParser
 from collections import Counter

@@ -1,7 +1,5 @@
 """Turns ranges of seeds into test methods, which trial can run in parallel, and keeps the course of single seeds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """List the functions of the ports, server/ and kvstore/ that no simulated seed enters."""
 
-from __future__ import annotations
-
 import argparse
 import ast
 import json

@@ -3,8 +3,6 @@
 Almost any change of a node gives each seed another course, so a test must not depend on one seed.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Accounts that change while leaders change, and whether the simulator notices a leader that does not wait."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Simulations with nodes that restart at other addresses."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase

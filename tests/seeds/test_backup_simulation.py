@@ -1,7 +1,5 @@
 """Simulations with backups and archives, and bugs that they detect."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial

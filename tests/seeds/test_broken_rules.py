@@ -1,7 +1,5 @@
 """The simulator detects a node that breaks a rule within a few seeds, and with the right check."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -2,8 +2,6 @@
 it. The rules of leases and locks are broken in both, as if they had been misunderstood: then the checks without a model
 must detect it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.interfaces import Command, Result

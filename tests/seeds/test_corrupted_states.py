@@ -1,7 +1,5 @@
 """Corrupted states are detected and corrected, and the simulator notices if they are not."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from itertools import count, islice

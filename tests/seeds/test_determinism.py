@@ -1,7 +1,5 @@
 """Every run can be repeated exactly."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Simulations of nodes that find each other through a source."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 

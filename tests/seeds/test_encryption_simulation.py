@@ -1,7 +1,5 @@
 """Keys that change under faults, and whether the simulator notices a wrong key that is taken for damage."""
 
-from __future__ import annotations
-
 import struct
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Whether a simulated cluster can lose a node: the answer against the experiment, with faults that do not end."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

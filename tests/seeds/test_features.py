@@ -1,7 +1,5 @@
 """Features of the simulator: how seeds draw them, how they combine, and the bugs that the newer ones find."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from itertools import combinations

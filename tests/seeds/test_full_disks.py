@@ -1,7 +1,5 @@
 """The seeds detect a node that handles a full disk wrongly."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The seeds reach what a node does when its memory is short."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Copies of a real client on a simulated cluster with faults, and planted bugs."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

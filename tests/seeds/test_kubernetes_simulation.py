@@ -1,7 +1,5 @@
 """The traffic of Kubernetes under faults: some seeds, and a planted bug for each check."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase

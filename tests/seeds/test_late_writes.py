@@ -1,7 +1,5 @@
 """Seeds in which forwarded writes outlast their leader, and the bugs that they find."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

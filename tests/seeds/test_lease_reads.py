@@ -1,7 +1,5 @@
 """Lease reads and stale reads, with clocks within and beyond the configured bound, and with broken rules."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from typing import Any

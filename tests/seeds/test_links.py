@@ -1,7 +1,5 @@
 """Seeds with slow links and silent connections, and the bugs that they find."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

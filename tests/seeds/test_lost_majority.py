@@ -1,7 +1,5 @@
 """A majority of a simulated cluster returns with empty disks. The members use the real protocols of the Raft port."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import product

@@ -1,7 +1,5 @@
 """The list of the functions that no seed enters."""
 
-from __future__ import annotations
-
 import io
 import json
 from contextlib import redirect_stderr, redirect_stdout

@@ -1,7 +1,5 @@
 """Seeds in which another machine sends requests without a login."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The simulator takes the paths of ordinary requests, and detects a bug that is planted in each."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

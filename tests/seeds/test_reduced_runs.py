@@ -1,7 +1,5 @@
 """Seeds that run with fewer faults, clients or seconds."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import marks

@@ -1,7 +1,5 @@
 """Seeds in which the connections of a leader with a lease are reset, so that it seems to have ended."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 

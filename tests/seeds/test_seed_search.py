@@ -1,7 +1,5 @@
 """The search for a seed that detects a planted bug."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase

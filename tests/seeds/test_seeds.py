@@ -1,7 +1,5 @@
 """Simulates many seeds. They are fixed, so that every failure can be repeated; most draw their features."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import marks

@@ -1,7 +1,5 @@
 """Real clients on a simulated cluster: semaphores under faults, planted bugs, and outages of chosen lengths."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.internet.defer import CancelledError, DeferredList

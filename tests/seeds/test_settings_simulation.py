@@ -1,7 +1,5 @@
 """Real settings and caches on a simulated cluster, under faults, typos and refusals."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

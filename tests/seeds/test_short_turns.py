@@ -1,7 +1,5 @@
 """The guarantees hold under faults if nearly all work for clients waits in the scheduler, as in a crowd."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.transport import scheduler

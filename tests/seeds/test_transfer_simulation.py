@@ -1,7 +1,5 @@
 """Real clients on a simulated cluster: ``update_many`` and default fences under faults, and planted bugs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The watchers of the seeds detect nodes with bugs."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Simulate clusters under faults, one for each seed, and reduce the runs that fail."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

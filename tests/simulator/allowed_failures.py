@@ -5,8 +5,6 @@ damaged log has to repair it with the help of the others; if its snapshots are d
 and stays down. Any other failure of a node is a bug.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import Final
 

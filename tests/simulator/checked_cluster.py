@@ -4,8 +4,6 @@ The checks only observe the cluster. The faults of a simulation change its nodes
 have damaged, so that the consequences are not taken for bugs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property

@@ -5,8 +5,6 @@ start, or remove the leader. Only what must destroy a cluster is left out: ``for
 Removed machines come back with an empty disk, sometimes under their old name (B23).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container
 from dataclasses import dataclass

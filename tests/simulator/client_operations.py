@@ -7,8 +7,6 @@ was paused.
 Writes without a session are unique in their run, so that each can be found in the log.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

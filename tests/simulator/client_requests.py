@@ -4,8 +4,6 @@ The operation uses the :class:`~raftkv.interfaces.IKeyValue` of a node over the 
 interfaces do.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The base of short runs in which one kind of client uses the ports of three nodes with faults."""
 
-from __future__ import annotations
-
 import time
 import traceback
 from collections.abc import Callable, Coroutine, Mapping, Sequence

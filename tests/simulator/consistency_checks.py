@@ -4,8 +4,6 @@ Every answered write has a position in the log, and every read has the index of 
 has to be searched. Stale reads are also compared with the values that their key had over time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 

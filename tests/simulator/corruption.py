@@ -5,8 +5,6 @@ digests, and the corrupted node has to replace its state. Reads that it has serv
 value begins with :data:`POISON`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Container, Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The state of a node here consists of its role, its term compared with the latest
 committed entries. The state of the cluster is the sorted list of the states of its nodes.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

@@ -5,8 +5,6 @@ all addresses (B94), new machines under new names, and a restart with stale name
 the Raft port.
 """
 
-from __future__ import annotations
-
 import time
 import traceback
 from collections import Counter

@@ -5,8 +5,6 @@ the disks of nodes that keep space in reserve, and damages the logs of running n
 reserve do on a full disk is tested by :mod:`tests.simulator.faults`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, replace

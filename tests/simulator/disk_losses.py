@@ -5,8 +5,6 @@ can survive it: in every configuration that a node may use, a majority of the vo
 configuration refers to.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Subclasses define the effect of a fault and its end.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Container
 from typing import ClassVar

@@ -4,8 +4,6 @@ Each fault ends after a random time; several can be active at once. :meth:`Fault
 cluster can be required to recover.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Callable, Container

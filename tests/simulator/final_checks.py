@@ -1,7 +1,5 @@
 """The checks after a run: the results that clients got, the final state of each node, and logged errors."""
 
-from __future__ import annotations
-
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent
 from zope.interface import implementer
 

@@ -1,7 +1,5 @@
 """Scenarios that some runs have after the random faults, when the cluster is healthy again."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

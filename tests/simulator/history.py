@@ -7,8 +7,6 @@ The plain kinds (``get``, ``put``, ``delete``) use keys that nothing else touche
 with a command, and are checked by their position in the log (:mod:`tests.simulator.consistency_checks`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum

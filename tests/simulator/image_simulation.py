@@ -4,8 +4,6 @@ Copies that share a write get the same result, and the counter misses an increme
 new client ID although it was applied makes the counter too large.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from copy import deepcopy
 from random import Random

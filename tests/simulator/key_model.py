@@ -4,8 +4,6 @@ It defines get, put and delete with their conditions, revisions and versions ind
 incomplete, since the client of a write with unknown outcome does not know its revision. A later read fills the gap.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftkv.kvstore.commands import ABSENT, ANY, EXISTS, OK, PRECONDITION_FAILED

@@ -5,8 +5,6 @@ an error that it has ended. Such an end must not be too early: neither by cluste
 of the client, which counts from its request.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections.abc import Iterable

@@ -12,8 +12,6 @@ An operation of unknown outcome may take effect at any time after its invocation
 that were certainly not applied, are ignored; if such a write is visible nevertheless, no order explains who read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

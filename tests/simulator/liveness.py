@@ -1,7 +1,5 @@
 """Checks that a cluster recovers after its faults have ended: a leader, equal logs, and responses from every node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ So every revision, and every state that a client has seen, has a known position 
 searched.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Recovers a copy of a simulated node's disk while the power fails, and checks the state of the new cluster."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

@@ -7,8 +7,6 @@ Rates and silent connections apply to requests, and to the simulator's TCP conne
 messages are subject to them if the nodes run their real protocols over such connections.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 import zlib

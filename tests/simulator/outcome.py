@@ -1,7 +1,5 @@
 """The result of one run, with statistics of what happened in it."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import Iterator

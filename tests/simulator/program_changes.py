@@ -3,8 +3,6 @@
 The next write must raise the level again, which :mod:`tests.simulator.log_replay` checks.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container, Mapping
 from typing import Any, Final

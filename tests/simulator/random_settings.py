@@ -2,8 +2,6 @@
 modules that inject them.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from typing import Any, Final

@@ -5,8 +5,6 @@ It copies all records for every revision and searches them from end to end, so t
 to it (:mod:`tests.simulator.log_replay`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any

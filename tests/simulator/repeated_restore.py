@@ -5,8 +5,6 @@ of the earlier ones, and renew none of their leases, also not one from before it
 of its own, delay its locks, and be restorable from the shared archives without a key of another.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ For each new voter that is ready, any one old machine may stop. The tool may als
 The running nodes must remain a majority, and clients must lose no write.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Some clients have several callers. Meanwhile, an import sets earlier keys of the
 A holder is a caller whose ``acquire`` has returned, for as long as the log has not ended its lock.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from random import Random

@@ -5,8 +5,6 @@ creates or deletes an extra key. A typo is in the key or in a note; the operator
 At the end, a proxy refuses all workers for over a minute.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A reduced run counts only if it breaks the same rule; otherwise it would show an
 delta debugging (Zeller and Hildebrandt): first halves of them, then quarters, down to single ones.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ While faults occur, safety is checked after every event. After the faults, the c
 everything that clients saw is compared with the log. The same seed gives the same events, in any process.
 """
 
-from __future__ import annotations
-
 import random
 import time
 import traceback

@@ -4,8 +4,6 @@ A :class:`Query` is answered by a :class:`~raftkv.kvstore.Store`, and by a :clas
 after one entry of the log. The answers must be equal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -5,8 +5,6 @@ retransmitted at growing intervals, so a connection stays stalled for a while af
 of a link take turns with small pieces, and a sender that is faster than the link or the reader is paused.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Adds up the outcomes of many seeds, and formats the summary."""
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

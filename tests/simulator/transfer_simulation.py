@@ -6,8 +6,6 @@
 - A task that a job leaves behind may write only if that job's term has ended well.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context, copy_context

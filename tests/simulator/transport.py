@@ -3,8 +3,6 @@
 Faults are injected by :mod:`tests.simulator.network`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final

@@ -5,8 +5,6 @@ resumable, and progress is a bookmark. In addition, previous values are correct,
 begins after everything that any client has already seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftkv.errors import Compacted, FutureRevision, Overflow, RaftKVError

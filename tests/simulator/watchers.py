@@ -4,8 +4,6 @@ A watcher has one stream at a time. When it ends or times out, the watcher conti
 :mod:`tests.simulator.watch_checks` checks everything that it receives.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Sequence

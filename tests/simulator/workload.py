@@ -4,8 +4,6 @@ The plain operations here use single keys that nothing else touches. All others 
 :mod:`tests.simulator.client_operations`. :mod:`tests.simulator.client_requests` sends them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

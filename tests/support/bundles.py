@@ -1,7 +1,5 @@
 """Wheels and bundles of this checkout and of releases. A bundle is built once, for all processes and later runs."""
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import hashlib

@@ -1,7 +1,5 @@
 """Connects unchanged Twisted clients to a simulated cluster, over simulated TCP and in virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 from types import SimpleNamespace

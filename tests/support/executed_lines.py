@@ -1,7 +1,5 @@
 """Measures work without a clock, as the number of lines or instructions of raftkv that are executed."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator

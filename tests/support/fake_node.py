@@ -1,7 +1,5 @@
 """A node in memory that answers when a test says so, and the real client ports in front of it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

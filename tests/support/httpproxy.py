@@ -1,7 +1,5 @@
 """A reverse proxy for GET requests that sends each response in chunks, as nginx does after it has changed a body."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """The settings of property-based tests, with which each run tries the same examples."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import HealthCheck, settings

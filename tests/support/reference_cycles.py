@@ -3,8 +3,6 @@
 A node freezes now and then between two events. Tests take the worst case: they call :func:`freeze` after every event.
 """
 
-from __future__ import annotations
-
 import ast
 import gc
 import json

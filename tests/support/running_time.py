@@ -4,8 +4,6 @@ Such a test can have time limits of a fraction of a second, although a busy mach
 does not help a test that waits for another process, or that forks.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from time import monotonic as real_seconds

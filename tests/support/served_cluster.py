@@ -1,7 +1,5 @@
 """A simulated cluster whose nodes serve HTTP and RPC through their authorizers, in memory and in virtual time."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Three simulated nodes with the real protocols of the Raft port, in which every delay is constant."""
 
-from __future__ import annotations
-
 from math import floor
 
 from raftkv.kvstore.callers import ANONYMOUS

@@ -1,7 +1,5 @@
 """Real nodes under a supervisor that kills each of them at its memory limit, and writers that fill them."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

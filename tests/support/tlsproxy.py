@@ -1,7 +1,5 @@
 """TLS in front of plain ports, for tests: certificates that are made here, and a proxy that has them."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ipaddress

@@ -1,7 +1,5 @@
 """Write the conda packages of a bundle again, with their newest versions; ``make upgrade`` runs this."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ It needs a kernel of its own: on a host with cgroup v1, systemd-nspawn mounts th
 systemd ignores the limit. A container installs the node, and its files become the disk of the emulated machine.
 """
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The simulator finds a seed that detects each planted bug."""
 
-from __future__ import annotations
-
 from unittest import TestSuite
 
 from tests import marks

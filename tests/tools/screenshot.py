@@ -1,7 +1,5 @@
 """Makes a picture of the dashboard of three nodes under a light load: ``python -m tests.tools.screenshot FILE``."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import closing

@@ -4,8 +4,6 @@ A busy machine does the same. Such a test needs a clock or a condition in place 
 CPU time, so many can run side by side.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

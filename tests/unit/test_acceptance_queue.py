@@ -1,7 +1,5 @@
 """``make acceptance`` runs only the modules that are due, side by side."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

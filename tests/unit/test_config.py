@@ -1,7 +1,5 @@
 """The meaning of settings, and the messages about invalid configuration files."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import pwd

@@ -1,7 +1,5 @@
 """How ``make conformance`` judges a test."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tools.conformance.suites import SUITES

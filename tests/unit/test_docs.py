@@ -1,7 +1,5 @@
 """The manual and the example configurations match the source."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import importlib.util

@@ -1,7 +1,5 @@
 """The checkers and tests that the page of invariants names exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which modules may import which others, as their import statements show."""
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

@@ -1,7 +1,5 @@
 """Faults and changes of libraries that the product has to survive. Each needs a process of its own."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

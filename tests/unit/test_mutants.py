@@ -1,7 +1,5 @@
 """The text that each mutant replaces is still in the source. ``make mutants`` tests the mutants themselves."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

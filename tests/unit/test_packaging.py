@@ -1,7 +1,5 @@
 """The files that install and describe the package; ``tests/acceptance/test_packages.py`` builds and installs it."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import shutil

@@ -1,7 +1,5 @@
 """Each check of the rehearsal runs against a fake cluster with a planted bug, and must report it."""
 
-from __future__ import annotations
-
 import ast
 import math
 import time

@@ -1,7 +1,5 @@
 """The parts of the rehearsal that decide what is a fault."""
 
-from __future__ import annotations
-
 from itertools import islice
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The parts of ``make released`` that need no node."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tools.released import __main__ as tool

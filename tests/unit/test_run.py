@@ -1,7 +1,5 @@
 """The verdict that ``make test`` ends with."""
 
-from __future__ import annotations
-
 import io
 import pkgutil
 import subprocess

@@ -1,7 +1,5 @@
 """A secret that is given in the place of its file's path is refused, and is not in the error."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests share code through helper modules and ``tests/support``, so that each test module can be split or moved."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The tables from which slow tests take their cases are complete. Comparing them needs no node."""
 
-from __future__ import annotations
-
 import re
 
 from twisted.trial.unittest import SynchronousTestCase

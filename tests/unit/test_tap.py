@@ -1,7 +1,5 @@
 """The options of ``twistd raftkv``, and the defaults that twistd gets from them."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The files that users write are read as UTF-8, with or without a byte order mark. Other encodings are refused."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path

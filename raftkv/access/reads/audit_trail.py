@@ -3,8 +3,6 @@
 It has the revisions in the history that have an author, and the last changes of the accounts. It has no values.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 from bisect import bisect_left

@@ -6,8 +6,6 @@ request or cluster, and must not be used as a position in this range. A forged t
 checked here, and the range checks that the position is within it.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from binascii import Error
 from collections.abc import Callable

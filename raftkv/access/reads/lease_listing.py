@@ -4,8 +4,6 @@ The remaining time is measured by cluster time as the log has it, which lags beh
 are no writes: a lease ends no earlier than reported.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import LeaseNotFound

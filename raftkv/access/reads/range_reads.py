@@ -4,8 +4,6 @@ The same code serves the HTTP API and the RPC port. The caller decides when the 
 store are not visible in the response.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ One step of a range read takes a millisecond or two. With a hundred clients, a h
 They run in order, for a few milliseconds in each turn.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """The generator process that ``raftkv.cli.bench.generator_process`` starts: ``python -m raftkv.cli.bench LOAD``."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -3,8 +3,6 @@
 The client follows the leader, retries and waits for elections, so the errors are those that its callers would see.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial

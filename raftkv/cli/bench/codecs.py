@@ -3,8 +3,6 @@
 A codec belongs to one connection and numbers its requests 0, 1, 2, … It does no I/O and knows no time.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Sequence

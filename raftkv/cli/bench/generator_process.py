@@ -6,8 +6,6 @@ report with a ``count`` is followed by as many latencies in seconds, as doubles 
 computes percentiles and histograms from them.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

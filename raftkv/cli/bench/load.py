@@ -1,7 +1,5 @@
 """The description of a load, which is passed to a generator as JSON."""
 
-from __future__ import annotations
-
 import base64
 import json
 import math

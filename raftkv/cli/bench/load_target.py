@@ -4,8 +4,6 @@ Deleting a range is one step of the state machine, in which the cluster does not
 So keys are deleted a page at a time, and only those with names that a load generates.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 them: it counts narrow intervals, so its percentiles are off by less than half a percent; the maximum is exact.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

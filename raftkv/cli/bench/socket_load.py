@@ -6,8 +6,6 @@ changes are handled in a tick ten times a second, so that successful requests do
 replaced only at the next tick, so that errors are not requested as fast as possible.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 import ssl

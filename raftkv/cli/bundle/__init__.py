@@ -21,8 +21,6 @@ A bundle is a ``.tar.gz`` without a top folder. It runs wherever it is unpacked,
     The licences and sources of all parts; its ``README.txt`` lists them.
 """
 
-from __future__ import annotations
-
 from raftkv.cli.bundle.building import build_bundle, build_wheel, mirror_option
 from raftkv.cli.bundle.bundle_file import ARCHITECTURES, Bundle, read_bundle
 

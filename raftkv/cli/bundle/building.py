@@ -4,8 +4,6 @@ The result depends only on the wheel and its pins, ``conda.txt`` and ``constrain
 Python or architecture.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

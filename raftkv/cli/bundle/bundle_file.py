@@ -1,7 +1,5 @@
 """Packs a folder as a bundle, and reads a bundle's description. The package's docstring has the layout."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Installs the pinned conda packages of Python and its libraries, for any architecture. It runs none of their code."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -4,8 +4,6 @@ All else is generated from them: a folder for each host, ``admin.env``, and the 
 checks it and writes nothing. ``init_files`` has the files that are copied; some are links to ``deploy``.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json

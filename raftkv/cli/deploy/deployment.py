@@ -7,8 +7,6 @@
 The plan follows from the machines' state, not from earlier runs, so any run continues an interrupted one.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ There can be several ids for one architecture. A machine of 0.12.0 has the id of
 command may build another bundle from it. Such machines restart only if the operator gives a program.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess

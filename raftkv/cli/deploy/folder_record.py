@@ -1,7 +1,5 @@
 """``cluster.json``: what the runs of ``raftkv init`` and ``raftkv deploy`` have decided and found."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, field

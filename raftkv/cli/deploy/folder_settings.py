@@ -3,8 +3,6 @@
 Values stay nodes of YAML, so they keep their spelling, and a mistake has its line in the user's file.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Collection, Mapping, Sequence

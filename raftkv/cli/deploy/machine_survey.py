@@ -1,7 +1,5 @@
 """What the machines of a folder have, and whether ``raftkv deploy`` may change them. It contacts no machine."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -4,8 +4,6 @@ The remote commands are constants. The folder and the request travel as a tar fi
 folder of root that is removed afterwards.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import shlex

@@ -3,8 +3,6 @@
 It logs in, and changes to the next address after a failure. Repeating a failed call is left to the caller.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import queue

@@ -4,8 +4,6 @@ Invariant: a key has the mirror's value if, and only if, its mod revision is at 
 Each transaction compares that for its keys, so a late or silent watch delays only the notice of a program's put.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ First it checks that the source is the same, and that no program has changed the
 A transaction also compares each key that it changes, so that it never replaces the value of a program.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing

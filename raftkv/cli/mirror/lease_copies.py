@@ -1,7 +1,5 @@
 """Keeps one lease in the destination for each lease of copied keys, as long as the original lives."""
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 from collections import Counter

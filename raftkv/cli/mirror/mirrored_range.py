@@ -3,8 +3,6 @@
 Nothing here writes. The checkpoint, a key in the destination, says which revision of the source the copy has.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Watches the source of a mirror, and turns its events into changes of the destination."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``KVClient`` for asyncio, and the objects that it returns."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from datetime import time, timedelta

@@ -1,7 +1,5 @@
 """The runtime for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

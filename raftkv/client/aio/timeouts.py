@@ -1,7 +1,5 @@
 """Time-outs of the client for asyncio, which also expire while freezegun has stopped the clock of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

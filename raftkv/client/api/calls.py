@@ -4,8 +4,6 @@ the cluster. The others are in :mod:`raftkv.client.api.key_calls`.
 To add a call, write it here, and list it in the ``client.py`` of ``aio``, ``deferred`` and ``sync``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any

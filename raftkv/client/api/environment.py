@@ -1,7 +1,5 @@
 """The keywords of a client, from the environment variables of the ``raftkv`` command."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from functools import partial

@@ -5,13 +5,12 @@ flavour's decorator makes of the coroutines of a *program* (see :mod:`raftkv.cli
 not wait are defined here.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import re
 import socket
 import ssl
+from annotationlib import Format
 from collections.abc import Awaitable, Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
 from datetime import time, timedelta
 from functools import partial, update_wrapper
@@ -70,7 +69,7 @@ def documented[Method: Callable[..., Any]](call: Method, method: Callable[..., A
     :param result: its return type, in which ``{}`` stands for that of ``method``.
     """
     update_wrapper(call, method)
-    signature = inspect.signature(method)
+    signature = inspect.signature(method, annotation_format=Format.STRING)
     shown = result.format(re.sub(r"^Awaitable\[(.*)\]$", r"\1", signature.return_annotation))
     call.__signature__ = signature.replace(return_annotation=shown)  # type: ignore[attr-defined]  # functions have it
     return call

@@ -6,8 +6,6 @@ To add a call, write it here and in the encoders, and list it in the ``client.py
 and ``native``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The parts of docstrings that are the same in all flavours, for the classes and methods that each flavour defines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import cleandoc
 from typing import Final

@@ -4,8 +4,6 @@ Such a call looks like an action, but has sent nothing. Listings such as ``range
 they have no effect that a program could rely on.
 """
 
-from __future__ import annotations
-
 import sys
 import warnings
 import weakref

@@ -1,7 +1,5 @@
 """``KVClient`` for Twisted, and the objects that it returns."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable

@@ -1,7 +1,5 @@
 """A Twisted service whose children run in one process at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial

@@ -3,8 +3,6 @@
 Twisted keeps a context for each coroutine. A plain callback runs in whichever context is current.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.internet.defer import Deferred

@@ -3,8 +3,6 @@
 Every failure becomes an :class:`ExchangeFailed`, which says whether a server may have received the request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, Protocol, cast
 

@@ -1,7 +1,5 @@
 """Connections on a reactor, for the pool that all flavours share (:mod:`raftkv.client.sending.http_connections`)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList

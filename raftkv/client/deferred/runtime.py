@@ -1,7 +1,5 @@
 """The runtime for Twisted."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress

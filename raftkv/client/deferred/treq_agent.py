@@ -4,8 +4,6 @@ The agent uses the pool of the other flavours, so all three share one rule for w
 Twisted's own agent and pool would also cost half as much CPU time again.
 """
 
-from __future__ import annotations
-
 import math
 from functools import lru_cache, partial
 from http.cookiejar import CookieJar

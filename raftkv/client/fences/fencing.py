@@ -9,8 +9,6 @@ inherit the context, as on free-threaded Python.
 - A request has room for one fence. The other scopes are checked by what the client knows of their leases.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

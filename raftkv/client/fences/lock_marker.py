@@ -4,8 +4,6 @@
 empty while that release is under way. ``docs/decisions/clients.md`` has the reasons.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping

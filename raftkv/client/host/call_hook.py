@@ -1,7 +1,5 @@
 """Measures each call of a client for the user's hook ``on_call``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The child has copies of all objects of its parent, and shares its connections. I
 would send the same sequence numbers, and read each other's responses.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

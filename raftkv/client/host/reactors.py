@@ -1,7 +1,5 @@
 """The global reactor, for the clients for Twisted. It is imported on first use, so that a process can fork before."""
 
-from __future__ import annotations
-
 import atexit
 import sys
 from typing import Any

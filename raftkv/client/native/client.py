@@ -1,7 +1,5 @@
 """``NativeClient``, which lists the calls of :class:`raftkv.client.api.key_calls.KeyCalls` as the flavours do."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ The response to a write is a result of the state machine, whose form depends on 
 map.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A write is sent with a sequence number, unless it can be repeated without harm. 
 several requests (:class:`BulkCall`).
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

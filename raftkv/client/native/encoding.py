@@ -3,8 +3,6 @@
 Its arguments have been checked. It only refuses what exceeds the size of a message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Keeps a connection to the leader for the native client, and replaces it when it is lost or another node leads."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

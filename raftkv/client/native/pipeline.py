@@ -4,8 +4,6 @@ It assigns sequence numbers, watches deadlines and retries. :mod:`raftkv.client.
 connection. Requests have callbacks instead of Deferreds, which would cost more than the rest.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

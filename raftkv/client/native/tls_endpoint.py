@@ -1,7 +1,5 @@
 """TLS for the connections of the native client."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

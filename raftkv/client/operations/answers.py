@@ -3,8 +3,6 @@
 A response that does not look like raftkv's API raises :class:`~raftkv.client.results.UnexpectedAnswer`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Operations on the cluster: the status of nodes, the members, and logins."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Encodes and parses the clients' JSON with msgspec, and limits its nesting, which msgspec does not."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Operations on keys and ranges, on the history of the store, and the request that opens a watch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, NoReturn
 

@@ -1,7 +1,5 @@
 """Operations on leases, locks and elections."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

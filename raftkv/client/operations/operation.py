@@ -1,7 +1,5 @@
 """The base class of all operations, and shared functions for paths, queries, JSON and fences."""
 
-from __future__ import annotations
-
 import base64
 import math
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """The operations for transactions and for several keys: their JSON, and the results of their parts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

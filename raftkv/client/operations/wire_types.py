@@ -4,8 +4,6 @@ A frozen dataclass needs four times as long for its ``__init__`` as a plain obje
 an event is filled as an object with the same slots, and then gets its class.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Bulk work: splits many keys into parts and keeps several parts in flight; reads and writes records as JSON lines."""
 
-from __future__ import annotations
-
 import base64
 import math
 from codecs import BOM_UTF8

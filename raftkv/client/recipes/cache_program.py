@@ -10,8 +10,6 @@
 - Without a fallback, reads fail while there is no copy of the stored keys, and after a minute of refusals.
 """
 
-from __future__ import annotations
-
 import codecs
 import math
 import time

@@ -5,8 +5,6 @@ be started to keep the lock alive. Servers record the response to each sequence 
 request again, which returns the lock or lease, and then releases it. Both requests run in the background.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any

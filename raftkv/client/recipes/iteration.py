@@ -1,7 +1,5 @@
 """Iteration over results that arrive in several parts, such as pages and the items of pages."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ The function is a task of its own. So a cancellation of ``lead`` arrives here, w
 can replace it, and where it differs from a cancellation within the function.
 """
 
-from __future__ import annotations
-
 import _thread
 import math
 import sys

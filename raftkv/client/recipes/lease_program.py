@@ -6,8 +6,6 @@ leader. So the client continues to send keepalives after that time, and a lease 
 nothing had happened. But once a loss was reported to the user's program, it stays reported.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress

@@ -13,8 +13,6 @@ the same token. So the client does not give back a token that the program holds,
 An election is a lock named ``elections/NAME``. The cluster shows its leader as a key of the same name.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The spellings of numbers that people write and JSON lacks, for settings and the files of ``raftkv apply``."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

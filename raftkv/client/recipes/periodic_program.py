@@ -7,8 +7,6 @@
 - Each run has its own scope, which ends when its success is stored.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import math

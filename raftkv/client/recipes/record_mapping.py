@@ -1,7 +1,5 @@
 """Records as a mapping from keys to text values: what a cache shows at one revision."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from raftkv.client.results import Record

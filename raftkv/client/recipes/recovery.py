@@ -1,7 +1,5 @@
 """How something that lasts as long as its process continues after a failed call, and how it starts without a leader."""
 
-from __future__ import annotations
-
 import math
 
 from raftkv.client.results import ClientClosed

@@ -3,8 +3,6 @@
 A write without a lease would detach the key, which would then outlive the program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol

@@ -8,8 +8,6 @@ An import copies keys without their leases. Such a key counts only while its loc
 and the first caller that it obstructs deletes it. No caller uses the name of a lock twice, so it stays abandoned.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable

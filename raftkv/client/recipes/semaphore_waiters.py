@@ -4,8 +4,6 @@ Both only save requests and events. The cluster's queue decides who holds a slot
 out of turn.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import OrderedDict
 from collections.abc import Iterator

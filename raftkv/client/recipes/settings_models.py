@@ -3,8 +3,6 @@
 Workers with the same values have equal settings, unless the class has other sources, such as the environment.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

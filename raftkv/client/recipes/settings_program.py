@@ -8,8 +8,6 @@
 - The log gets neither a value nor the text of a validator, which can contain one.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence

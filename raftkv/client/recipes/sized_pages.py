@@ -5,8 +5,6 @@ attempt's time, its call asks for one record instead; see :attr:`raftkv.client.o
 ``docs/decisions/clients.md`` has the reasons for these rules.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

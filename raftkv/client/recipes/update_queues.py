@@ -4,8 +4,6 @@ The turns only save attempts. An update is atomic because of the condition of it
 turn, and does so if it could be waiting for itself.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager

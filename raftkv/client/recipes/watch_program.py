@@ -12,8 +12,6 @@
 The streams are Server-Sent Events, parsed by :class:`MessageParser`.
 """
 
-from __future__ import annotations
-
 import io
 import math
 from codecs import BOM_UTF8

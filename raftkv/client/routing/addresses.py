@@ -1,7 +1,5 @@
 """Parses the addresses of nodes: URLs for HTTP, and ``host:port`` for the RPC port."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 The runner and the native client's connector log in with them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

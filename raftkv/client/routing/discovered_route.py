@@ -1,7 +1,5 @@
 """Clients that get the addresses of their cluster from DNS, etcd or Consul."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable, Mapping, Sequence

@@ -7,8 +7,6 @@
 - A history that is new to the client starts a new comparison, since the cluster may have been restored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from raftkv.common.node_urls import describe_clusters

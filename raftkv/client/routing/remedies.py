@@ -3,8 +3,6 @@
 The retries within a single call are decided in :mod:`raftkv.client.routing.retry`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final

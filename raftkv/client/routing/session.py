@@ -12,8 +12,6 @@ Later copies share the ID. So a session that was idle skips a random distance, a
 copy whose numbers have fallen below the window of another one draws a new ID.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 from the responses. The checks have connections of their own, so that no call waits for a new one.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Limits the concurrent requests of one client."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 :mod:`raftkv.client.sending.http_call` decides what to send and how to proceed after each attempt.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections import deque

@@ -1,7 +1,5 @@
 """The pending writes that carry a lock's token. The cluster would refuse those that the lock's release overtakes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from raftkv.client.sending.runtime import Flag, Runtime

@@ -4,8 +4,6 @@
 the results, and follows its decisions. :class:`Core` has the state that all calls of a client share.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ It reuses connections, limits the size of responses, and tracks whether a server
 flavours connect and provide a :class:`Pipe`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache

@@ -10,8 +10,6 @@
   If ``connect_timeout`` is too long to end an overdue handshake, a response of any address is enough.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

@@ -9,8 +9,6 @@ The earlier connection stays open until the call ends. A node that recovers woul
 client, and remove the request from the queue. So a false alarm costs nothing but the repeat.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import ExitStack, suppress

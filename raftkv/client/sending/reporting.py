@@ -1,7 +1,5 @@
 """Counts and logs how a client recovers from failures: retries, node changes, resumed streams and refilled caches."""
 
-from __future__ import annotations
-
 import logging
 import math
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Deferreds, on asyncio they suspend the task, and in the blocking flavour they bl
 coroutine of the same client runs, so the shared code needs no locks.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import sys

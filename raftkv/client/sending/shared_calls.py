@@ -10,8 +10,6 @@ as an :class:`~raftkv.client.sending.http_call.HTTPCall`. ``docs/decisions/share
 - Only the leader's advertised address gets groups, since the rules of a proxy would not see their paths.
 """
 
-from __future__ import annotations
-
 import math
 from base64 import b64decode
 from collections import defaultdict, deque

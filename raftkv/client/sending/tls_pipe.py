@@ -4,8 +4,6 @@ It encrypts in memory. ``SSLContext.wrap_socket`` fails if gevent or eventlet ha
 was made, and Twisted's TLS does not accept a context of Python's ``ssl``.
 """
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

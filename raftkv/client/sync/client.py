@@ -1,7 +1,5 @@
 """``KVClient`` that blocks, and the objects that it returns."""
 
-from __future__ import annotations
-
 import atexit
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterator

@@ -3,8 +3,6 @@
 The coroutines are interleaved only at their waits, as on any event loop. So any number of threads can use the client.
 """
 
-from __future__ import annotations
-
 import _thread
 import inspect
 import math

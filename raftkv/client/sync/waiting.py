@@ -4,8 +4,6 @@ These libraries replace functions of the standard library at any time, also afte
 looked up when it is needed, and never imported by name.
 """
 
-from __future__ import annotations
-
 import _thread
 import math
 import select

@@ -12,8 +12,6 @@ in Python.
 Under gevent or eventlet, the worker is a green thread; see :mod:`raftkv.client.sync.waiting`.
 """
 
-from __future__ import annotations
-
 import _thread
 import atexit
 import errno

@@ -3,8 +3,6 @@
 ``happy_eyeballs_delay`` of ``create_connection`` does the same, but only for the result of its own lookup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 ``http.client`` limits the time of each read, so a response that arrives byte by byte would never end.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import socket

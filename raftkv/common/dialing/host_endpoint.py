@@ -1,7 +1,5 @@
 """Dials a host on Twisted: the reactor's resolver looks it up, and ``HostnameEndpoint`` overlaps the attempts."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ Threads share a :class:`HostNames` without a lock, which a fork could copy while
 repeated.
 """
 
-from __future__ import annotations
-
 import _socket
 import _thread
 import math

@@ -1,7 +1,5 @@
 """Parses one HTTP/1.1 response with httptools, without I/O, and limits the sizes that httptools does not."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

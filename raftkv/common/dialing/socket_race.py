@@ -1,7 +1,5 @@
 """Dials the addresses of a host with overlapping attempts on plain sockets, for code without asyncio or Twisted."""
 
-from __future__ import annotations
-
 import math
 import os
 import selectors

@@ -4,8 +4,6 @@ All calls block, so that nodes, every client and the command share them, in a th
 :mod:`raftkv.membership` asks which node answers there.
 """
 
-from __future__ import annotations
-
 from raftkv.common.discovery.source_model import AddressSource, SourceAccess, SourceName
 
 

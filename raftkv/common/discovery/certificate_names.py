@@ -4,8 +4,6 @@ A client dials each address itself, but a certificate usually has only the name.
 are shared by the process.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds nodes by SRV records, or else by the A and AAAA records of a name."""
 
-from __future__ import annotations
-
 import socket
 from itertools import product
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The sources with which nodes register themselves: etcd, through its JSON gateway, and an agent of Consul."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from typing import Any, Final

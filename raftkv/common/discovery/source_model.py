@@ -1,7 +1,5 @@
 """The names of sources, the interfaces of sources, and the checks of the addresses that they return."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Blocking JSON requests to etcd and Consul, limited in time and size. Redirects and proxies are not used."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -4,8 +4,6 @@ A worker decides nothing. Input that looks like one request for a single key is 
 other input is relayed as bytes. The node has the state of each connection, with its time-outs and limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any, Final

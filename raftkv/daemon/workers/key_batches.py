@@ -4,8 +4,6 @@ The operations of a batch have one caller, and share a proposal or a read barrie
 missing keys; the node itself responds with any other error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from functools import partial

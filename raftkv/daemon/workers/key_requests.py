@@ -3,8 +3,6 @@
 Only the plain form of a request is recognised. The node gets the bytes of any other, including all invalid ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import lru_cache

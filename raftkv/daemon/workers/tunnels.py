@@ -3,8 +3,6 @@
 The HTTP server uses it like a socket, so all routes, gRPC, time-outs and limits work as they do without workers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

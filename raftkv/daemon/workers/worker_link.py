@@ -5,8 +5,6 @@ A message is a msgpack array: a name, the number of a client's connection or 0, 
 protocol. The node has created the socket for its child, so there is no handshake and no limit on messages.
 """
 
-from __future__ import annotations
-
 import socket
 from typing import Any, Final, NamedTuple
 

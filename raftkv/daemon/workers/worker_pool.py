@@ -3,8 +3,6 @@
 Only the node has the listening socket. While no worker is ready, it serves new connections itself.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The process of an HTTP worker: receives sockets from the node, adds TLS, and ends with its link."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """The identity and addresses of the other members, and whether their processes are alive. Makes no connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

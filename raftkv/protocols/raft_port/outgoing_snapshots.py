@@ -5,8 +5,6 @@ connections would be dialed in a loop. :mod:`raftkv.protocols.raft_port.snapshot
 transfer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed

@@ -3,8 +3,6 @@
 Each connection is dialed again after it is lost. A message that cannot be sent now is dropped, since Raft repeats it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random

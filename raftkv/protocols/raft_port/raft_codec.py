@@ -8,8 +8,6 @@ Raft trusts its input, so decoding checks types exactly (``True`` is not a numbe
 sender follows, such as that the terms of entries never decrease.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Receives Raft messages on a connection, whichever side has dialed it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any

@@ -6,8 +6,6 @@ The probe goes to the peer's Raft port. The peer's response to the handshake is 
 A probe for a discovered address has no cluster id, and any node responds to it: also the asking node itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import NoneType
 from typing import Any, Final

@@ -5,8 +5,6 @@ in :mod:`raftkv.kvstore.command_checks`; this module adds sessions, and commands
 frequent commands take a short path, since every command of every native client is checked.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftkv.config import Limits

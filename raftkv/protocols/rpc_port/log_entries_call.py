@@ -3,8 +3,6 @@
 It is sent between nodes over the RPC port, and any member responds, also if it is a follower or its own log is damaged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

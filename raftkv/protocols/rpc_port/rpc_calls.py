@@ -4,8 +4,6 @@
 (:mod:`raftkv.access.reads`).
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Collection, Generator, Mapping

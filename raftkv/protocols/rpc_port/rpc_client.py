@@ -5,8 +5,6 @@ its result, the node's error, a timeout, or the loss of the connection. For a wr
 been applied. The owner dials the connection, and chooses the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 

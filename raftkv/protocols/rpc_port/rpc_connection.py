@@ -9,8 +9,6 @@ requests are read. ``rpc_limits`` has the limits. All clients of a follower shar
 for these limits only after it has stopped reading.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

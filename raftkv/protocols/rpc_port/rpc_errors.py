@@ -5,8 +5,6 @@ On the wire, an error is (code, message, outcome, details). Several classes can 
 the same outcome.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from raftkv.errors import BY_CODE, Outcome, ProtocolViolation, RaftKVError

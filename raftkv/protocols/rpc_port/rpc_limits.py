@@ -1,7 +1,5 @@
 """The limits of the RPC port: those of each connection, and the totals over all connections."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """Who the other side of an RPC connection is, and which calls it may use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 

@@ -27,8 +27,6 @@ Clients can also use the calls ``leader``, ``cluster``, ``status`` and, for a no
 are for nodes, and ``forbidden`` to clients. Watches, elections and waiting for a lock are available over HTTP only.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The RPC port: accepts a limited number of connections, and drains them on shutdown."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Estimates the memory that deletes need on a node with a storage engine, which reads their records from the disk."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import islice

@@ -5,8 +5,6 @@ each start. So the leader bounds the sum before the log, for the clients' delete
 ``docs/decisions/full-memory.md``.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field

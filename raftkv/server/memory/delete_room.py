@@ -3,8 +3,6 @@
 The memory monitor measures it, and :mod:`raftkv.server.memory.delete_memory` keeps the log within it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 :class:`~raftkv.server.state.leader_tasks.LeaseExpiry` proposes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 

@@ -5,8 +5,6 @@ which of the entries and snapshots that the node has missed still fit. With an e
 records. See ``docs/decisions/full-memory.md``.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A few bytes of such a write can ask for megabytes. They can be refused only before it is proposed.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from math import inf

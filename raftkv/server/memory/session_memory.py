@@ -4,8 +4,6 @@
 ``docs/decisions/full-memory.md`` has the reasons.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap, Counter
 from collections.abc import Callable, Sequence
 from math import inf

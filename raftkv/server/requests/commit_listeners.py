@@ -4,8 +4,6 @@ The leader sends each commit index at once only to followers with listeners, see
 ``docs/decisions/commit-announcements.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.raft.node import RaftNode

@@ -6,8 +6,6 @@ it is applied if its result is certain, and is repeated for the client otherwise
 end on time. See ``docs/decisions/long-commands.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -5,8 +5,6 @@ an entry may wait for a long command. So the node that proposed the entry compar
 This changes only the response, not the effect of the entry or the result that the session keeps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftkv.interfaces import Command, Result

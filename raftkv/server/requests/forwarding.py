@@ -8,8 +8,6 @@ at most once; ``docs/decisions/forwarded-writes.md`` proves it from these invari
 - A response that arrives afterwards is ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 See "Keepalives share a sync" in ``docs/decisions/log.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The state machine cannot: existing entries keep their effect, and it knows no co
 the same, since a write is authorized only after all earlier changes of the accounts are applied.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftkv.interfaces import Command, Result

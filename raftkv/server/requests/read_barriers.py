@@ -7,8 +7,6 @@ the caller reads the state machine in its callback.
 No read sees a state older than one that this node has reported, see ``docs/decisions/reported-state.md``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The leader decides before the log, by its applied state and its own settings. So
 when a limit is reached can exceed it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from raftkv.config import Limits

@@ -4,8 +4,6 @@ The applied accounts decide. They are those in force at the end of the log only 
 writes wait while the log may have such an entry (B77): one of this leader, or any entry of an earlier one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Limits of the wire format are checked before a write is proposed or forwarded. A
 stay in the leader's log forever, and nothing after it could be replicated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -7,8 +7,6 @@ The delete of one range and the end of a lease do not count their keys, so that 
 of these keys has counted when it was put, and ``max_keys`` and ``max_bytes`` limit them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ most once in a while. So a client that renews or releases in a loop uses up the 
 which the locks of others depend. A command beyond the allowance counts as an ordinary write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Final
 

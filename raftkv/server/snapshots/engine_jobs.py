@@ -7,8 +7,6 @@ The first commit after a change of the encryption key writes all records to a ne
 the commit keeps the old key, since only commits free space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A snapshot file is exported only on request. :mod:`raftkv.server.snapshots.engin
 repairs a damaged engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

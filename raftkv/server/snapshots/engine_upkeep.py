@@ -3,8 +3,6 @@
 The only voter of a cluster has no other member to repair its engine from, so it exports snapshots for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A lock for any number of waiters."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import DeferredLock
 
 

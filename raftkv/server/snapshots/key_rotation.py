@@ -1,7 +1,5 @@
 """Takes the snapshot that replaces the files with another encryption key than the active one, or with none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

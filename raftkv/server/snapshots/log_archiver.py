@@ -15,8 +15,6 @@ to the archive first.
 file is from another history. Each restored cluster has its own folder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ The snapshotter takes them. This module adds what a request needs: a minimum fre
 several simultaneous requests, and a file that is kept while it is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The turns in which the members of a cluster take their snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftkv.raft.node import RaftNode

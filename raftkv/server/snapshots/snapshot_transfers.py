@@ -4,8 +4,6 @@ Blocking calls run in the thread that also writes our own snapshots, except for 
 blocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ The order keeps the data safe: a snapshot is complete on disk before the log is 
 before older snapshots are removed. :mod:`raftkv.snapshot` has the policy and the files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 Deletes and compactions are small entries, so the length of the log never makes a snapshot due for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

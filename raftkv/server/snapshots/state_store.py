@@ -4,8 +4,6 @@ A store knows nothing of Raft's log. :mod:`raftkv.server.snapshots.snapshotter` 
 many are kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Notices that ``raft.snapshotThreshold`` makes a node write much more than the default would, and reports it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Raft and leases use no wall clock. The ends of tokens, the audit trail and restores to a point in time do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

@@ -4,8 +4,6 @@ The members with keys ask, so a cluster without encryption sends nothing. It als
 change to the active key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

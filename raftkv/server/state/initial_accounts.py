@@ -4,8 +4,6 @@ Until then, the clients of a new cluster wait. Those of one with data are refuse
 :mod:`raftkv.access.default_access`, and its control sockets work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twisted.logger import Logger

@@ -4,8 +4,6 @@ The cleanup is a command in the log, so that all nodes remove the same data at t
 proposal is decided here, by cluster time. Each node frees the memory of removed revisions by itself.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The leader treats a report like a page of its own; :class:`~raftkv.server.state.
 long it keeps the revision. A new leader needs no earlier reports: it keeps all revisions for that time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

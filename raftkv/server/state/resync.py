@@ -7,8 +7,6 @@ snapshots, because it is unknown which of them are wrong, and applies the entrie
 which is correct.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

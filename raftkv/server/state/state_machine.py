@@ -4,8 +4,6 @@ The driver delivers the entries; the store knows what the commands mean. An entr
 of the reactor, see ``docs/decisions/long-commands.md``.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ to vote and to store the log. It rebuilds the state from an older snapshot and i
 :mod:`~raftkv.server.state.resync` fetches the leader's state. See ``docs/decisions/state-digest.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from math import inf

@@ -5,8 +5,6 @@ clock, and the other ends the oldest logins, which are those of long-running pro
 and revokes each by its id. See ``docs/decisions/replicated-accounts.md``.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -10,8 +10,6 @@
 :class:`NamespacePasses` gives each namespace its own pass, and shares the time equally among them.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice

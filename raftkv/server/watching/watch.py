@@ -1,7 +1,5 @@
 """One watch: its position in the history of the store, and its state."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol

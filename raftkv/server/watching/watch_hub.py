@@ -9,8 +9,6 @@ Only committed changes are sent. A watch begins after a linearizable read, or at
 it never goes back in time, whichever node serves it (B54). Only etcd's watches may begin without a leader.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ of a prefix. Other ranges are in a :class:`RangeTable`. Watches of the same keys
 which is found, and moved to another index, as a whole.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, takewhile

@@ -4,8 +4,6 @@ A watch stays in its place when events are sent. When its time comes, it is chec
 the next one.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from itertools import count

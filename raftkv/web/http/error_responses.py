@@ -1,7 +1,5 @@
 """Converts errors to responses: the status code and the JSON document of each error."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

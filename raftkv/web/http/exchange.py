@@ -3,8 +3,6 @@
 Independent of how the request was read and how the response is sent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from email.utils import formatdate

@@ -4,8 +4,6 @@
 that the calls of a connection share.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace

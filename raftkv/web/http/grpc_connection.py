@@ -4,8 +4,6 @@
 limits on time and memory, and back-pressure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast

@@ -8,8 +8,6 @@ This class replaces Twisted's ``HTTPChannel``. That one rejects malformed reques
 the time of a small request.
 """
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable
 from dataclasses import replace

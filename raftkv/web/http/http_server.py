@@ -4,8 +4,6 @@
 and responses, and their deadlines.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from operator import attrgetter

@@ -9,8 +9,6 @@ Every regular expression takes linear time: repetitions that could match the sam
 possessive (``*+``). Otherwise a header with 32 KiB of spaces would block the node for seconds.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ A route gives its exchange a :class:`StreamedResponse` with a :class:`BodySource
 end of the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 

@@ -4,8 +4,6 @@
 :class:`~raftkv.web.http.http_connection.HttpConnection`; :class:`RequestBody` sends a streamed response through one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from io import BytesIO
 from typing import Any, Protocol, cast

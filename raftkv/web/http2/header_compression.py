@@ -4,8 +4,6 @@ Go's clients add a new ``grpc-timeout`` to the table with each call, so no two h
 blocks does not help. The ``hpack`` library would then take more time than all the rest of a request.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice

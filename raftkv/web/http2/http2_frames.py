@@ -1,7 +1,5 @@
 """The numbers and the frame layout of HTTP/2 (RFC 9113, sections 4, 6 and 7)."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from struct import Struct
 from typing import Final

@@ -4,8 +4,6 @@ Every violation ends the whole connection, also those for which a reset of the s
 client cannot evade the limit on resets by making the server send them.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ The logs here consist of terms only. They follow the writes of a node, once as s
 promises of the node can be compared with its disk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Protocol

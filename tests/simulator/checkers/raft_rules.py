@@ -1,7 +1,5 @@
 """The safety rules. Each method raises :exc:`Violation` if its rule is broken."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftkv.interfaces import Recovered

@@ -1,7 +1,5 @@
 """Checks the safety rules of :mod:`~tests.simulator.checkers.raft_rules` for one cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftkv.interfaces import Recovered

@@ -1,7 +1,5 @@
 """The error that ends a run when a rule is broken."""
 
-from __future__ import annotations
-
 
 class Violation(Exception):
     """A node has broken a rule, or a client has seen a wrong result.

@@ -3,8 +3,6 @@
 It runs :class:`raftkv.server.bootstrap.Bootstrap`; only the connections are simulated.
 """
 
-from __future__ import annotations
-
 from raftkv.interfaces import Identity, Joined, Standing
 from raftkv.persistence.key_file import NO_KEY
 from raftkv.protocols.raft_port.state_probe import ANSWER_SECONDS

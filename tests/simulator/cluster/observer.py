@@ -1,7 +1,5 @@
 """Observers of a simulated cluster: they are notified of what its nodes do, and can end the run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from zope.interface import implementer

@@ -1,7 +1,5 @@
 """Size and timing of a simulated cluster, and the configuration of its nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

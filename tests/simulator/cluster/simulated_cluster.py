@@ -1,7 +1,5 @@
 """The simulated cluster: it starts, stops, kills, pauses and restarts nodes, and notifies observers of what they do."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """A storage engine on a simulated disk: each table is one file, and jobs run in the caller's thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial

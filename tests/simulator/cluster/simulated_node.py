@@ -1,7 +1,5 @@
 """One machine of a simulated cluster: its disk, its clock, and the process of its node while that runs."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

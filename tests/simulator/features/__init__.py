@@ -4,8 +4,6 @@ A feature adds clients, faults or checks to a :class:`~tests.simulator.simulatio
 decides its features, and flags add others.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Mapping
 from typing import Final

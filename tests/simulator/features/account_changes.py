@@ -4,8 +4,6 @@ A small model follows the log. No write may be in the log at a place where the m
 if the model allowed it during the whole request (B77). The checks of the cluster compare the digests (B76).
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence

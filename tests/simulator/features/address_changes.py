@@ -4,8 +4,6 @@ The members find each other over their real protocols, on the simulated connecti
 Hosts are names: a node gets a new one, or the former host of another node.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ In some runs, each node finds such a file in its folder, which an operator moves
 also moves a folder away in the one case in which ``docs/decisions/backup.md`` lets a node refuse its own.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

@@ -7,8 +7,6 @@ state of any revision, and the last backup begins a chain of restores. Each disk
 only one left at the end of the faults.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 import re

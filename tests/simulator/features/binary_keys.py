@@ -1,7 +1,5 @@
 """Keys that are not UTF-8 among those of the clients' transactions, ranges, leases and watches."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.simulator.features.feature import Feature

@@ -1,7 +1,5 @@
 """Deletes more keys than the nodes with a storage engine can hold, so that the leader has to compact early."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Runs with storage engines: each start of a node may change its engine, and tables are damaged while in use."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Container
 from dataclasses import replace

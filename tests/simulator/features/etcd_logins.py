@@ -4,8 +4,6 @@ A fault may let a token end, since its renewal needs a leader. So under faults t
 only a cluster that has recovered must keep a token alive.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence

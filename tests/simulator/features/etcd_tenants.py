@@ -4,8 +4,6 @@ The log says which namespace each user has, and what each namespace holds. Every
 user has at that place of the log, and every response must be that of a namespace which the user had during the call.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The base class of the optional features of a run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import ClassVar, Protocol
 

@@ -3,8 +3,6 @@
 The reference store checks that a repeat gets its answer, or the error for a forgotten one, and is never applied.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Final

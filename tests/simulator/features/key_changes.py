@@ -3,8 +3,6 @@
 A node that reports damage which no fault has caused fails the run. At the end, a rotation must remove all earlier keys.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Container
 from dataclasses import replace

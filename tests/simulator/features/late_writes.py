@@ -4,8 +4,6 @@ The other faults break a connection long before that. A real node may read a req
 reading from that connection for a while.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial

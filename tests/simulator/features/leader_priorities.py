@@ -1,7 +1,5 @@
 """Changes ``raft.leaderPriority`` during the faults, and requires that the preferred node leads after them."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

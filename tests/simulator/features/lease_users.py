@@ -4,8 +4,6 @@ No command in the log may keep or delete a key that its caller may not write, ex
 administrator. No request may be refused if its caller had the rights to all keys all the time.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence

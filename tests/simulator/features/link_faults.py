@@ -4,8 +4,6 @@ The members use their real protocols over :mod:`tests.simulator.streams`, so the
 cannot ask the kernel whether a host responds, as on systems other than Linux.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Container
 from dataclasses import replace

@@ -5,8 +5,6 @@ holders check this from outside, by their own clocks. In half of the runs, they 
 the leader freezes while it hands a lock over.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence

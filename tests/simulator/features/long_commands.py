@@ -1,7 +1,5 @@
 """Deletes that take seconds: under faults, and afterwards while one client renews its lease and another does not."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace

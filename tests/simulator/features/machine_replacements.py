@@ -4,8 +4,6 @@ The old machines return at the end, and must get their votes back or be standbys
 :mod:`tests.simulator.rollout_simulation` they stay away.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace

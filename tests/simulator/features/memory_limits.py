@@ -1,7 +1,5 @@
 """Gives the nodes a memory limit, and lets buffers, child processes and the requests of other clients fill it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

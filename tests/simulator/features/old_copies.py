@@ -4,8 +4,6 @@ Such a voter can lose committed entries if it votes before it has met the leader
 faults, and behind a partition that keeps all other nodes without these entries away from it until then.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lets a client of another machine, which has no login, try to read and write at nodes that have not waived it."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Final

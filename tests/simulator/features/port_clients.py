@@ -3,8 +3,6 @@
 The responses become results in the history, so that all checks of a run apply to them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@
 - It reaches the log with the fence of its own caller. :mod:`tests.simulator.lease_checks` checks all fences there.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Coroutine, Sequence

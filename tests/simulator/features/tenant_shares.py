@@ -4,8 +4,6 @@ The modest tenant stays within its reserve, so no limit may refuse it. No rate m
 may exceed a quota, and the counts that reserves and quotas rely on must be those of the state, also after a restart.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Nodes that start from a snapshot with valid checksums and wrong content, as after a memory error of its writer."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 

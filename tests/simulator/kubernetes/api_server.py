@@ -1,7 +1,5 @@
 """The calls of one kube-apiserver: it lists and watches each resource, updates objects, and compacts the history."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Clients of etcd's Lock and Election services, which share the cluster with the API servers in some runs."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftkv.kvstore.commands import prefix_range

@@ -3,8 +3,6 @@
 Each function and method raises :exc:`Violation`. They run when the client receives the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Simulates one seed of API servers on a cluster with faults. A run is short, since thousands are needed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from random import Random

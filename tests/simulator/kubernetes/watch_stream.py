@@ -1,7 +1,5 @@
 """The watches of one client on one stream, which moves to another node when it ends, as in etcd's client for Go."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from random import Random

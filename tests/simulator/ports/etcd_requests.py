@@ -3,8 +3,6 @@
 Few errors say whether a write was applied. :mod:`tests.simulator.kubernetes` has transactions and watches.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Final

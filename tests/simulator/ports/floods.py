@@ -4,8 +4,6 @@ The requests of a flood exist only for the node's rule for overload. That rule t
 and the checks of a run verify that they have no effect.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A gRPC client whose bytes travel with a delay to the HTTP port of a simulated node, and back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import unquote

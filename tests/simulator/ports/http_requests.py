@@ -1,7 +1,5 @@
 """Commands and queries as requests of the HTTP API. The node must turn a write into exactly the same command again."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A watch over HTTP, as a stream of Server-Sent Events."""
 
-from __future__ import annotations
-
 import json
 from itertools import pairwise
 from typing import Any

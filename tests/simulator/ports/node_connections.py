@@ -3,8 +3,6 @@
 Both ends run in the node's process: the simulated network has already carried a request there.
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence

@@ -1,7 +1,5 @@
 """What a port shows of the answer to a query, and the search for a state that explains a response."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 

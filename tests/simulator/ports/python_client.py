@@ -1,7 +1,5 @@
 """The real Python client on the simulated clock, with a connection to a node's HTTP port for each request."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Callable

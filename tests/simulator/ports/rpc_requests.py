@@ -1,7 +1,5 @@
 """Commands and queries as requests of the RPC port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.interfaces import Command, Consistency

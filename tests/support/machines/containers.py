@@ -1,7 +1,5 @@
 """Machines in a network of their own, and the operator's machine beside them."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

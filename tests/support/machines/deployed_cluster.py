@@ -1,7 +1,5 @@
 """A cluster of ``raftkv deploy`` on containers, an application that writes to it, and what must hold after each job."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The files that all containers share."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -1,7 +1,5 @@
 """An operator who does the jobs of ``raftkv deploy`` in random order, while machines die and runs are interrupted."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

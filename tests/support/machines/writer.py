@@ -3,8 +3,6 @@
 It prints each key whose write was acknowledged. It reads the CA again after a failure, as after a restart.
 """
 
-from __future__ import annotations
-
 import itertools
 import select
 import sys

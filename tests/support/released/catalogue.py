@@ -4,8 +4,6 @@
 ``0.1.0-early`` is the build of 0.1.0 that supports only feature level 0.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

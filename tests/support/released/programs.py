@@ -3,8 +3,6 @@
 ``node.start(first_path=released_program())`` starts any node with the newest release.
 """
 
-from __future__ import annotations
-
 import atexit
 import shutil
 import subprocess

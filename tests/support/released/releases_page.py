@@ -1,7 +1,5 @@
 """The table of releases in ``docs/rolling-upgrades.md``."""
 
-from __future__ import annotations
-
 import re
 
 from tests.functional.processes import ROOT

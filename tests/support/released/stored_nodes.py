@@ -1,7 +1,5 @@
 """The nodes whose data is in this folder, for the tests that open it and for the tool that writes it."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import socket

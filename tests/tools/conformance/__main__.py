@@ -1,7 +1,5 @@
 """Run the tests of Kubernetes, etcd and aetcd. The run fails if raftkv fails an unlisted test that etcd passes."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

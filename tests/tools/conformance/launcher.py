@@ -7,8 +7,6 @@ Each server has a loopback address of its own. Clients use port 2379. Peers dial
 to 3380 and 3381.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socketserver

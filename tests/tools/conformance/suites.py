@@ -1,7 +1,5 @@
 """Fetches the suites into ``.components/conformance``, and builds them. Delete that folder to get newer versions."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

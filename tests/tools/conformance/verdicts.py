@@ -1,7 +1,5 @@
 """Judges the outcomes of a test by the list of known differences."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Literal

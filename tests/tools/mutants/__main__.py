@@ -1,7 +1,5 @@
 """Break rules in copies of the source, and check that the tests detect it."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

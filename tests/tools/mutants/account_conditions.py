@@ -1,7 +1,5 @@
 """Violations of the rules for conditions on accounts."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 MANAGEMENT = "raftkv/access/account_management.py"

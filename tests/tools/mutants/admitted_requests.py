@@ -1,7 +1,5 @@
 """Violations of the rules by which a node admits its clients."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 MUTANTS = (

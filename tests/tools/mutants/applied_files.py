@@ -1,7 +1,5 @@
 """Violations of the guarantees of ``raftkv apply``."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 

@@ -1,7 +1,5 @@
 """Violations of the rules for accounts and namespaces."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 NAMESPACES = "raftkv/kvstore/namespaces.py"

@@ -1,7 +1,5 @@
 """Violations of the rules of backups, of clusters made of them, and of archives."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 ARCHIVE = "raftkv/snapshot/log_archive.py"

@@ -1,7 +1,5 @@
 """All mutants, by subject."""
 
-from __future__ import annotations
-
 from tests.tools.mutants import (
     account_conditions,
     admitted_requests,

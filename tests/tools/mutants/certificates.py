@@ -1,7 +1,5 @@
 """Violations of the rules for certificates."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CONTEXTS = "raftkv/transport/tls_contexts.py"

@@ -4,8 +4,6 @@ failure ends the check. A failure for a name that the mutant uses, and that the 
 time-out also ends the check, and is reported apart. The memory of each run is limited, so that an endless one cannot
 affect the machine."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

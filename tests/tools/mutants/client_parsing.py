@@ -1,7 +1,5 @@
 """Violations of the rules by which the clients read responses and lists of events."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 PARSER = "raftkv/common/dialing/response_parser.py"

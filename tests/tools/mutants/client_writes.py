@@ -1,7 +1,5 @@
 """Violations of the rules for the writes of the Python clients: conditions, fences, updates and registered keys."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 FENCING = "raftkv/client/fences/fencing.py"

@@ -1,7 +1,5 @@
 """Violations of the guarantees of the Python clients."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CACHE_PROGRAM = "raftkv/client/recipes/cache_program.py"

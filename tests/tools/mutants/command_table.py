@@ -1,7 +1,5 @@
 """Wrong rows in the table of commands, and readers that ignore a row."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 TABLE = "raftkv/kvstore/command_table.py"

@@ -1,7 +1,5 @@
 """Violations while a damaged log is made whole."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 FOLLOWER = "raftkv/raft/follower.py"

@@ -1,7 +1,5 @@
 """Violations of the rules for other machines, ``auth.initial`` and foreign host names."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 RULES = "raftkv/access/default_access.py"

@@ -1,7 +1,5 @@
 """Violations of the rules of ``raftkv init`` and ``raftkv deploy``."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 PLAN = "tests.unit.cli.test_deploy_plan"

@@ -1,7 +1,5 @@
 """Violations of what happens when a disk stalls, or the majority is gone."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 DISKWATCH = "raftkv/raft/disk_condition.py"

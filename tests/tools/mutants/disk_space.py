@@ -1,7 +1,5 @@
 """Violations of the rules for disk space: leadership, refused writes and the reserve (B50)."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 BATCHING = "raftkv/server/requests/write_batches.py"

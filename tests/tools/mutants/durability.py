@@ -1,7 +1,5 @@
 """Violations of the rules of the disk: what is synced when, what a crash may tear, what damage may not be cut."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 DIRECTORY = "raftkv/persistence/data_directory.py"

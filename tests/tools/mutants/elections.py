@@ -1,7 +1,5 @@
 """Violations of the rules of elections: terms, votes, pre-votes (sections 5.1, 5.2, 5.4.1, 6; thesis 9.6)."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CONFIGURATION = "raftkv/raft/configuration.py"

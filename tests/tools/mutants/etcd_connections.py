@@ -1,7 +1,5 @@
 """Violations of the rules by which one gRPC connection carries a whole program, such as Kubernetes."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CALL = "raftkv/web/http/grpc_call.py"

@@ -1,7 +1,5 @@
 """Violations of the rules for logins and accounts in etcd's API."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 LEADER = "raftkv/server/requests/write_authorization.py"

@@ -1,7 +1,5 @@
 """Violations of the rules that separate the tenants of etcd's API."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 

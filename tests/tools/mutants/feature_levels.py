@@ -1,7 +1,5 @@
 """Violations of the rules for feature levels, and of the commands that give etcd's API its semantics."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 LEASES = "raftkv/kvstore/lease_commands.py"

@@ -1,7 +1,5 @@
 """Violations of the rule by which a follower sends a forwarded write again."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CONNECTION = "raftkv/protocols/rpc_port/rpc_connection.py"

@@ -1,7 +1,5 @@
 """Violations of the rules that bound the memory of sessions."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 ROOM = "raftkv/server/memory/session_memory.py"

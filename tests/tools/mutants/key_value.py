@@ -1,7 +1,5 @@
 """Violations of the key-value model: the past, compaction, transactions, leases and locks."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CHECKING = "raftkv/kvstore/command_checks.py"

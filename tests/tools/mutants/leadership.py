@@ -1,7 +1,5 @@
 """Violations of the rules of leadership and membership (sections 6 and 8; thesis 3.10, 4, 6.2)."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CONFIGURATION = "raftkv/raft/configuration.py"

@@ -1,7 +1,5 @@
 """Violations of the rules by which clients use the addresses of members."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 RETRY = "raftkv/client/routing/retry.py"

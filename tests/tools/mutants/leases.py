@@ -1,7 +1,5 @@
 """Violations of what leases and stale reads promise (thesis 6.4.1)."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 DURABILITY = "raftkv/raft/durability.py"

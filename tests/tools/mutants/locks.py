@@ -1,7 +1,5 @@
 """Violations of what leases, locks and elections promise."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 FORECAST = "raftkv/kvstore/lease_forecast.py"

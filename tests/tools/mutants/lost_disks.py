@@ -1,7 +1,5 @@
 """Violations of the rules for incarnations: a lost disk counts for nothing, and its node is a new member."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CHANGES = "raftkv/membership/member_changes.py"

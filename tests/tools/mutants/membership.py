@@ -1,7 +1,5 @@
 """Violations of what changes of the members promise."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CHANGES = "raftkv/membership/member_changes.py"

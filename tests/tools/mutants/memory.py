@@ -1,7 +1,5 @@
 """Violations of the rules about memory: what leaves it, and what is read back from the disk."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 DELETE_MEMORY = "raftkv/server/memory/delete_memory.py"

@@ -3,8 +3,6 @@
 Knows text and files; not Raft, and not how tests are run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Violations of the rules that keep one namespace or user from starving the others."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 HOLDINGS = "raftkv/kvstore/holdings.py"

@@ -1,7 +1,5 @@
 """Violations of what is promised of old revisions, ranges and compaction."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CACHE = "raftkv/kvstore/page_cache.py"

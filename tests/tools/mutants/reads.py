@@ -1,7 +1,5 @@
 """Violations of the rules of linearizable reads (section 8, thesis 6.4)."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 LEADERSHIP = "raftkv/raft/leadership.py"

@@ -1,7 +1,5 @@
 """Violations of the rules of replication and commitment (sections 5.3, 5.4, 7; thesis 10.2.1)."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 FOLLOWER = "raftkv/raft/follower.py"

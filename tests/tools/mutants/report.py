@@ -1,7 +1,5 @@
 """Formats the results as text and as Markdown."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 

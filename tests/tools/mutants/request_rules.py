@@ -1,7 +1,5 @@
 """Violations of the rules that all ports share: for batches, rates, routes and large input."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 ACCESS = "raftkv/access/caller_access.py"

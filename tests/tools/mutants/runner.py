@@ -1,8 +1,6 @@
 """Tests many mutants in parallel, each in its own copy of the source, and stores the results in a file. The source is
 copied once at the beginning, so that it can be edited meanwhile."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Violations of the rules for work that waits for a later turn of the reactor."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 SCHEDULER = "raftkv/transport/scheduler.py"

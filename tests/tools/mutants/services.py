@@ -1,7 +1,5 @@
 """Violations of the guarantees of the services around the core: responses, and reasons to stop a node."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 BOOTSTRAP = "raftkv/server/bootstrap.py"

@@ -1,7 +1,5 @@
 """Violations of the rules by which concurrent calls share a request."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CLIENT = "raftkv/client/sending/shared_calls.py"

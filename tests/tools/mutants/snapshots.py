@@ -1,7 +1,5 @@
 """Violations of the rules of snapshots: one moment, whole before it has a name, checked before it is used."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 FILES = "raftkv/snapshot/snapshot_directory.py"

@@ -1,7 +1,5 @@
 """Violations of the rules for digests: a wrong state is detected, not served, and fetched again."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 FENCE = "raftkv/server/state/quarantine.py"

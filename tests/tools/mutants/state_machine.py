@@ -1,7 +1,5 @@
 """Violations of the rules of the state machine: applied once, the same everywhere, sessions, cluster time, digest."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CLUSTER_TIME = "raftkv/server/requests/proposals.py"

@@ -1,7 +1,5 @@
 """Violations of the rules for storage engines: unchanging tables, and the detection of damage (B110 to B113)."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 BUCKETS = "raftkv/engine/lmdb_buckets.py"

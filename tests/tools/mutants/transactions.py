@@ -1,7 +1,5 @@
 """Violations of transactions, counters, and what sessions keep of their answers."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 CHECKING = "raftkv/kvstore/command_checks.py"

@@ -1,7 +1,5 @@
 """Violations of what a watch promises."""
 
-from __future__ import annotations
-
 from tests.tools.mutants.mutant import Edit, Mutant
 
 NODE = "raftkv/server/node.py"

@@ -5,8 +5,6 @@ the cluster, the actions and their data, but not the timing. The exit status is 
 over ten or more seeds. Otherwise it is 3 if the machine was too slow for a conclusive run.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

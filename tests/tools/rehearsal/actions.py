@@ -1,7 +1,5 @@
 """What an operator does according to the manual. Each action checks the result that the manual promises."""
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -1,7 +1,5 @@
 """Checks that the operator makes between and within actions: of the data, of backups, and of memory and disks."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from typing import Any

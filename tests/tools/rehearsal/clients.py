@@ -1,7 +1,5 @@
 """Healthy clients of each protocol: they write, read, watch and hold locks at a steady pace, and check the results."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The three nodes of a rehearsal with their disks and credentials, and the commands that an operator runs on them."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

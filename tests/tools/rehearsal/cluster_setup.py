@@ -1,8 +1,6 @@
 """What a seed draws, and the settings that follow from it. Limits and lifetimes are small, so that little data and time
 reach them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """One interface to the clients of the three protocols. All methods block, and raise the errors of ``raftkv.errors``."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

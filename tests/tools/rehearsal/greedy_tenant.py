@@ -1,7 +1,5 @@
 """A tenant that takes all it can get of everything that the namespaces share, and keeps asking for more."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

@@ -1,7 +1,5 @@
 """What happened in a rehearsal: counts, faults, and the disturbances that the operator causes on purpose."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

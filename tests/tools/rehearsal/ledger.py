@@ -1,7 +1,5 @@
 """What clients have written, as the measure for reads, watches and restored backups."""
 
-from __future__ import annotations
-
 import threading
 import zlib
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The operator loses two disks, and follows the steps of the manual while all clients keep running."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

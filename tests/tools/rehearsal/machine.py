@@ -4,8 +4,6 @@ A time-out proves nothing about a node that could not run, so it makes the run i
 each process has run, and how long it was runnable without running.
 """
 
-from __future__ import annotations
-
 import bisect
 import os
 import re

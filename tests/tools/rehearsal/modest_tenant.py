@@ -4,8 +4,6 @@ It has a namespace of its own, except with aetcd, since etcd's API has only ``de
 reached, so that even its client ids come from the reserve.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

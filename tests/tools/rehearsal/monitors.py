@@ -1,7 +1,5 @@
 """What watches the nodes all the time, like a load balancer and a monitoring system."""
 
-from __future__ import annotations
-
 import time
 
 from tests.functional.processes import Node

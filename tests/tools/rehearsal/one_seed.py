@@ -1,7 +1,5 @@
 """Runs one seed in this process, and writes its counts and faults to ``result.json`` in its folder."""
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import os

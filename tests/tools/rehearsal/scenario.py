@@ -1,7 +1,5 @@
 """What the actions, clients and monitors of one seed share, and how they are registered."""
 
-from __future__ import annotations
-
 import threading
 import traceback
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Add a release of the table in docs/rolling-upgrades.md to tests/support/released: its commit, and a new format."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 ``tests/functional/test_released.py`` reads the files. If a release can store something new, add a request for it here.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

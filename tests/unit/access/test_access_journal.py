@@ -1,7 +1,5 @@
 """Tests of the audit file, the list of callers, and the log."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

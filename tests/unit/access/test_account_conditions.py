@@ -1,7 +1,5 @@
 """The field ``replaces``, with which a change of an account does not undo another one; the removal of namespaces."""
 
-from __future__ import annotations
-
 from random import Random
 
 from raftkv.kvstore.account_commands import MAX_GRANT_BYTES, MAX_LIST_LENGTH

@@ -1,7 +1,5 @@
 """The names and passwords that are usual in etcd."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from tests import marks

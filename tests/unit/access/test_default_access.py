@@ -1,7 +1,5 @@
 """Whom a node refuses by default: other machines without TLS or a login, and foreign names in ``Host``."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

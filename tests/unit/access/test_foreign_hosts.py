@@ -1,7 +1,5 @@
 """Requests whose ``Host`` a web page could have chosen (B86)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

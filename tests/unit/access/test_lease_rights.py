@@ -1,7 +1,5 @@
 """Leases as the ports show and change them for a token with fewer roles."""
 
-from __future__ import annotations
-
 from raftkv.kvstore.commands import error_of_result, keepalive, revoke
 from raftkv.protocols.rpc_port.rpc_messages import WRITE
 from tests import marks

@@ -1,7 +1,5 @@
 """A lock names its first waiters, to those who may use it."""
 
-from __future__ import annotations
-
 from raftkv.kvstore.locks import Locks, Ticket
 from tests.support.served_cluster import CONTROL, ServedClusterTestCase
 

@@ -1,7 +1,5 @@
 """Tests of tokens, passwords, cookies and certificates, and of the routes that manage accounts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Clients with certificates while a cluster is being closed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.kvstore.account_commands import set_user

@@ -1,7 +1,5 @@
 """The rule for overload, in front of a model of a node that serves 1,000 requests a second in order."""
 
-from __future__ import annotations
-
 from collections import deque
 from types import SimpleNamespace
 

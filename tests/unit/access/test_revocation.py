@@ -1,7 +1,5 @@
 """Tests of changes of the accounts while requests are open, nodes lag behind, or there is no leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests of the rights that routes and RPC calls need."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random

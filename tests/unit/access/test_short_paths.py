@@ -1,7 +1,5 @@
 """A known user's requests skip the routes of HTTP and the transactions of etcd's API, with the same outcome."""
 
-from __future__ import annotations
-
 import json
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """What the first node to return after a power failure shows."""
 
-from __future__ import annotations
-
 from tests import marks
 from tests.support.served_cluster import CONTROL, ServedClusterTestCase
 

@@ -1,7 +1,5 @@
 """Which tokens the leader removes: at the limit of a user, after their end, and while a clock is wrong."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

@@ -1,7 +1,5 @@
 """The codecs of the load generators."""
 
-from __future__ import annotations
-
 import random
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """The options of ``python -m benchmarks``."""
 
-from __future__ import annotations
-
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 

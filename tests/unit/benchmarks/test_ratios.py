@@ -1,7 +1,5 @@
 """Medians, order of the runs, and ratios."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

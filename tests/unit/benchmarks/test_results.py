@@ -1,7 +1,5 @@
 """From samples to tables: medians, ratios and missing contestants."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """The tree of all commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

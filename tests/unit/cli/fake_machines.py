@@ -1,7 +1,5 @@
 """Machines in folders, on which the real installer runs without root. Stand-ins replace systemd, the node and ssh."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """The base of the tests that run ``raftkv init`` in a folder of their own."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import chdir
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``raftkv apply``, on a store in memory."""
 
-from __future__ import annotations
-
 import difflib
 import json
 from contextlib import nullcontext

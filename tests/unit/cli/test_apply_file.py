@@ -1,7 +1,5 @@
 """The values that ``raftkv apply`` finds in a file, and the files that it refuses."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 

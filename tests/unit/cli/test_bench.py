@@ -1,7 +1,5 @@
 """``raftkv bench``: options, errors and output."""
 
-from __future__ import annotations
-
 import io
 import json
 import shlex

@@ -1,7 +1,5 @@
 """A bundle's file, and builds that are refused. ``tests/functional/test_bundle.py`` runs a real bundle."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

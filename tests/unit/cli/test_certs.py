@@ -1,7 +1,5 @@
 """``raftkv certs``."""
 
-from __future__ import annotations
-
 import json
 from contextlib import chdir
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Options that several commands share: addresses and names."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The checks of ``raftkv doctor`` on the documents of a cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``raftkv cluster``: leader changes and output."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from click.testing import CliRunner

@@ -1,7 +1,5 @@
 """``raftkv compact``."""
 
-from __future__ import annotations
-
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """``raftkv config``: checks of a configuration file, and the settings that a node uses."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Addresses, tokens and stored logins."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from unittest import mock

@@ -1,7 +1,5 @@
 """``raftkv delete --prefix --in-parts``, on a store in memory."""
 
-from __future__ import annotations
-
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 

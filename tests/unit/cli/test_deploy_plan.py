@@ -1,7 +1,5 @@
 """When ``raftkv deploy`` plans to start a cluster. A stand-in for ssh reports the state of the machines."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from raftkv.cli.deploy.cluster_folder import ClusterFolder, locked

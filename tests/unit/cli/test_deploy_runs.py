@@ -1,7 +1,5 @@
 """Whole runs of ``raftkv deploy`` with the real installer, on machines in folders."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

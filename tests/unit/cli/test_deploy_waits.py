@@ -1,7 +1,5 @@
 """How long the installer waits for a node. Stand-ins replace the node, the machine's programs and the time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """``raftkv elect``."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from click.testing import CliRunner

@@ -1,7 +1,5 @@
 """``raftkv snapshot status`` and ``restore`` with the files that etcdctl saves."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

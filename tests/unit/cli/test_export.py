@@ -1,7 +1,5 @@
 """``raftkv export`` with another prefix."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 from click.testing import CliRunner

@@ -1,7 +1,5 @@
 """How the folder of ``raftkv init`` protects the nodes' data. These tests also run in a copy without git."""
 
-from __future__ import annotations
-
 import json
 
 from tests import marks

@@ -1,7 +1,5 @@
 """What scripts pass on: folders that ``ls`` has printed, variables that are empty, and pipes."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -1,7 +1,5 @@
 """Huge inputs: wrong ones are refused before they fill the memory, and valid ones are read in pieces."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``raftkv import`` checks its whole input before it changes a key."""
 
-from __future__ import annotations
-
 import json
 import select
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """``raftkv init``, and what ``raftkv deploy`` refuses before it contacts a machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

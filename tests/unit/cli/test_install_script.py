@@ -1,7 +1,5 @@
 """``install.sh`` and the commands for ssh, without root. Their paths are moved, and scripts replace the machine."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The installer on one machine, without root: an installation, failures, their undo, and the mark of the data."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

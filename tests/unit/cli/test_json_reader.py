@@ -1,7 +1,5 @@
 """Reading JSON in pieces gives the same values and places of errors as reading it whole."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.trial.unittest import SynchronousTestCase

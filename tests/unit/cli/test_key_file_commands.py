@@ -1,7 +1,5 @@
 """``raftkv keys``."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The pages of the commands that list keys."""
 
-from __future__ import annotations
-
 from click.testing import CliRunner
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """The configuration files that ``raftkv cluster`` writes."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

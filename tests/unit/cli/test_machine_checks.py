@@ -1,7 +1,5 @@
 """The checks of ``raftkv doctor`` on the machine of a node."""
 
-from __future__ import annotations
-
 import os
 import resource
 import socket

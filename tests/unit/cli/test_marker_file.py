@@ -1,7 +1,5 @@
 """The fence of the processes that outlive the command of ``raftkv lock``."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import socket

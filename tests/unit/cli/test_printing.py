@@ -1,7 +1,5 @@
 """Tests of the output of commands."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """``raftkv recover``: questions, output and errors."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

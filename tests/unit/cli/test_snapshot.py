@@ -1,7 +1,5 @@
 """``raftkv snapshot``: saving, checking and restoring backups."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import http.server

@@ -1,7 +1,5 @@
 """``raftkv snapshot to-etcd``, read back by our own reader. ``tests/acceptance/test_way_back.py`` uses real etcd."""
 
-from __future__ import annotations
-
 import json
 import os
 import tracemalloc

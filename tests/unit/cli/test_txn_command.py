@@ -1,7 +1,5 @@
 """The text of a transaction."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """``raftkv wal``: the output for intact and damaged logs; nothing is changed."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each kind of file, given to each command that reads another kind."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

@@ -1,7 +1,5 @@
 """Connections in memory for the HTTP client, and a way to run its coroutines with them."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The bytes of a node's streams, and ways to cut them."""
 
-from __future__ import annotations
-
 import json
 from itertools import pairwise
 from typing import Any

@@ -4,8 +4,6 @@ Three nodes share the store; each has its own port and threads. Faults are scrip
 cluster time passes only by :meth:`FakeCluster.advance`, so that the same test always meets the same trouble.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

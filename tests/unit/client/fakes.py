@@ -1,7 +1,5 @@
 """Fakes for the client: a treq client to which the test gives the responses, and a cluster in a dict."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field

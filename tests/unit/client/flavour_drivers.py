@@ -4,8 +4,6 @@ Each flavour runs on its own event loop, or in threads. The test's thread calls 
 client that hangs fails its test (B66) rather than the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """Runs a function in a forked child, which has none of the test's threads and event loops."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import traceback

@@ -1,7 +1,5 @@
 """The base of tests that answer the requests of a ``KVClient`` themselves, on a virtual clock."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Interrupts a function at a chosen moment, as a signal handler could."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable

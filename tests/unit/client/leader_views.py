@@ -1,7 +1,5 @@
 """The base of tests in which the nodes name a leader or are silent, on a virtual clock."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

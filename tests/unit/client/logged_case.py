@@ -1,7 +1,5 @@
 """A test case for all flavours that collects the warnings and errors of its clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.client.routing.retry import RetryPolicy

@@ -1,7 +1,5 @@
 """The bases of tests with a ``NativeClient`` on RPC ports in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

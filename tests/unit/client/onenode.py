@@ -1,7 +1,5 @@
 """A single node with the real HTTP API, in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """RPC ports in memory: the real server protocol, and connections that a test can stall and close."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Two classes of settings with the same rules, and the base of their tests."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from typing import Any

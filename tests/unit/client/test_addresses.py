@@ -1,7 +1,5 @@
 """Every flavour over TLS and over IPv6."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``KVClient`` against the real HTTP API over the real store, all in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

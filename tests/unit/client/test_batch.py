@@ -1,7 +1,5 @@
 """Writes of the native client that share a request."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

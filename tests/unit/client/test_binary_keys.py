@@ -1,7 +1,5 @@
 """Keys that are not UTF-8, in the clients for HTTP and RPC."""
 
-from __future__ import annotations
-
 from raftkv.client import Compare, Delete, Get, Increment, Put, Range
 from raftkv.client.recipes.bulk_program import parts_of_lines
 from raftkv.errors import BadRequest

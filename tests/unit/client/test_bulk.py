@@ -1,7 +1,5 @@
 """Bulk work and counters that expire, in every client."""
 
-from __future__ import annotations
-
 import gc
 import io
 import json

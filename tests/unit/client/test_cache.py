@@ -1,7 +1,5 @@
 """A local copy of a prefix, in every flavour of the client."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import threading

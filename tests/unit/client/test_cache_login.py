@@ -1,7 +1,5 @@
 """The start of a cache whose client has yet to log in."""
 
-from __future__ import annotations
-
 from tests.unit.client.http_case import ClientTestCase
 
 PAGE = {"kvs": [], "count": 0, "continue": None, "revision": 3}

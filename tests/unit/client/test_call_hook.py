@@ -1,7 +1,5 @@
 """The hook ``on_call`` of all four clients, and the manual's example for OpenTelemetry."""
 
-from __future__ import annotations
-
 import pickle
 import runpy
 import threading

@@ -1,7 +1,5 @@
 """Calls that are cancelled at any moment release everything: numbers, places, connections, tasks and timers."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable, Coroutine, Generator

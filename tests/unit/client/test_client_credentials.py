@@ -1,7 +1,5 @@
 """The keywords for closed clusters, as far as they need no node."""
 
-from __future__ import annotations
-
 import ssl
 
 from twisted.trial.unittest import SynchronousTestCase

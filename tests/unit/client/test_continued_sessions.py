@@ -1,7 +1,5 @@
 """A new client continues the session of a closed one, or draws an id at its first write."""
 
-from __future__ import annotations
-
 import gc
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Elected work with Twisted, on a virtual clock: ``ElectedService``, and the times of ``lead``."""
 
-from __future__ import annotations
-
 import contextlib
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """``KVClient.from_env``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Messages out of a stream of Server-Sent Events, however it is cut."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.recipes.watch_program import MessageParser, StreamMessage

@@ -1,7 +1,5 @@
 """``every``: its runs in all flavours, and its schedule over whole days. The tests set the wall clock."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """An error in the event loop of the blocking client."""
 
-from __future__ import annotations
-
 import errno
 from concurrent.futures import Future
 from logging import LogRecord

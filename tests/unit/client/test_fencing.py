@@ -1,7 +1,5 @@
 """The fence that a write takes from the blocks and the job around it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,10 +1,9 @@
 """The flavours of the client have the same methods, and two of them work without Twisted."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys
+from annotationlib import Format
 from inspect import getdoc, signature
 from pathlib import Path
 
@@ -56,7 +55,8 @@ class FlavourTests(SynchronousTestCase):
                 self.assertTrue(hasattr(client, name), remedy)
                 listed, method = getattr(client, name), getattr(calls, name)
                 self.assertEqual(listed.__doc__, getattr(CallsHandle, name, method).__doc__, remedy)
-                self.assertEqual(signature(listed).parameters, signature(method).parameters, remedy)
+                shown, written = (signature(each, annotation_format=Format.STRING) for each in (listed, method))
+                self.assertEqual(shown.parameters, written.parameters, remedy)
 
     def test_shared_docs(self) -> None:
         """In each flavour, a docstring has its own text and then the shared one, which it names for editors."""

@@ -1,7 +1,5 @@
 """A client in the child of a fork, and one that travels to another process by itself."""
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """Locks, leaderships and leases that were granted, and did not reach the program: each is given back."""
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 from collections.abc import Callable

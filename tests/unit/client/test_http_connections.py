@@ -1,7 +1,5 @@
 """HTTP over fake connections: the requests, the reuse of connections, and failures."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

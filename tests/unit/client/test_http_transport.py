@@ -1,7 +1,5 @@
 """``KVClient`` over its own treq and pool, down to the bytes, on a reactor in memory."""
 
-from __future__ import annotations
-
 import gzip
 from typing import Any
 

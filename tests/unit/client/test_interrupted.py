@@ -4,8 +4,6 @@ Python runs signal handlers when a function begins, and after one that is writte
 moments, and can raise at each of them in turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Keys, ranges, transactions and history, in every flavour of the client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

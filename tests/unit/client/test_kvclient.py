@@ -1,7 +1,5 @@
 """``KVClient`` against a treq client whose answers the test gives, on a virtual clock."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The labels of locks and elections, in all flavours."""
 
-from __future__ import annotations
-
 import os
 import socket
 

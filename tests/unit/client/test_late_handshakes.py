@@ -1,7 +1,5 @@
 """The limits of handshakes at nodes that accept a connection, and then are frozen or busy."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 

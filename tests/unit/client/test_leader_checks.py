@@ -1,7 +1,5 @@
 """An overdue call asks another node for the leader, and moves if that is a new one."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How ``lead`` and ``run`` end and repeat their function, with the same cases in all flavours."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

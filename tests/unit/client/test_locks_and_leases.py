@@ -1,7 +1,5 @@
 """Leases, locks and elections, in every flavour of the client."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

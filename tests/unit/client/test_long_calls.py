@@ -1,7 +1,5 @@
 """Calls that are retried for longer than a login or a leadership lasts, on a virtual clock."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

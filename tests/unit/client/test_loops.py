@@ -1,7 +1,5 @@
 """One asyncio client in several event loops, one after the other and at once."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -1,7 +1,5 @@
 """Runs the code on the manual's pages about the clients, and compares the output."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

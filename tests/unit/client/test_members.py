@@ -1,7 +1,5 @@
 """Clients learn the addresses of the members, and leave a node that lacks ``auth.anonymous``."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

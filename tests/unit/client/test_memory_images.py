@@ -1,7 +1,5 @@
 """Copies of a process share no write. Clients that draw the same ID and make the same writes stand for the copies."""
 
-from __future__ import annotations
-
 import time
 from itertools import count
 

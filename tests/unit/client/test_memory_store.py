@@ -1,7 +1,5 @@
 """Runs the contract tests of the clients against ``MemoryStore``, and the example programs of the manual."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import io

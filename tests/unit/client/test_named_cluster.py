@@ -1,7 +1,5 @@
 """Requests and credentials go only to the cluster at the addresses that the user gave."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

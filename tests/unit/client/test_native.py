@@ -1,7 +1,5 @@
 """``NativeClient`` against the real server protocol over the real store, in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred

@@ -1,7 +1,5 @@
 """``NativeClient`` and the rest of the key-value model: transactions, ranges, leases, the past."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

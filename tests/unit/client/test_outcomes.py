@@ -1,7 +1,5 @@
 """The error and outcome of a call, depending on its attempts: one table for all clients."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from typing import Any, Final

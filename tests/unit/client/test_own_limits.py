@@ -1,7 +1,5 @@
 """A program cancels its calls with a time limit of its own, which is too short for any attempt to fail."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

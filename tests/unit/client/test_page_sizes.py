@@ -1,7 +1,5 @@
 """The sizes of pages that the user has left open, and the decoding of their records."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import FrozenInstanceError

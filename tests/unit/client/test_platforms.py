@@ -1,7 +1,5 @@
 """The clients on systems that lack some calls of Linux. The calls are removed; no such system is run."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``lead``, ``observe``, ``register`` and ``cache`` during refusals, and their start without a leader."""
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 from random import Random

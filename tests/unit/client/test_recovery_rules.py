@@ -1,7 +1,5 @@
 """Each condition of ``Recovery`` and ``Start``, on a virtual clock."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Changes of a registered key."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

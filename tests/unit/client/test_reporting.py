@@ -1,7 +1,5 @@
 """Counters and log lines of a client that recovers from failures."""
 
-from __future__ import annotations
-
 import logging
 import pickle
 import subprocess

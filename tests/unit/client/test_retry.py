@@ -1,7 +1,5 @@
 """The parts of the client without I/O: sequence numbers, routes, retries, and the reading of responses."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any

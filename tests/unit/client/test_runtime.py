@@ -1,7 +1,5 @@
 """Flags, and the runtimes in unusual cases."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from functools import partial

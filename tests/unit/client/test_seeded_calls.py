@@ -1,7 +1,5 @@
 """The real client against a simulated cluster with faults; :mod:`tests.seeds.client_calls` has the checks."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase

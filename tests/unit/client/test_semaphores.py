@@ -1,7 +1,5 @@
 """Semaphores, in every flavour of the client."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from functools import partial

@@ -1,7 +1,5 @@
 """``settings``: its life in all flavours, the meanings of values, and which writes apply."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

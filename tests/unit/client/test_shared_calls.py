@@ -1,7 +1,5 @@
 """Concurrent calls share requests, and each caller sees what it would see alone."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """Nodes and connections that fail without being closed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.kvstore import commands

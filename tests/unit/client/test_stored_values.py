@@ -1,7 +1,5 @@
 """Without ``fallback``, a program never gets a default in the place of a stored value."""
 
-from __future__ import annotations
-
 import gc
 import pickle
 from dataclasses import make_dataclass

@@ -1,7 +1,5 @@
 """What the clients refuse of HTTP and JSON, beside the nearest input that they accept."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import json

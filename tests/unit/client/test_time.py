@@ -1,7 +1,5 @@
 """The timing of leases, locks and watches, on Twisted's virtual clock, with responses from the test."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

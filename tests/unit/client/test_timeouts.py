@@ -1,7 +1,5 @@
 """The time limit of a single call, and of each wait for events."""
 
-from __future__ import annotations
-
 import time
 from inspect import signature
 from typing import Any

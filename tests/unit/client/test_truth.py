@@ -1,7 +1,5 @@
 """The results of calls in an ``if``, and ``None`` as a condition."""
 
-from __future__ import annotations
-
 import pickle
 from functools import partial
 

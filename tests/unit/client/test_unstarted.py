@@ -1,7 +1,5 @@
 """The warning for an object that is discarded without a start, in every flavour of the client."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

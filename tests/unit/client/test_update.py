@@ -1,7 +1,5 @@
 """``update`` and ``update_many``, in every client."""
 
-from __future__ import annotations
-
 import inspect
 from functools import partial
 from typing import Any

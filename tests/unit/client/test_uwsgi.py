@@ -1,7 +1,5 @@
 """The blocking client in a process that uWSGI will fork. ``tests/acceptance`` has the real server."""
 
-from __future__ import annotations
-
 import os
 import sys
 from types import SimpleNamespace

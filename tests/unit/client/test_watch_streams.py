@@ -1,7 +1,5 @@
 """A watch returns the same events and errors however its stream is cut into chunks and reads, and reads on demand."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

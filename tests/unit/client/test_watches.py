@@ -1,7 +1,5 @@
 """Watches, in every flavour of the client: every event once, in order, whatever breaks."""
 
-from __future__ import annotations
-
 import gc
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """The thread of the blocking client ends before a fork and after ``close()``, and no call suffers from that."""
 
-from __future__ import annotations
-
 import _thread
 import itertools
 import subprocess

@@ -1,7 +1,5 @@
 """The choice of ports for nodes that start later."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Settings, clients and discovery read ``host:port`` alike."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.routing.addresses import parse_rpc_address

@@ -1,7 +1,5 @@
 """The whole sweep: ``python -m tests.unit.costs``."""
 
-from __future__ import annotations
-
 import gc
 import re
 import sys

@@ -3,8 +3,6 @@
 Each is measured without accounts, for a user with the rights to one prefix, and for such a user in a namespace.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from itertools import count

@@ -5,8 +5,6 @@ Their first rows are the budgets; the others are the instructions of each functi
 A commit that raises a budget gives the reason.
 """
 
-from __future__ import annotations
-
 import csv
 import sys
 from collections import Counter

@@ -4,8 +4,6 @@ Work is counted in calls of functions. The scheduler takes them as its clock, an
 connections are a crowd.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 from functools import partial

@@ -4,8 +4,6 @@ Everything runs in one thread, and the clients' clocks stand still. Whenever a c
 responds. So the counts depend neither on the machine nor on its load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import gc

@@ -1,7 +1,5 @@
 """A simulated node with many things of one kind, and the work of every request beside them."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 An idle second is measured like a request.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Compares the work of each request beside some things, and beside ten times as many."""
 
-from __future__ import annotations
-
 import re
 
 from tests.unit.costs.crowded_node import CrowdedNode

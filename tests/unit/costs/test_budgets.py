@@ -1,7 +1,5 @@
 """The ordinary requests, an idle second and the clients' calls cost no more than their recorded budgets."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from functools import cache

@@ -1,7 +1,5 @@
 """No turn grows with the number of connections."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.transport.scheduler import Scheduler

@@ -1,7 +1,5 @@
 """A small sweep; ``tests/acceptance/test_all_costs.py`` has all requests."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import marks

@@ -1,7 +1,5 @@
 """A long list of tokens is made in several turns of the reactor."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Reads that need much work spread it over several turns of the reactor."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from prometheus_client.parser import text_string_to_metric_families

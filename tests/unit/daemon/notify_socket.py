@@ -1,7 +1,5 @@
 """A socket that receives notifications in the place of systemd."""
 
-from __future__ import annotations
-
 import socket
 
 

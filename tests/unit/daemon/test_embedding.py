@@ -1,7 +1,5 @@
 """A node inside an application."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import socket

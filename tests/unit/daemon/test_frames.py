@@ -1,7 +1,5 @@
 """The limits of the RPC ports that follow from the settings."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.config import parse_config

@@ -1,7 +1,5 @@
 """When the garbage collector runs, and which objects it visits."""
 
-from __future__ import annotations
-
 import gc
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Sockets that are bound when a service is made and served when it starts."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

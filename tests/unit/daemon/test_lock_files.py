@@ -1,7 +1,5 @@
 """The pid file: never in the way of a start, never taken from a node that runs."""
 
-from __future__ import annotations
-
 import os
 
 from twisted.trial.unittest import SynchronousTestCase

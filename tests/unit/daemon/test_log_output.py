@@ -1,7 +1,5 @@
 """Which log lines are written, and where."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The thread that writes the log, with destinations that work, block and fail."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Clock, signals and exit status of the process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

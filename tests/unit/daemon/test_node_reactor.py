@@ -1,7 +1,5 @@
 """The node's reactor: its additions to Twisted's, and that the rest is unchanged."""
 
-from __future__ import annotations
-
 import random
 import socket
 import sys

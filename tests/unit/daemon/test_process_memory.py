@@ -1,7 +1,5 @@
 """The memory limit and the use of a real process."""
 
-from __future__ import annotations
-
 import mmap
 import platform
 import subprocess

@@ -1,7 +1,5 @@
 """Messages to systemd, received on a socket of the test."""
 
-from __future__ import annotations
-
 import os
 
 from twisted.internet.testing import MemoryReactorClock

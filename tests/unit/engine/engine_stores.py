@@ -1,7 +1,5 @@
 """A store whose commits a test writes and reads itself, without a node."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from raftkv.engine import commit_files

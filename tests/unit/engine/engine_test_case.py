@@ -1,7 +1,5 @@
 """The base class for tests of assembled nodes with a storage engine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

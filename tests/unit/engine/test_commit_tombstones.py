@@ -1,7 +1,5 @@
 """A commit writes tombstones only for the keys of the previous table. No deleted key may return because of that."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from itertools import product

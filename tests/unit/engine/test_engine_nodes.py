@@ -1,7 +1,5 @@
 """Simulated nodes with a storage engine: power cuts, full disks, damage, and whole seeds."""
 
-from __future__ import annotations
-
 import errno
 import random
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """The engines return the space of deleted and overwritten values."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from itertools import count

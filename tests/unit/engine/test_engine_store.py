@@ -1,7 +1,5 @@
 """B110: the tests of the state machine, with a store on an engine."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What an engine needs of its host is tried at the start."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Commits, exports and starts need no second copy of the history, the leased keys and the sessions."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """LMDB's tables with long keys, interrupted writes and damage."""
 
-from __future__ import annotations
-
 import errno
 import multiprocessing
 import os

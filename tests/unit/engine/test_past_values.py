@@ -1,7 +1,5 @@
 """With an engine, the large values of the history stay on disk, and work on large values is divided by their bytes."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable, Iterator
 from functools import partial

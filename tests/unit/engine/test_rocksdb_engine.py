@@ -1,7 +1,5 @@
 """RocksDB's tables under damage, and the process that writes them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

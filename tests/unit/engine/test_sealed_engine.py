@@ -1,7 +1,5 @@
 """The wrapper that encrypts the records of an engine."""
 
-from __future__ import annotations
-
 import os
 import random
 from functools import partial

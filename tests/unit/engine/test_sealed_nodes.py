@@ -1,7 +1,5 @@
 """Assembled nodes with a storage engine and encryption."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from dataclasses import replace

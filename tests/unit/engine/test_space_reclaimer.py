@@ -1,7 +1,5 @@
 """Simulated nodes return the space of deleted values without further writes."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import random

@@ -3,8 +3,6 @@
 ``tests.functional.test_etcd_gateway`` compares this model with a real etcd.
 """
 
-from __future__ import annotations
-
 import operator
 from random import Random
 from typing import Any

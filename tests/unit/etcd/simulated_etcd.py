@@ -1,7 +1,5 @@
 """etcd's API on each node of a simulated cluster, with the checks of the simulator."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

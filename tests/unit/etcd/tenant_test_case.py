@@ -1,7 +1,5 @@
 """The base class for tests of tenants, and their calls over gRPC and the JSON gateway."""
 
-from __future__ import annotations
-
 import json
 
 from tests.simulator.ports.grpc_client import ClientConnection

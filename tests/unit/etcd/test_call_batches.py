@@ -1,7 +1,5 @@
 """Plain puts, reads, compare-and-swaps and keepalives that arrive in the same turn."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 from typing import Any

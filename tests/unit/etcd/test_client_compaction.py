@@ -1,7 +1,5 @@
 """A client that compacts regularly through etcd's API decides how much history there is."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.errors import Overloaded

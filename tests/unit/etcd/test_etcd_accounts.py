@@ -1,7 +1,5 @@
 """Users and roles that are changed through etcd's API."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from dataclasses import replace

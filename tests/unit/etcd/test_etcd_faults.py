@@ -1,7 +1,5 @@
 """etcd's API in a simulated cluster, while nodes crash, are cut off and are upgraded."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterator

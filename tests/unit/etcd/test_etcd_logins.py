@@ -1,7 +1,5 @@
 """The token of a login through etcd's API lasts while it is used."""
 
-from __future__ import annotations
-
 from raftkv.errors import RaftKVError
 from raftkv.etcd.etcd_calls import CallContext
 from raftkv.kvstore import account_commands

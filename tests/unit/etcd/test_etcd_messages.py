@@ -1,7 +1,5 @@
 """The table of etcd's messages, compared with the classes of a real client, and the JSON of the gateway."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The metrics with etcd's names."""
 
-from __future__ import annotations
-
 from prometheus_client import generate_latest
 
 from raftkv.web.prometheus_metrics import RequestMetrics, make_registry

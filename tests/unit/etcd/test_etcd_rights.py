@@ -1,7 +1,5 @@
 """etcd's API in a closed cluster: logins, rights, and the border of the default namespace."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any
 

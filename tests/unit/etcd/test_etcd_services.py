@@ -1,7 +1,5 @@
 """The services of etcd's API, beyond what the model covers: limits, streams, locks and maintenance."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """etcd's call ``Snapshot`` on the nodes of a simulated cluster."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Users of etcd's API with an ``etcd_namespace``, over gRPC and the JSON gateway."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

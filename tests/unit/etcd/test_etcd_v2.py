@@ -1,7 +1,5 @@
 """Clients of etcd's retired API."""
 
-from __future__ import annotations
-
 from tests.support.served_cluster import ServedClusterTestCase
 
 

@@ -1,7 +1,5 @@
 """A follower never answers from a state older than one that it has reported. Much of it works without a leader."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

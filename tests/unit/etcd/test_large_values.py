@@ -1,7 +1,5 @@
 """etcd's calls hold no more of a range's values than ``limits.maxUnreadBytes``, since they may exceed the memory."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.etcd import sorted_ranges, watch_service

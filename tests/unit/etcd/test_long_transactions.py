@@ -1,7 +1,5 @@
 """etcd's calls that visit many keys, on nodes with small steps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.etcd import sorted_ranges

@@ -1,7 +1,5 @@
 """etcd's ``RangeStream``, over gRPC."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

@@ -1,7 +1,5 @@
 """The timer that calls share while they wait for a condition."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The response to a progress request holds for all watches of its stream: Go's client resumes each one after it."""
 
-from __future__ import annotations
-
 from raftkv.kvstore import commands
 from tests.unit.etcd.simulated_etcd import ALL_KEYS, ClientStream, EtcdTestCase
 

@@ -28,8 +28,6 @@ A script consists of blocks that are separated by blank lines: comments that beg
 ====================================== ==========================================================================
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from dataclasses import MISSING, fields, replace

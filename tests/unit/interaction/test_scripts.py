@@ -1,7 +1,5 @@
 """The transcripts of all scripts in this folder are correct; ``RAFTKV_REWRITE=1`` updates them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

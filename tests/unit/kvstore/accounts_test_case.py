@@ -1,7 +1,5 @@
 """A store with accounts for tests, and random commands for it."""
 
-from __future__ import annotations
-
 import random
 from itertools import groupby
 from typing import Any

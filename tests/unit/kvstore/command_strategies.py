@@ -1,7 +1,5 @@
 """Strategies of Hypothesis that draw commands."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from raftkv.kvstore.commands import (

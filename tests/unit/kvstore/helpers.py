@@ -1,7 +1,5 @@
 """Helpers for the tests of the store: apply commands, and read a whole state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftkv.kvstore import Restorer, Store

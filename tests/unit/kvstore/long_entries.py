@@ -1,7 +1,5 @@
 """Seeded logs whose commands visit many keys. Earlier releases can run this module, to compare their results."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Every command that the RPC port accepts can be applied. One that cannot would stop all nodes, again at each start."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Users, roles and tokens in the replicated state, their documents, and the audit trail."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

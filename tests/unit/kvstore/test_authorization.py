@@ -1,7 +1,5 @@
 """The rights that commands need, and the owners of leases and sessions."""
 
-from __future__ import annotations
-
 import random
 
 from raftkv.kvstore import Store, commands

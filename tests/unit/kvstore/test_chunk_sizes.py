@@ -1,7 +1,5 @@
 """Whatever the store accepts fits into the chunks of a snapshot or a commit, since these end by bytes."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Store

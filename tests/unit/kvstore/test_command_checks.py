@@ -1,7 +1,5 @@
 """Checks of commands before they are proposed: all valid commands pass, and malformed ones fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Consecutive commands of one caller are authorized together, with the decisions that each gets by itself."""
 
-from __future__ import annotations
-
 import random
 
 from raftkv.kvstore.account_commands import add_token, set_role

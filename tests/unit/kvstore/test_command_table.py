@@ -1,7 +1,5 @@
 """The table of commands: it is complete, agrees with the constructors, and decides for those that read it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

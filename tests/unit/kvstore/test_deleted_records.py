@@ -1,7 +1,5 @@
 """The total of the deleted records, and the leases that are due, follow a store under random commands."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The state depends only on the log (B40)."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

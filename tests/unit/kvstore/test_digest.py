@@ -1,7 +1,5 @@
 """The digest is equal for equal states, differs for different ones, and matches its definition."""
 
-from __future__ import annotations
-
 import itertools
 
 from twisted.trial.unittest import SynchronousTestCase

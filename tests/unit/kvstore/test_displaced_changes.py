@@ -1,7 +1,5 @@
 """The audit trail of accounts keeps the changes of administrators and other users during a flood of tokens."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from raftkv.access.reads.audit_trail import AuditQuery, audit_page

@@ -1,7 +1,5 @@
 """The commands of feature level 1: chosen leases, etcd's transactions, sorted ranges, alarms, counters that expire."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """Reads and events of earlier revisions, compaction, and the cost of the history."""
 
-from __future__ import annotations
-
 import itertools
 
 import msgpack

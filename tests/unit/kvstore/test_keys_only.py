@@ -1,7 +1,5 @@
 """The size of a step that lists only keys."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.access.reads.range_reads import RangeRequest, RangeSteps

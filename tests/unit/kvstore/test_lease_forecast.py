@@ -1,7 +1,5 @@
 """Results of keepalives that are known before their entries are applied."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a lease does to keys and locks needs the present rights to them."""
 
-from __future__ import annotations
-
 import random
 
 from raftkv.kvstore import Store

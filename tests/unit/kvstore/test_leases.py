@@ -1,7 +1,5 @@
 """Leases: deadlines in cluster time, attached keys, and late keepalives."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

@@ -1,7 +1,5 @@
 """The orders of leases and locks, which are kept beside their tables."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Locks: one holder, a fair queue, fencing tokens, and the key of an elected leader."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Store

@@ -1,7 +1,5 @@
 """Commands that take several steps: their results, and the state between two steps."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

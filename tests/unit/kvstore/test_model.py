@@ -1,7 +1,5 @@
 """The store compared with a simple reference store, with snapshots and restores in between."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase

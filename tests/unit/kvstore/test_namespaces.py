@@ -1,7 +1,5 @@
 """Namespaces: their separation, quotas, rates and removal."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A state that continues in a new cluster, and a restore up to an earlier revision."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import Compacted, InvariantViolation

@@ -1,7 +1,5 @@
 """Stored logs in which a release up to 0.10.0 has lowered the feature level."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Store

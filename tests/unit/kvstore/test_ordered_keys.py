@@ -1,7 +1,5 @@
 """Ordered keys compared with a sorted set."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The overlay compared with a dictionary, over a base in memory."""
 
-from __future__ import annotations
-
 import random
 from itertools import chain
 

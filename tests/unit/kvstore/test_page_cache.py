@@ -1,7 +1,5 @@
 """Cached pages have exactly the records of the store, and stay within their memory."""
 
-from __future__ import annotations
-
 import random
 from ast import literal_eval
 

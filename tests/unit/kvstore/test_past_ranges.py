@@ -1,7 +1,5 @@
 """Ranges at earlier revisions: their results, compared with a dictionary, and their work."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase

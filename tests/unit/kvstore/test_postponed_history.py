@@ -1,7 +1,5 @@
 """A starting node loads the history of its snapshot while it serves. This changes no result."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Exactly-once writes: repeated commands, the window of results, and expired sessions."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase

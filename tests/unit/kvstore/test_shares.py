@@ -1,7 +1,5 @@
 """The quotas of sessions, leases and locks, and the counts that they and the reserves rely on."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import BadRequest

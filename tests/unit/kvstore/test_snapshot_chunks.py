@@ -1,7 +1,5 @@
 """Snapshots show one moment, are refused if incomplete, and have equal bytes for equal states."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

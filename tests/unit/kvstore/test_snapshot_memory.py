@@ -1,7 +1,5 @@
 """The memory of a restored state, and its estimate."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """All commands compared with a simple reference store, with compaction, time and snapshots in between."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Revisions, conditions, the index and time of the log, and malformed entries."""
 
-from __future__ import annotations
-
 import msgpack
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Transactions take one revision or change nothing; counters; repeated transactions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -3,8 +3,6 @@
 Each run has one kind of operations: many keys that are created and deleted, leases, locks, or a growing history.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

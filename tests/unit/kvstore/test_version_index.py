@@ -1,7 +1,5 @@
 """Reads of keys with many versions."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase

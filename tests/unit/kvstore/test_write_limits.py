@@ -1,7 +1,5 @@
 """``max_scan_keys`` and ``write_bytes_per_second``, as a leader decides them."""
 
-from __future__ import annotations
-
 from raftkv.kvstore import commands as c
 from raftkv.kvstore.account_commands import remove_namespace, set_namespace
 from raftkv.kvstore.account_documents import namespace_command, namespace_document

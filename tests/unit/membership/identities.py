@@ -1,7 +1,5 @@
 """Identities of nodes, for the tests of the membership."""
 
-from __future__ import annotations
-
 from raftkv.interfaces import Identity
 
 

@@ -1,7 +1,5 @@
 """Configurations whose members are single letters."""
 
-from __future__ import annotations
-
 from raftkv.raft.configuration import Configuration, Member
 
 

@@ -1,7 +1,5 @@
 """The leader writes what it has learned of its members into the log: seldom, and never against a change under way."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Members of a whole simulated cluster come and go, one step after the other, and nothing else happens."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The settings and decisions of nodes that use discovery; the simulator runs them together."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

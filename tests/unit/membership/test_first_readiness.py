@@ -1,7 +1,5 @@
 """How a new node counts the voters while a change of the members is not committed."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.defer import succeed

@@ -1,7 +1,5 @@
 """How a node with an empty data directory finds out whether there is a cluster yet."""
 
-from __future__ import annotations
-
 import dataclasses
 from functools import partial
 

@@ -1,7 +1,5 @@
 """How a node gets the id of its history, and compares it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

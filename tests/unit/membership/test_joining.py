@@ -1,7 +1,5 @@
 """How a node asks to be taken in."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

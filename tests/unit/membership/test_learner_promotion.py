@@ -1,7 +1,5 @@
 """Learners become voters once they have caught up: two rounds in a row, heard, and known for who they are."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from twisted.trial.unittest import SynchronousTestCase

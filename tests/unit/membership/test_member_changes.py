@@ -1,7 +1,5 @@
 """Requests to change the members: how they are read, and what they lead to."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

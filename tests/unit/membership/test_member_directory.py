@@ -1,7 +1,5 @@
 """Addresses of members, and their updates in the configuration."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from twisted.trial.unittest import SynchronousTestCase

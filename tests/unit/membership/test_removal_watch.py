@@ -1,7 +1,5 @@
 """A node finds out that it was removed: from the log, or by asking; and never by mistake."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed

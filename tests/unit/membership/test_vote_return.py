@@ -1,7 +1,5 @@
 """Each condition under which the stopping node ``a`` asks its leader ``b``, and what it makes of the answer."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Each condition of the choice of voters. Members are letters: ``abc`` are old, and ``zyx`` arrive in this order."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.membership.voter_choice import choose_voters, with_arrival, with_voters

@@ -1,7 +1,5 @@
 """Whether a cluster can lose a node, from readings of its documents, and what ``raftkv doctor`` makes of that."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any

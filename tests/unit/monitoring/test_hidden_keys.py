@@ -1,7 +1,5 @@
 """Which parts of a log event an encrypted node hides."""
 
-from __future__ import annotations
-
 from twisted.logger import LogEvent, Logger, eventAsText
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The limits on repeated warnings."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, Logger, formatEvent
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Writes the snapshots and archives of an old cluster, for tests of restores."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Writes backups of stores that tests have filled without a node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

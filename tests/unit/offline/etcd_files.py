@@ -1,7 +1,5 @@
 """Writes small databases in the format of etcd, for the tests of their reader."""
 
-from __future__ import annotations
-
 import hashlib
 import struct
 

@@ -1,7 +1,5 @@
 """The data directory of a node that has survived its cluster."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The YAML file of namespaces, roles and users."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from click.testing import CliRunner

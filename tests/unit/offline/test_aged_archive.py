@@ -1,7 +1,5 @@
 """Restores from an archive that has many files from before the backup, or a damaged one."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from raftkv.access.reads.audit_trail import AuditQuery

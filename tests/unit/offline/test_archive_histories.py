@@ -3,8 +3,6 @@
 A history is written as its id, followed by the incarnations of its members.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from raftkv.access.reads.audit_trail import AuditQuery

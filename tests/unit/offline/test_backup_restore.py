@@ -1,7 +1,5 @@
 """A new cluster out of a backup, and out of an archive up to a point in the past."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Creating a cluster with one member from the data directory of a survivor, also with power failures at any step."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from dataclasses import replace

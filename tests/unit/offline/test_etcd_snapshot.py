@@ -1,7 +1,5 @@
 """Reading etcd's database, also damaged and malicious ones."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A restore to a revision or a time gives exactly the state of that moment, or fails."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from itertools import accumulate, pairwise

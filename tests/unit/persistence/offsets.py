@@ -5,8 +5,6 @@ damaged log it checks whether it is read, and with which content; if not, whethe
 whether it can with a member that has the whole log.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Keys, and a text that must not appear in encrypted files."""
 
-from __future__ import annotations
-
 from raftkv.persistence.key_file import MasterKeys, key_line, parse_keys
 from raftkv.testing.disk import MemoryDisk
 

@@ -1,7 +1,5 @@
 """Entries, logs and data directories for tests, with small segments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

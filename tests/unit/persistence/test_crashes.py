@@ -1,7 +1,5 @@
 """Storage that loses its power at any step, many times over: nothing reported durable is ever lost."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -3,8 +3,6 @@
 Wrong data never comes back (B41).
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 

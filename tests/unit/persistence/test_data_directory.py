@@ -1,7 +1,5 @@
 """Making a data directory, and finding whose it is."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import random

@@ -1,7 +1,5 @@
 """The contract of a disk, held to by the real one and by the one in memory; and what only one of them does."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

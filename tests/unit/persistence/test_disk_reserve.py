@@ -1,7 +1,5 @@
 """The disk reserve, and its use by the log (B50)."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """Key files, and encrypted logs, snapshots and archives under crashes, damage and wrong keys (B99)."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import count, product

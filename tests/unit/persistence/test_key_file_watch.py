@@ -1,7 +1,5 @@
 """A key file that changes under a running node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from twisted.internet.task import Clock

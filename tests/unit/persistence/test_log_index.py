@@ -1,7 +1,5 @@
 """Reading entries while the log is written, and a start that loads only the end of the log."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import random

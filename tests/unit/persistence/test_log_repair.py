@@ -1,7 +1,5 @@
 """Repairing damaged logs with entries from other members."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Truncations and flipped bits all over a small log (``offsets`` tries every one, and prints a table)."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.persistence.log_repair import LogRepair

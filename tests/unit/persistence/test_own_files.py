@@ -1,7 +1,5 @@
 """Files that other programs put into a data directory are neither read nor deleted."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The log on disk, as long as nothing is damaged."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from typing import Any

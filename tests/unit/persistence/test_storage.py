@@ -1,7 +1,5 @@
 """Storage as the driver uses it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """The contract of a worker, held to by the thread and by the one on a virtual clock."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

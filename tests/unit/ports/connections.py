@@ -1,7 +1,5 @@
 """Connections to the ports of a served node, which do not wait for responses."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import msgpack

@@ -4,8 +4,6 @@ The values come from the names of parameters and fields. A new row is sent witho
 it would only be refused.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The base class for tests of a served node with little memory left."""
 
-from __future__ import annotations
-
 import base64
 from dataclasses import replace
 

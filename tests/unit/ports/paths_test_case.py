@@ -1,7 +1,5 @@
 """The cluster for tests that send their requests through all paths."""
 
-from __future__ import annotations
-
 import traceback
 from dataclasses import replace
 from pathlib import Path

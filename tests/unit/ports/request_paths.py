@@ -1,7 +1,5 @@
 """The seven paths that a request can take through a node. Each sends several requests in one turn of the reactor."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """Keys that are not UTF-8, on the HTTP and RPC ports of a simulated cluster."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """Writes that only delete pass on every path while a disk, the memory or a quota is full."""
 
-from __future__ import annotations
-
 import json
 
 from raftkv import errors

@@ -1,7 +1,5 @@
 """However a request ends, reference counting frees it and its connection. A node cannot rely on the collector."""
 
-from __future__ import annotations
-
 import gc
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """The requests of all ports share the memory that a full node has left."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 

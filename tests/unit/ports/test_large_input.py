@@ -1,7 +1,5 @@
 """Input that takes many times its size when it is parsed: it is bounded, and parsed only for an admitted sender."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 from raftkv.kvstore.commands import DELETE

@@ -1,7 +1,5 @@
 """A node logs each limit that it reaches, and the unread events of all watches share one of them."""
 
-from __future__ import annotations
-
 from twisted.logger import formatEvent, globalLogPublisher
 
 from raftkv.kvstore import commands

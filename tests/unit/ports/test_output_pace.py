@@ -1,7 +1,5 @@
 """Output keeps pace with input: events do not fall behind writes, and a long response does not hold up others."""
 
-from __future__ import annotations
-
 from raftkv.kvstore import commands
 from raftkv.web.http2.http2_frames import DEFAULT_WINDOW_BYTES, MAX_31_BITS
 from tests import marks

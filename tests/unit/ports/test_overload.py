@@ -1,7 +1,5 @@
 """An overloaded node refuses the same requests on every path, and gRPC measures the wait in its connections."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

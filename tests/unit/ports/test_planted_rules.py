@@ -1,7 +1,5 @@
 """A rule that is added to one of the functions ``checked_*`` of ``command_checks`` holds on every path."""
 
-from __future__ import annotations
-
 import json
 from types import FunctionType
 

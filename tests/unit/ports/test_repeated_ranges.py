@@ -1,7 +1,5 @@
 """A range that is read repeatedly comes from a cache over gRPC and RPC, under the same rules as any other."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from raftkv.etcd.etcd_messages import MESSAGES

@@ -1,7 +1,5 @@
 """One table of refusals for all seven paths of a request: each refusal is the same, and spares the write beside it."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import dataclass, field
 

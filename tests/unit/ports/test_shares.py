@@ -1,7 +1,5 @@
 """One namespace or user cannot use up what the others need: reserves, and the allowance for renewals and releases."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from raftkv import errors

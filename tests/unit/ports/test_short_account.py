@@ -1,7 +1,5 @@
 """A shortage of memory harms few clients, and those only for a while."""
 
-from __future__ import annotations
-
 from raftkv.kvstore import commands
 from raftkv.protocols.rpc_port.rpc_messages import GET
 from raftkv.web.http2.http2_frames import FRAME_BYTES

@@ -1,7 +1,5 @@
 """The log of slow requests: on every path through a node, and with each cause."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from dataclasses import replace

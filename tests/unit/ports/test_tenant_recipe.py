@@ -1,7 +1,5 @@
 """The worst requests of one tenant under the limits that ``docs/tenants.md`` gives. Work is counted in keys."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

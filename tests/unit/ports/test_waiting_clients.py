@@ -1,7 +1,5 @@
 """On every port, a large request queues once, and a login costs nothing after its client has left."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The base class for tests of Raft ports in a memory network."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The base class for tests of an RPC port and its clients in a memory network."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

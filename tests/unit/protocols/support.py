@@ -1,7 +1,5 @@
 """Fakes for the tests of the protocols: node identities, a network in memory, and a log that can be read."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed

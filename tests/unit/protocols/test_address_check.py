@@ -1,7 +1,5 @@
 """The check of a node's advertised addresses."""
 
-from __future__ import annotations
-
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The callers of forwarded writes on the RPC port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.errors import BadRequest, Forbidden

@@ -1,7 +1,5 @@
 """The term of a forwarded write on the RPC port."""
 
-from __future__ import annotations
-
 from raftkv.errors import BadRequest
 from raftkv.kvstore.commands import OK, put
 from raftkv.protocols.handshake import Purpose

@@ -1,7 +1,5 @@
 """Line-delimited msgpack: complete messages, violations, and limits on hostile input."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The modules that the protocols import."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The call by which a node with a damaged log fetches entries: its encoding, and malformed requests and responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

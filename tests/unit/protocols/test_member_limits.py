@@ -1,7 +1,5 @@
 """All clients of a follower share its connection to the leader, so the limits of one client must not close it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.config import SETTINGS, Limits

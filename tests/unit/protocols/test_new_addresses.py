@@ -1,7 +1,5 @@
 """Members that find each other again after their addresses have changed."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 

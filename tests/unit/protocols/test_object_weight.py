@@ -1,7 +1,5 @@
 """The estimate of the memory that a partial message takes."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The Raft port: handshake, delivery, reconnection, and dropped messages."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 

@@ -1,7 +1,5 @@
 """The encoding of Raft messages: pinned bytes, round trips, and malformed messages."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The RPC port: requests and responses, validation, errors, forwarding and limits."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any

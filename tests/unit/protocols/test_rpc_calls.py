@@ -1,7 +1,5 @@
 """CALLs that read the store, and the limits on how many of them run and what they buffer."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv import errors

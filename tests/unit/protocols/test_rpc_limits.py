@@ -1,7 +1,5 @@
 """The limits over all connections to the RPC port, and which connection is closed above them (B70)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Connections between members that are slow, or dead without being closed."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Snapshot transfers between members: offer, resumption, limits, timeouts and reports."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """State probes of nodes without a data directory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Clients that speak another protocol than the port that they connect to."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -4,8 +4,6 @@ It checks the properties of Figure 3: election safety, log matching, leader comp
 also checks that committed entries are on a majority of the disks, and that no read index is outdated.
 """
 
-from __future__ import annotations
-
 import copy
 import random
 from collections import deque

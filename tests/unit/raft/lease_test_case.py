@@ -1,7 +1,5 @@
 """The base class for tests of a leader's lease."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

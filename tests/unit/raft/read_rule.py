@@ -4,8 +4,6 @@ When a leader answers a read without a lease, a majority must have sent it a mes
 A server that may have forgotten a vote of a later term is no such witness.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Creates one Raft core in a given state, and messages for it."""
 
-from __future__ import annotations
-
 from raftkv.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,

@@ -1,7 +1,5 @@
 """Bugs of other systems, by their number in ``tests/bugs.md``, as far as a core can show that it does not have them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

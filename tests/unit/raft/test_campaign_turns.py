@@ -1,7 +1,5 @@
 """When the followers of a silent leader campaign."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.disk_condition import Room

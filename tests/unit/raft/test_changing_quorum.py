@@ -4,8 +4,6 @@ They must use the majorities that count at that moment: both of a joint configur
 is the only voter.
 """
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.configuration import Configuration

@@ -1,7 +1,5 @@
 """A leader whose process has ended is missed at once: who may campaign early and who may vote, and what is kept."""
 
-from __future__ import annotations
-
 from raftkv.raft.disk_condition import Room
 from raftkv.raft.messages import RequestVote, RequestVoteResponse
 from raftkv.raft.node import RaftNode

@@ -1,7 +1,5 @@
 """How followers receive the commit index without a message of its own (``announce_commit_at_once`` is off)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Configurations as values: what is valid, how one becomes another, which one is in force."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Full disks: their effect on leadership, appends and replication (B50)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

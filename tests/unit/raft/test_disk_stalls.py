@@ -1,7 +1,5 @@
 """A disk that stalls: when a server notices, and what it no longer does then."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.disk_condition import StallDetector

@@ -1,7 +1,5 @@
 """The overlapping read requests of a follower."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.reads import MAX_UNDER_WAY, ForwardedReads

@@ -6,8 +6,6 @@ Every choice comes from one seed, which a failure prints; the checkers of :mod:`
 :mod:`tests.unit.raft.read_rule` look on after each step. ``RAFTKV_FUZZ_SEEDS=FIRST:COUNT`` runs other seeds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

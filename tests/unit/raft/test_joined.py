@@ -1,7 +1,5 @@
 """A server that came to a running cluster under a name that another server may have had before."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

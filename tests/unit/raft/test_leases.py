@@ -1,7 +1,5 @@
 """Leader leases (thesis 6.4.1): what a leader may count on, and what its followers promise it."""
 
-from __future__ import annotations
-
 import math
 
 from raftkv.raft.messages import (

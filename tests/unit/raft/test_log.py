@@ -1,7 +1,5 @@
 """The log in memory: positions, bounds, truncation and what is stable."""
 
-from __future__ import annotations
-
 import random
 import sys
 

@@ -1,7 +1,5 @@
 """A server that starts from an old copy of its disk, and meets a leader to which it had acknowledged later entries."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

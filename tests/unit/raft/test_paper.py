@@ -1,7 +1,5 @@
 """The claims of the Raft paper, section by section; each test quotes the sentence that it checks."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import InvariantViolation, NotLeader

@@ -1,7 +1,5 @@
 """The progress of a peer: three states, a limited window, and late responses."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.progress import PeerProgress, ProgressState, Window

@@ -1,7 +1,5 @@
 """Majorities compared with a simple reference implementation."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 

@@ -1,7 +1,5 @@
 """A linearizable read between writes causes no messages beside its own."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.messages import Heartbeat, HeartbeatResponse, ReadIndexRequest, ReadIndexResponse

@@ -1,7 +1,5 @@
 """Entries that are only on disk: who gets them, how many at once, and changes of the log meanwhile."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

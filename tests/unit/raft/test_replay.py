@@ -1,7 +1,5 @@
 """Elections with a server that replays its log after a restart, and could not serve requests yet."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.ready import Role

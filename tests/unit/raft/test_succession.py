@@ -1,7 +1,5 @@
 """When a priority does not count; ``tests.unit.simulator.test_leader_priority`` has whole nodes."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.disk_condition import Room

@@ -1,7 +1,5 @@
 """Stand-ins for the core and the way to other nodes, as small as the tests of one service need."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

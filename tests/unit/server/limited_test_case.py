@@ -1,7 +1,5 @@
 """Three simulated nodes with a memory limit and two tenants."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from raftkv.kvstore import commands as c

@@ -1,7 +1,5 @@
 """The base class for tests that read the log events of a part."""
 
-from __future__ import annotations
-
 from twisted.logger import LogEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """The base class for tests of pending writes, with a fake Raft core and forwarder."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

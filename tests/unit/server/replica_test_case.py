@@ -1,7 +1,5 @@
 """The base class for tests of one assembled node, on a disk in memory and a test's clock."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

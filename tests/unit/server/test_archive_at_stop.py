@@ -1,7 +1,5 @@
 """What a node of three reports about its archive when it stops."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """Archiving a node's log: the entries, the schedule and errors."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import gc

@@ -1,7 +1,5 @@
 """Work in small steps: all of it gets done, in order, with a turn of the reactor between two steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The snapshots of a running node, as an operator takes and fetches them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """With what a node begins: the file that says how it came to its cluster, and what the configuration says of it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Three whole nodes: what an answer stands for, what a slow disk does, what a crash at the worst moment leaves."""
 
-from __future__ import annotations
-
 import dataclasses
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Cluster time continues from the last entry, never decreases, and does not use the wall clock."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.server.requests.proposals import ClusterClock

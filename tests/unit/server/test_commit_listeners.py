@@ -1,7 +1,5 @@
 """When a follower learns of a commit, with and without listeners."""
 
-from __future__ import annotations
-
 from raftkv.kvstore import commands
 from raftkv.kvstore.callers import ANONYMOUS
 from raftkv.server.driver import ANNOUNCEMENT_SECONDS

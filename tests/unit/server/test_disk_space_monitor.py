@@ -1,7 +1,5 @@
 """Monitoring the free disk space, and the reports to the core."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The driver: one turn at a time, in the order of ``Ready``, and not one step after a failure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A recalled or late result does not report a lock or a lease that has ended."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

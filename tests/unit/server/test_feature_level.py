@@ -1,7 +1,5 @@
 """A leader runs all writes at the highest feature level, whatever the stored data has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.kvstore.commands import OK, delete_range, lock, put, set_feature_level, transaction, with_label

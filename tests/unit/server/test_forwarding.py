@@ -1,7 +1,5 @@
 """Forwarded writes whose leader is lost: which of them are sent again, and that none is applied twice."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.errors import BadRequest, OutcomeUnknown, ProposalDropped

@@ -1,7 +1,5 @@
 """Writes that are refused or accepted while disks are full (B50)."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import DiskFull, Overloaded

@@ -1,7 +1,5 @@
 """An exception that interrupts a change of the state stops the node; one in a report does not."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 

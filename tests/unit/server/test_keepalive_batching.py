@@ -1,7 +1,5 @@
 """On a busy leader, keepalives wait for the next write."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.errors import ShuttingDown

@@ -1,7 +1,5 @@
 """Nodes whose keys change while they run (B99)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

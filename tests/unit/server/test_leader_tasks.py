@@ -1,7 +1,5 @@
 """Sessions whose clients have long gone: when their end is proposed, and by whom."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Sequence
 from typing import Any

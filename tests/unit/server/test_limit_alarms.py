@@ -4,8 +4,6 @@ A new setting below ``limits`` needs an entry in ``LASTING`` or ``PASSING``. The
 storage engine; ``test_delete_memory.py`` tests its alarm.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The labels of locks in a cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests import marks

@@ -1,7 +1,5 @@
 """Requests for locks that wait: on one node by itself, and on three over a change of leader."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Serving log entries to a node with a damaged log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

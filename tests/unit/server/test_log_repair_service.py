@@ -1,7 +1,5 @@
 """The repair of a damaged log: which members are asked, how long, and when entries count as lost."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

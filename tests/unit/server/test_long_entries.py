@@ -1,7 +1,5 @@
 """Three nodes in the middle of an entry that takes seconds. The simulator's checks compare their states."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

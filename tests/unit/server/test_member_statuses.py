@@ -1,7 +1,5 @@
 """The statuses of all members, as one of them collects them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.unit.server.trio import NAMES, TrioTestCase

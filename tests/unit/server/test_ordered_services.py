@@ -1,7 +1,5 @@
 """Services that start in order and stop in reverse, each after the one before has stopped."""
 
-from __future__ import annotations
-
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock

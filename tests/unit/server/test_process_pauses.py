@@ -1,7 +1,5 @@
 """Simulated nodes whose processes do not run for a while."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.logger import capturedLogs, formatEvent

@@ -1,7 +1,5 @@
 """Writes on their way: batching, forwarding, and exactly one true answer for each."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node whose state differs from the majority's: it stops serving, fetches theirs, and serves again."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The messages and actions of a node that cannot reach other members."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Any

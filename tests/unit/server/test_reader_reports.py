@@ -1,7 +1,5 @@
 """Long reads at a follower, while the leader compacts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """When a node says that it is ready: once it has what the leader had committed when it was asked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import count

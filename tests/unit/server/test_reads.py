@@ -1,7 +1,5 @@
 """Read barriers: one question a turn, served only when applied, and never without an answer."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The callback of a request starts further requests, as a connection with pipelined requests does."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from raftkv.errors import RaftKVError

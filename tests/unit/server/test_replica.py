@@ -1,7 +1,5 @@
 """One node, whole, on virtual time and a disk in memory: what it promises, what it keeps, how it ends."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred

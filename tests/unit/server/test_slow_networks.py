@@ -1,7 +1,5 @@
 """Whole nodes with their real protocols and default timeouts, on simulated links that are slow or silent."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

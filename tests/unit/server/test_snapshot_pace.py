@@ -1,7 +1,5 @@
 """Snapshots and commits keep pace with the writes, and the log is kept only within limits in bytes."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Snapshots of several nodes: one after the other, and the leader's last."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """``raft.snapshotInterval`` and ``raft.snapshotThreshold`` mean what they say, for snapshots and for commits."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

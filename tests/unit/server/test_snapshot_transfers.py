@@ -1,7 +1,5 @@
 """The snapshot files of a node as the transfer between members sees them."""
 
-from __future__ import annotations
-
 import errno
 import random
 from typing import Any

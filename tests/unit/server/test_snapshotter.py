@@ -1,7 +1,5 @@
 """Snapshots of a running node: never ahead of its disk, never a mere line in the log, and no pause afterwards."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from dataclasses import replace

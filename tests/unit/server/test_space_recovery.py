@@ -1,7 +1,5 @@
 """The files that a node removes and keeps when its disk is full (B50)."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 

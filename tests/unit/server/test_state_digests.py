@@ -1,7 +1,5 @@
 """The comparison of state digests: majorities, differing nodes, and ties."""
 
-from __future__ import annotations
-
 import random
 from itertools import product
 

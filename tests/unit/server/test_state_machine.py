@@ -1,7 +1,5 @@
 """The state machine: entries in order, restores that replace the state and each other, readers who wait."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail

@@ -1,7 +1,5 @@
 """A snapshot with valid checksums and wrong content is a damaged one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.errors import CorruptData, Fenced

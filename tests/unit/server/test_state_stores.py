@@ -1,7 +1,5 @@
 """The contract of a state store, for snapshot files and for an engine."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 A new table needs an entry in ``GROWING`` or ``FIXED``. Its attributes are found in a real store.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple

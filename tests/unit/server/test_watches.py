@@ -1,7 +1,5 @@
 """Watches in a cluster of three nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Writes of users in a cluster: the wait for account changes, forwarded callers, and initial accounts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

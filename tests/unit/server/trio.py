@@ -1,7 +1,5 @@
 """Three whole nodes in virtual time, and a note of every finished sync and every answer, in their order."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The base class for tests of the simulated cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

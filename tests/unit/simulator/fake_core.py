@@ -1,7 +1,5 @@
 """The state of a Raft core as the checkers see it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from raftkv.raft.configuration import Configuration

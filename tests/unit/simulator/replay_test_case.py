@@ -1,7 +1,5 @@
 """The base class for tests that replay a log against the reference store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """A founder that was away from the first seconds of its cluster, with the real protocols of the Raft port."""
 
-from __future__ import annotations
-
 from raftkv.server.node import assemble
 from tests import marks
 from tests.simulator.checked_cluster import CheckedCluster

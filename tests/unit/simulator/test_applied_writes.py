@@ -1,7 +1,5 @@
 """The log determines the outcomes of writes, and contradictions with the results of clients are detected."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

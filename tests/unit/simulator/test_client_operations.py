@@ -1,7 +1,5 @@
 """The operations of simulated clients are complete, valid and identifiable."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

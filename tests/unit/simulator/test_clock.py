@@ -1,7 +1,5 @@
 """Virtual time, and the clocks of processes, which can drift, pause and end."""
 
-from __future__ import annotations
-
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.task import LoopingCall
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Leaders that end, or only seem to: their connections are closed, and the followers elect another leader at once."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.ready import Role

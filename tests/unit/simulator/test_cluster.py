@@ -1,7 +1,5 @@
 """A simulated cluster with faults that the test injects itself."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.errors import RaftKVError

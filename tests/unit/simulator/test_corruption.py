@@ -1,7 +1,5 @@
 """How the simulator corrupts a store."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

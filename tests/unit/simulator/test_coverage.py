@@ -1,7 +1,5 @@
 """Which situations of a cluster count as different."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.ready import Role

@@ -1,7 +1,5 @@
 """Damaged and full disks, and how nodes may react to them."""
 
-from __future__ import annotations
-
 import errno
 import random
 

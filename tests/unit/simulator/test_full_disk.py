@@ -1,7 +1,5 @@
 """When the leader's disk fills up, another node leads at once, and leadership does not return to the full disk."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The manual's remedy for full disks, delete and compact, works whichever disk fills first."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Where leadership goes: ``raft.leaderPriority``, and the order of the candidates after a leader has ended."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The checks of leases and locks, with hand-written logs and histories."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv.interfaces import Command

@@ -1,7 +1,5 @@
 """The checks of lease reads and stale reads."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore.commands import OK, delete, in_session, pack_batch, put

@@ -1,7 +1,5 @@
 """Histories that are linearizable, and histories that are not."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

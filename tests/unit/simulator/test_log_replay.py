@@ -1,7 +1,5 @@
 """The reference store, and the checks that compare results with it, with hand-written runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The simulated network: which messages arrive, and which nodes are notified of failures."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Sequence

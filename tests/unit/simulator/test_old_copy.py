@@ -1,7 +1,5 @@
 """A follower of a simulated cluster that starts from an old copy of its disk."""
 
-from __future__ import annotations
-
 from raftkv.errors import RaftKVError
 from raftkv.monitoring.alarms import ALARMS
 from raftkv.server import driver

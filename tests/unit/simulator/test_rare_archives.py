@@ -1,7 +1,5 @@
 """Rare events of archives that the simulator must accept. They are scripted, since few seeds have them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """The safety checker detects each violation of Figure 3, and allows everything else."""
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import dataclass
 

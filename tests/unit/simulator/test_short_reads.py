@@ -1,7 +1,5 @@
 """Reads in one round trip: how long they take, and each condition of ``docs/decisions/short-reads.md``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

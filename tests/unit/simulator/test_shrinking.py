@@ -1,7 +1,5 @@
 """Failing runs are reduced, and still fail in the same way."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulator.churn import Churn

@@ -1,7 +1,5 @@
 """How long three nodes with the default timeouts need to replace a leader that has gone silent."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """When the leader's disk hangs, another node takes over, writes continue, and leadership does not return."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster stays in service when disks with a reserve fill up, and when logs are damaged (B50, B41)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rates, send buffers, back-off and silence of the simulated connections."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.internet.protocol import Factory, Protocol

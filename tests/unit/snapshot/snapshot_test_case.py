@@ -1,7 +1,5 @@
 """The base class for tests of snapshot files on a disk in memory."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.errors import CorruptData

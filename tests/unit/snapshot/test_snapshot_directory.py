@@ -1,7 +1,5 @@
 """Snapshot files: written, received, verified, listed, pruned."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

@@ -1,7 +1,5 @@
 """When a snapshot is due, whose turn it is, and what of the log may go."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.snapshot.snapshot_policy import SnapshotRule, SnapshotTurn, UnsavedLog, compaction_index, turn_of

@@ -1,7 +1,5 @@
 """Taking and restoring snapshots in slices, beside other work."""
 
-from __future__ import annotations
-
 import errno
 import gc
 from collections.abc import Iterator

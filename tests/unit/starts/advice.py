@@ -1,7 +1,5 @@
 """An operator who knows only what ``raftkv doctor`` and a refused node print, and does what they say."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

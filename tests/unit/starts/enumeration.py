@@ -1,7 +1,5 @@
 """All starts of three nodes, and what must hold after each. :mod:`tests.unit.starts.advice` has the operator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from itertools import combinations_with_replacement, product

@@ -3,8 +3,6 @@
 Unlike ``SimulatedCluster``, they need not form one cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial

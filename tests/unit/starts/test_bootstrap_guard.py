@@ -1,7 +1,5 @@
 """A node whose file names no other node gets further voters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Starts of nodes that have the file ``has-data``."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Members that exchange their addresses and lose their disks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """What the nodes of a new cluster log while they start one after the other."""
 
-from __future__ import annotations
-
 from twisted.logger import LogEvent, LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Machines that are replaced under new names. The nodes run the real protocols, with a simulated source."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

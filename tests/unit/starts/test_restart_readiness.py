@@ -1,7 +1,5 @@
 """When a restarted node is ready, the next one may stop. The nodes run the real protocols of both ports."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import permutations
 

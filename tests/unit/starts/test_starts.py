@@ -1,7 +1,5 @@
 """A sample of all starts, and those that need more than three nodes or several steps."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

@@ -1,7 +1,5 @@
 """Leadership moves only to a node that the others can use. The nodes run the real protocols of both ports."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.cluster_checks import check_cluster

@@ -1,7 +1,5 @@
 """Tools that start a whole set of new machines, in a cluster with ``discovery.voters``."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.logger import capturedLogs, formatEvent

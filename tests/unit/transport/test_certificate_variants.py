@@ -1,7 +1,5 @@
 """Files as other tools write them, which nodes and clients accept alike."""
 
-from __future__ import annotations
-
 import pickle
 import shutil
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The control socket, on the real reactor."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

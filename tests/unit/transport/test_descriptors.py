@@ -1,7 +1,5 @@
 """How file descriptors are divided."""
 
-from __future__ import annotations
-
 import resource
 
 from twisted.trial.unittest import SynchronousTestCase

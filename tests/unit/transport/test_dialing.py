@@ -1,7 +1,5 @@
 """Outgoing connections on real sockets."""
 
-from __future__ import annotations
-
 from twisted.internet import reactor
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.error import ConnectError, ConnectingCancelledError

@@ -1,7 +1,5 @@
 """The files in ``tls.dir``: what a node accepts, and what happens when they change."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from datetime import timedelta

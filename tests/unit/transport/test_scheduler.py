@@ -1,7 +1,5 @@
 """The scheduler that shares the turns of a reactor among all clients."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

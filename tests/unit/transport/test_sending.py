@@ -1,7 +1,5 @@
 """Bytes that leave at once, over real sockets of Twisted's own transports, and over others."""
 
-from __future__ import annotations
-
 import socket
 import tracemalloc
 from typing import Any

@@ -1,7 +1,5 @@
 """What the ports and the dials of a node accept in each ``tls.mode``."""
 
-from __future__ import annotations
-
 import json
 import selectors
 import socket

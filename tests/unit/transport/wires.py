@@ -1,7 +1,5 @@
 """Nodes' TLS layers and clients that are connected in memory."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from dataclasses import replace

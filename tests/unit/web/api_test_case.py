@@ -1,7 +1,5 @@
 """Test cases that send each request to two servers, with and without the direct path, and compare the responses."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, replace

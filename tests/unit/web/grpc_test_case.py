@@ -1,7 +1,5 @@
 """The ``h2`` library as a client of a site in memory. A test answers the calls in place of etcd's API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The base class for tests of streams of events."""
 
-from __future__ import annotations
-
 from tests.unit.web.api_test_case import (
     WatchApiTestCase,
     head_and_rest,

@@ -1,7 +1,5 @@
 """The base class for tests of the routes for leases and locks."""
 
-from __future__ import annotations
-
 from tests.unit.web.api_test_case import ApiTestCase, Response
 
 

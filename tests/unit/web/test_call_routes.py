@@ -1,7 +1,5 @@
 """The route ``POST /v1/calls``, whose calls behave like requests of their own."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 

@@ -1,7 +1,5 @@
 """Status, members, health and metrics, through both servers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Conditional requests, and what caches may keep, through both servers."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

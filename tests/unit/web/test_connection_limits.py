@@ -1,7 +1,5 @@
 """Limits on the memory and reactor time that one client can use; through both servers (B70)."""
 
-from __future__ import annotations
-
 from twisted.logger import LogEvent, globalLogPublisher
 
 from raftkv.web.http.http_connection import MAX_KLEIN_REQUESTS

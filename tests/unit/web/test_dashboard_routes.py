@@ -1,7 +1,5 @@
 """The dashboard: which clients get it, and how browsers cache it."""
 
-from __future__ import annotations
-
 import gzip
 import re
 

@@ -1,7 +1,5 @@
 """Responses to bad input and to failures of the store, through both servers."""
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import replace
 

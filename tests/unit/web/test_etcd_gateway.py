@@ -1,7 +1,5 @@
 """The HTTP side of etcd's JSON gateway, through both servers."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Watches as a browser's EventSource uses them: it gives up for good on any status but 200."""
 
-from __future__ import annotations
-
 from raftkv.config import Limits
 from raftkv.errors import Fenced, NoLeader, RaftKVError, RequestTimeout
 from raftkv.kvstore.commands import compact, put

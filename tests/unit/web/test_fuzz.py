@@ -3,8 +3,6 @@
 All seeds are fixed, so that failures are repeatable. A failure shows its seed and the data.
 """
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """gRPC on the HTTP port, with ``h2`` as the peer (B107)."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.logger import capturedLogs, formatEvent

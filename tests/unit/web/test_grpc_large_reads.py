@@ -1,7 +1,5 @@
 """Large reads over gRPC wait for memory, with etcd's API and a store behind the connection."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

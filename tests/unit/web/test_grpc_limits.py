@@ -1,7 +1,5 @@
 """Malformed frames, floods and silent clients over HTTP/2 lose their connection, and others are served (B107)."""
 
-from __future__ import annotations
-
 from random import Random
 
 import hpack

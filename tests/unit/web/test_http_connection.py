@@ -1,7 +1,5 @@
 """HTTP/1.1 as bytes: order, persistence, bodies, limits, deadlines; through both servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

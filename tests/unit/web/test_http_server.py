@@ -1,7 +1,5 @@
 """The server as a service, and connections of both kinds of transport."""
 
-from __future__ import annotations
-
 import socket
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """Internal errors, disconnecting clients, and the log; on both servers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

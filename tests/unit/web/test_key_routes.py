@@ -1,7 +1,5 @@
 """The endpoints of single keys, through both servers."""
 
-from __future__ import annotations
-
 import base64
 
 from twisted.internet.protocol import connectionDone

@@ -1,7 +1,5 @@
 """The Klein application as the only table of routes, and as a resource of Twisted's own server."""
 
-from __future__ import annotations
-
 from treq.testing import StubTreq
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase

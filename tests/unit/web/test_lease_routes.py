@@ -1,7 +1,5 @@
 """Leases, and keys that have one, through both servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv import errors

@@ -1,7 +1,5 @@
 """Locks, elections, and writes that depend on a lock, through both servers."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

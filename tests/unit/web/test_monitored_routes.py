@@ -1,7 +1,5 @@
 """The patterns of routes in the files for Prometheus and Grafana cover all protocols."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

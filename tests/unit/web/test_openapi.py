@@ -1,7 +1,5 @@
 """The OpenAPI description of the HTTP API."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import partial

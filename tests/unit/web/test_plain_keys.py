@@ -1,7 +1,5 @@
 """The short path for plain requests, compared with Klein's, and the batches of connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

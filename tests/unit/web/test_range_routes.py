@@ -1,7 +1,5 @@
 """``GET`` and ``DELETE /v1/kv``, and reads of the past, through both servers."""
 
-from __future__ import annotations
-
 import base64
 import json
 import pickle

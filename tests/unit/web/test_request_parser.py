@@ -1,7 +1,5 @@
 """Request lines, header blocks and chunked bodies."""
 
-from __future__ import annotations
-
 from itertools import product
 from urllib.parse import unquote_to_bytes
 

@@ -1,7 +1,5 @@
 """Answers whose body comes in pieces, through both servers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred, succeed

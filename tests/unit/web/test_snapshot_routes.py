@@ -1,7 +1,5 @@
 """The endpoints for snapshots, through both servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftkv import errors

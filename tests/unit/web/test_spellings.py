@@ -1,7 +1,5 @@
 """Requests as people, browsers and HTTP libraries spell them, through both servers."""
 
-from __future__ import annotations
-
 from tests.unit.web.api_test_case import ApiTestCase
 
 

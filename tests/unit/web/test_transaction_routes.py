@@ -1,7 +1,5 @@
 """``POST /v1/txn`` and ``POST /v1/increment``, through both servers."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Watches over HTTP, as streams and as long polls, through both servers."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, ClassVar
 

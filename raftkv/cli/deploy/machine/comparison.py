@@ -4,8 +4,6 @@ The installer runs this file with the Python of an installed release, so it uses
 has too. It reads a request in JSON, and prints its findings in JSON.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

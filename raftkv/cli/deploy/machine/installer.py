@@ -4,8 +4,6 @@
 noted there before it is made, so the next run completes one that a crash has interrupted.
 """
 
-from __future__ import annotations
-
 import difflib
 import hashlib
 import json

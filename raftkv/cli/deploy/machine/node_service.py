@@ -1,7 +1,5 @@
 """The node of this machine: its unit, its control socket and its data directory."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

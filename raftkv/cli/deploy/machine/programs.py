@@ -4,8 +4,6 @@
 environment with the id of its wheel.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The paths, commands, sockets and time of a node's machine. The installer reaches the machine only through this."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

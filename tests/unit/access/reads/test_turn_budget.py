@@ -1,7 +1,5 @@
 """Work shared out over the turns of the reactor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.task import Clock

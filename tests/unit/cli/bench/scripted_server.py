@@ -1,7 +1,5 @@
 """A server whose responses to the load generator a test decides."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Which responses count in a load that uses a client."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

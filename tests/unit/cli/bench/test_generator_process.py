@@ -1,7 +1,5 @@
 """Orders to a running load, its reports, and a generator in its own process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Any

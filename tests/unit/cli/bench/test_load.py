@@ -1,7 +1,5 @@
 """The description of a load: its keys, its mix, and its encoding."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Deleting the keys of a load: all of them, no others, and only a few at once."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.cli.bench.load import Load

@@ -1,7 +1,5 @@
 """Exact percentiles, percentiles in bounded memory, and histograms."""
 
-from __future__ import annotations
-
 import math
 import random
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The load generators on sockets against a test server: outstanding requests, errors, and lost connections."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """The mirror's client, with a server that answers like a proxy."""
 
-from __future__ import annotations
-
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 

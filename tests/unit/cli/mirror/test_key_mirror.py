@@ -1,7 +1,5 @@
 """B108: a mirror between two simulated clusters."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """Host names and silent machines on the loopback interface."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from itertools import count

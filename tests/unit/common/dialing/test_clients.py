@@ -1,7 +1,5 @@
 """The clients, the command and the mirror with host names, on real sockets."""
 
-from __future__ import annotations
-
 import socket
 import threading
 

@@ -1,7 +1,5 @@
 """Whole nodes on a virtual clock, whose host names have a slow or failing resolver."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

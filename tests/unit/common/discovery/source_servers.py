@@ -1,7 +1,5 @@
 """Small servers on loopback, each in a thread: a name server, and one that sends any bytes."""
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import threading

@@ -1,7 +1,5 @@
 """The names of sources, DNS, and servers that answer badly. Functional tests use a real etcd and Consul."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

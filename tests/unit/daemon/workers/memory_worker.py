@@ -1,7 +1,5 @@
 """An HTTP worker in the process of a test: both ends of the link are real, and a clock delivers their bytes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Repeats the test cases of other modules with HTTP workers."""
 
-from __future__ import annotations
-
 import json
 from importlib import import_module
 from typing import Any

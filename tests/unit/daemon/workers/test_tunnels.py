@@ -1,7 +1,5 @@
 """What the node still decides about connections whose sockets are in workers."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

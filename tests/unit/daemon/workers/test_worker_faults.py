@@ -1,7 +1,5 @@
 """Workers in front of a simulated cluster with accounts."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Each rule of :class:`DeleteMemory`, on a bare store and with rooms that the tests set."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.logger import capturedLogs, formatEvent

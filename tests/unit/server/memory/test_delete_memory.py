@@ -1,7 +1,5 @@
 """Three simulated nodes with a storage engine delete more than their memory holds."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from dataclasses import dataclass, replace

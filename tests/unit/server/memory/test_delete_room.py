@@ -1,7 +1,5 @@
 """Followers report their room for deleted records, and the leader combines those of unequal voters."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred

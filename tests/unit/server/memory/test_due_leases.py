@@ -1,7 +1,5 @@
 """Which due leases end together, and which pass a large one; on a bare store."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.kvstore import Store

@@ -1,7 +1,5 @@
 """Three simulated nodes whose memory fills up."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Writes that return records wait for the memory of their results."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from raftkv.config import Limits

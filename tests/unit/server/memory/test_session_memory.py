@@ -1,7 +1,5 @@
 """Three simulated nodes whose clients make them keep answers."""
 
-from __future__ import annotations
-
 from raftkv.cli.cluster_checks import check_cluster
 from raftkv.errors import DiskFull, LimitReached
 from raftkv.kvstore import commands as c

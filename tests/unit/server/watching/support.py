@@ -1,7 +1,5 @@
 """A store with its watches, without the rest of the node, and readers that check what they receive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compares watches with a complete history: no event is lost, repeated or out of order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

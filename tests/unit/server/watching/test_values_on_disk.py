@@ -1,7 +1,5 @@
 """Watches of large values that a storage engine has left on disk."""
 
-from __future__ import annotations
-
 from raftkv.interfaces.watches import WatchRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import delete_range, put

@@ -1,7 +1,5 @@
 """Watches: their events, progress notifications and errors."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Finding the watches for a change without checking all of them."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from hypothesis import given

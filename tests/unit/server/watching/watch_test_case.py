@@ -1,7 +1,5 @@
 """The base class for tests of watches on a store, with a receiver that records its events."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from twisted.trial.unittest import SynchronousTestCase

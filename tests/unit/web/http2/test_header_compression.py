@@ -1,7 +1,5 @@
 """HPACK, compared with the ``hpack`` library (B107)."""
 
-from __future__ import annotations
-
 from random import Random
 
 import hpack
