@@ -32,6 +32,7 @@ from raftkv.cli.deploy.machine_survey import (
     existing_cluster,
     is_same_cluster,
     refuse_lost_majority,
+    refuse_skipped_release,
     refuse_unknown_voters,
 )
 from raftkv.cli.deploy.ssh_machines import NeedsBundle, SshMachines, Unreachable
@@ -200,6 +201,8 @@ class Deployment:
         if not holders:
             return self._plan_first_start(hosts)
         cluster = existing_cluster(record, holders, adopts=adopts)
+        members_of_cluster = [host for host, each in stored.items() if is_same_cluster(each, cluster)]
+        refuse_skipped_release({host: machines[host] for host in members_of_cluster}, self._folder.program.version)
         self._note(cluster)
         empty = [host for host in hosts if host in emptied or not machines[host].stored]
         views = [machines[host] for host in holders if machines[host].members]

@@ -24,13 +24,14 @@ class FolderProgram:
     """The program that the machines should run. The folder changes only in :meth:`keep`.
 
     :ivar ids: with the architecture of each; empty if the machines keep what they have.
+    :ivar version: of raftkv in it; empty if it is not known.
     """
 
     def __init__(self, folder: Path, record: Record) -> None:
         self._folder = folder
         self._record = record
         self.ids = dict(record.program_ids)
-        self._version = record.version
+        self.version = record.version
         self._wheel = next((folder / WHEELS / record.wheel_id).glob("*.whl"), None) if record.wheel_id else None
         self._bundles = {
             its: path for each, its in self.ids.items() for path in folder.glob(f"{BUNDLES}/*{each}.tar.gz")
@@ -44,7 +45,7 @@ class FolderProgram:
     def name(self, architecture: str) -> str:
         """Return the version and the id that such machines get."""
         ids = [each for each, its in self.ids.items() if its == architecture] or list(self.ids)
-        return f"{self._version} ({ids[-1]})" if ids else "the installed program"
+        return f"{self.version} ({ids[-1]})" if ids else "the installed program"
 
     def replace(self, paths: Sequence[Path], architectures: Collection[str], builder: Builder) -> None:
         """Take a clone, a wheel, or bundles in place of the folder's program."""
@@ -78,7 +79,7 @@ class FolderProgram:
         record = self._record
         if self.ids.keys().isdisjoint(record.program_ids):
             record.wheel_id = ""
-        record.program_ids, record.version = dict(self.ids), self._version
+        record.program_ids, record.version = dict(self.ids), self.version
         if self._wheel:
             record.wheel_id = hashlib.sha256(self._wheel.read_bytes()).hexdigest()[:16]
             self._wheel = _copy(self._wheel, self._folder / WHEELS / record.wheel_id / self._wheel.name)
@@ -91,7 +92,7 @@ class FolderProgram:
         self.ids[bundle.id] = bundle.architecture
         self._bundles[bundle.architecture] = bundle.path
         self._unsaved.append(bundle)
-        self._version = bundle.version
+        self.version = bundle.version
 
 
 class Builder:

@@ -1,5 +1,6 @@
 """What the machines of a folder have, and whether ``raftkv deploy`` may change them. It contacts no machine."""
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -130,6 +131,23 @@ def refuse_lost_majority(members: Mapping[str, Mapping[str, Any]], empty: Iterab
     if lost and 2 * len(lost) >= len(voters):
         message = f"the majority is lost: {len(lost)} of {len(voters)} voters have no data ({', '.join(lost)})"
         raise Failure(message, "no_leader", advice="see 'Lost majority' in the manual")
+
+
+def refuse_skipped_release(machines: Mapping[str, Machine], version: str) -> None:
+    """Fail if a running node is more than one minor release from a version, since the two would refuse each other."""
+
+    def is_far(present: str) -> bool:
+        old, new = (re.match(r"(\d+)\.(\d+)", each) for each in (present, version))
+        return bool(old and new and old[1] == new[1] and abs(int(old[2]) - int(new[2])) > 1)
+
+    running = {host: each.version or "" for host, each in machines.items() if each.is_running}
+    if far := [f"{present} on {host}" for host, present in running.items() if is_far(present)]:
+        raise Failure(
+            f"{version} does not work beside {', '.join(far)}",
+            "failed",
+            advice="deploy each minor release in turn, or first stop these nodes with 'systemctl stop raftkv'; "
+            "see 'From an older release' in the manual",
+        )
 
 
 def refuse_unknown_voters(members: Mapping[str, Mapping[str, Any]], hosts: Collection[str]) -> None:

@@ -59,6 +59,14 @@ MUTANTS = (
         FOLDER,
     ),
     _mutant(
+        "deploy-skips-a-release",
+        "A running cluster gets no release that refuses its nodes.",
+        "machine_survey.py",
+        "int(new[2])) > 1",
+        "int(new[2])) > 2",
+        RUNS,
+    ),
+    _mutant(
         "restore-leaves-copies-valid",
         "A restore makes all other copies of the folder stale.",
         "deployment.py",
