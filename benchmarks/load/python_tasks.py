@@ -138,7 +138,7 @@ def _cache(address: str) -> None:
 
 
 def _aetcd_cache(address: str) -> None:
-    """Likewise for a dict. aetcd reads a range in one response."""
+    """Fill a dict with all keys. aetcd reads a range in one response."""
     import aetcd
 
     host, _, port = address.rpartition(":")

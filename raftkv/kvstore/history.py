@@ -116,7 +116,7 @@ class History:
 
     @property
     def retained_bytes(self) -> int:
-        """The same with the objects of the previous records, and the tombstones."""
+        """Size of the previous values, the objects of their records, and the tombstones."""
         return sum(self._replaced) + sum(self._objects) + retained_bytes(self._tail)
 
     def last_replacing(self, size_bytes: int) -> int:

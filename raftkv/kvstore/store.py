@@ -503,7 +503,7 @@ class Store:
 
     @property
     def retained_bytes(self) -> int:
-        """The same with the objects around these values: the memory that a compaction can free."""
+        """Size of the replaced values with the objects around them: the memory that a compaction can free."""
         return self._records.history.retained_bytes
 
     @property

@@ -50,7 +50,7 @@ class FileCipher:
         return b"".join(self.seal_in_parts(payload, context)) if self.label else payload
 
     def seal_in_parts(self, payload: bytes, context: bytes) -> tuple[bytes, bytes]:
-        """Likewise, with the nonce at its end apart: a copy of a large payload costs more than its encryption."""
+        """Return a payload as it is stored, with its final nonce apart: a large copy costs more than the encryption."""
         return payload, b""
 
     def unseal(self, stored: bytes, context: bytes) -> bytes | None:

@@ -57,7 +57,7 @@ class Condition:
 
     @property
     def expect(self) -> int | None:
-        """The same as the ``expect`` of a PUT or DELETE command, ``None`` if that cannot express it."""
+        """The condition as the ``expect`` of a PUT or DELETE command, ``None`` if that cannot express it."""
         if self.are_allowed:
             return next(iter(self.revisions)) if len(self.revisions) == 1 else None
         if not self.revisions:

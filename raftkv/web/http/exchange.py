@@ -56,7 +56,7 @@ class ExchangeObserver:
         """The response is about to be sent, unless the client has disconnected."""
 
     def streaming(self, exchange: Exchange, response: StreamedResponse) -> StreamedResponse:
-        """Likewise; return the response to send."""
+        """A stream is about to begin; return the response to send."""
         return response
 
     def abandoned(self, exchange: Exchange) -> None:
