@@ -2,7 +2,7 @@
 
 import os
 
-__version__ = "0.12.0"
+__version__ = "0.13.0"
 
 
 def _check_distributions(folder: str) -> None:
