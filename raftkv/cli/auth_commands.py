@@ -16,7 +16,7 @@ from raftkv.cli.failures import CONDITION_STATUS, Failure, failure_of
 from raftkv.cli.key_file_commands import key_file_option, keyring_of
 from raftkv.cli.printing import cell_text, print_table, progress_bar
 from raftkv.cli.user_commands import PATHS, account_path, rights_rows
-from raftkv.errors import NotFound, RaftKVError, Unauthenticated
+from raftkv.errors import RaftKVError, Unauthenticated
 
 _PAGE_SIZE = 1000
 
@@ -150,10 +150,7 @@ def apply(calls: ClusterCalls, file: str, dry_run: bool) -> None:
             for section in wanted
         }
         has_passwords = any("password_hash" in user for user in wanted["users"].values())
-        try:
-            fingerprints = client.request("GET", "/v1/auth/passwords")["fingerprints"] if has_passwords else {}
-        except NotFound:  # a node of 0.11.0: each password counts as changed
-            fingerprints = {name: "unknown" for name, user in present["users"].items() if user["has_password"]}
+        fingerprints = client.request("GET", "/v1/auth/passwords")["fingerprints"] if has_passwords else {}
         changes = differences(wanted, present, fingerprints)
         for change in changes:
             if not dry_run:

@@ -218,7 +218,7 @@ class ClusterCalls:
         if all_members and not self.is_control:
             seconds, may_ask = min(_MEMBERS_SECONDS, self.timeout_seconds), True
             with suppress(RaftKVError):  # without an answer, or the right to ask, the given addresses have to do
-                with suppress(Forbidden, NotFound):  # a proxy, or a release without accounts
+                with suppress(Forbidden, NotFound):  # a proxy may refuse this route
                     may_ask = "monitor" in client.request("GET", "/v1/auth/self", timeout=seconds)["cluster"]
                 if may_ask:  # the node would log a refusal
                     add_advertised(client, self.member_urls(client.cluster(timeout=seconds)).values())

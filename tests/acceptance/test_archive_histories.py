@@ -320,7 +320,7 @@ class RestoredClusterTests(ArchiveTestCase):
         self.assertIn("unknown format version 4", node.log()[before:])
 
     def test_release_refuses(self) -> None:
-        """0.10.0 refuses the data after a crash, the archive, and the state as an empty member; nothing is lost."""
+        """0.10.0 refuses the data after a crash, and the archive; nothing is lost."""
         self.archive_all()
         node = next(each for each in self.cluster[1:] if each is not self.leader(self.cluster))
         node.kill()
@@ -333,12 +333,6 @@ class RestoredClusterTests(ArchiveTestCase):
             done = subprocess.run([*RAFTKV, *command], cwd=self.folder, env=variables, capture_output=True, text=True)
             self.assertEqual(done.returncode, 1, done.stdout)
             self.assertIn("unknown format version 4", done.stderr)
-        self.start([node])
-        self.assert_same_state(self.cluster)
-        self.stop([node])
-        shutil.rmtree(node.data_dir)
-        self.assert_refused(node)
-        self.write(1)
         self.start([node])
         self.assert_same_state(self.cluster)
 

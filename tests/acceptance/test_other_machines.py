@@ -227,15 +227,15 @@ class MemberTests(MachinesTestCase):
         self.assertIn("kept", self.curl("/v1/kv/card"))
 
     def test_single_node_grows(self) -> None:
-        """A single node refuses a voter of 0.11.0, and grows without a restart once its file names it."""
+        """A single node refuses a voter on another machine, and grows without a restart once its file names it."""
         first = self.serve(self.open_node("n1"))
         self.curl("/v1/kv/card", "-X", "PUT", "-d", "kept")
         joiner = self.open_node("n2", join=[f"{self.addresses['n1']}:8081"])
-        joiner.start(first_path=released_program(WITHOUT_GUARD))
+        joiner.start()
         self.assertEqual(joiner.wait(), 70)
         self.assertIn("From one node to three", joiner.log())
         self.reload_with_peers(first)
-        joiner.start(first_path=released_program(WITHOUT_GUARD))
+        joiner.start()
         third = {"id": "n3", "raft_addr": f"{self.addresses['n3']}:8082"}
         self.wait_until(lambda: first.control("POST", "/v1/cluster/members", third).status == 200, "n3 to be added")
         self.open_node("n3", peers=HOSTS).start()
@@ -247,27 +247,35 @@ class MemberTests(MachinesTestCase):
     def test_grown_with_earlier_release(self) -> None:
         """The first node of a cluster that grew by ``raft.join`` has an alarm, until its file names the others."""
         first = self.open_node("n1")
-        for node in (first, *(self.open_node(host, join=[f"{self.addresses['n1']}:8081"]) for host in HOSTS[1:])):
+        nodes = [first, *(self.open_node(host, join=[f"{self.addresses['n1']}:8081"]) for host in HOSTS[1:])]
+        for node in nodes:
             node.start(first_path=released_program(WITHOUT_GUARD))
             self.wait_serving(node)
         self.curl("/v1/kv/card", "-X", "PUT", "-d", "kept")
         self.wait_for_voters(first)
-        first.stop()
-        self.serve(first)
+        for node in nodes:
+            node.stop()
+        for node in nodes:
+            node.start()
+        self.wait_serving(*nodes)
         self.wait_for_alarms(first, ["would_bootstrap"])
         self.reload_with_peers(first)
         self.wait_for_alarms(first, [])
         self.assert_rejoins(first)
 
     def test_upgrade(self) -> None:
-        """An upgrade without the new settings stops at its first node. With them, clients are served throughout."""
+        """The files of 0.10.0 lack two settings. A node names each one, and serves the old data with them."""
         nodes = [self.node_on(host, peers=HOSTS) for host in HOSTS]
         for node in nodes:
             node.start(first_path=released_program("0.10.0"))  # the last release that needed no waivers
         self.wait_serving(*nodes)
         first = nodes[0]
         self.assertEqual(first.control("PUT", "/v1/kv/k", b"secret").status, 200)
-        first.stop()
+        for node in nodes:
+            node.stop()
+        for node in nodes[1:]:
+            node.configure(tls={"mode": "plaintext"}, auth={"anonymous": True})
+            node.start()
         self.assertIn("tls.mode: plaintext", self.output("n1", *RAFTKV, "config", "check", first.path))
         first.start()
         self.assertEqual(first.wait(), 1)
@@ -287,11 +295,6 @@ class MemberTests(MachinesTestCase):
                     "revision", self.output("client", *RAFTKV, "set", "a", "b", "--json", "-a", self.addresses[host])
                 )
 
-        for node in nodes[1:]:
-            node.stop()
-            node.configure(tls={"mode": "plaintext"}, auth={"anonymous": True})
-            node.start()
-            self.wait_serving(node)
         self.assertIn("secret", self.curl("/v1/kv/k"))
         checks = json.loads(self.output("client", *RAFTKV, "doctor", "--json", "-a", self.addresses["n2"]))["checks"]
         named = [

@@ -21,6 +21,7 @@ from tests.acceptance.full_node_cases import KV, Case, Data, http_transaction, w
 from tests.acceptance.port_connections import Connection, connect
 from tests.functional.processes import Node
 from tests.functional.raw_connections import hello
+from tests.support.released.programs import released_program
 from tests.support.supervised_nodes import MIB, SupervisedTestCase, processor_ticks, write_large
 
 ONLY_NODES = True
@@ -180,7 +181,10 @@ class UnawaitedResultTests(BurstTestCase):
         """A node replays an entry whose results have killed a node of 0.10.0."""
         self.start_cluster(engine="lmdb")
         for node in self.nodes:
-            self.restart_with(node, "0.10.0")
+            self.assertEqual(node.stop(), 0)
+        for node in self.nodes:
+            node.start(first_path=released_program("0.10.0"))
+        self.wait_ready(*self.nodes)
         self.move_values_to_disk()
         self.make_leader(self.first)
         revision = self.first.status()["revision"]

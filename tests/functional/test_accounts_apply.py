@@ -3,7 +3,6 @@
 import json
 
 from tests.functional.commands import CommandTestCase
-from tests.support.released.programs import released_program
 from tests.support.served_cluster import cheap_hash
 
 FILE = """
@@ -77,13 +76,3 @@ class ApplyTests(CommandTestCase):
             )
             login = {"user": "alice", "password": "second password"}
             self.assertEqual(self.node.request("POST", "/v1/auth/login", login).status, status)
-
-    def test_node_without_fingerprints(self) -> None:
-        """A node of 0.11.0 cannot show that a password is equal, so it gets each one."""
-        self.assertEqual(self.node.stop(), 0)
-        self.node.start(first_path=released_program("0.11.0"))
-        self.wait_ready(self.node)
-        printed = self.apply(FILE.replace("HASH", cheap_hash("second password")) + "  root: {}")
-        self.assertEqual(printed.splitlines(), ["user alice changed", '  password: "old" -> "new"'])
-        login = {"user": "alice", "password": "second password"}
-        self.assertEqual(self.node.request("POST", "/v1/auth/login", login).status, 200)

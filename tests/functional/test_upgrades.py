@@ -1,8 +1,28 @@
-"""Clusters of the last release are upgraded node by node while clients write, and older nodes do no harm."""
+"""Clusters of the last release are upgraded node by node while clients write, and older nodes are refused."""
+
+import subprocess
+import sys
 
 from tests.functional.load_test_case import LoadTestCase
-from tests.functional.processes import STEADY, free_port
+from tests.functional.processes import STEADY, environment, free_port
 from tests.support.released.programs import MixedClusterTestCase, released_program
+
+OLD_CLIENTS = """
+import sys
+from twisted.internet.task import react
+from raftkv import __version__
+from raftkv.client import NativeClient, sync
+
+async def main(reactor):
+    native = NativeClient(sys.argv[1])
+    await native.set("k", "native")
+    await native.close()
+    with sync.KVClient(f"http://{sys.argv[2]}") as client, client.lock("job"):
+        print(__version__, client.get("k"))
+        client.set("k", "fenced")
+
+react(main)
+"""
 
 
 class UpgradeTests(LoadTestCase, MixedClusterTestCase):
@@ -46,35 +66,25 @@ class UpgradeTests(LoadTestCase, MixedClusterTestCase):
             node.headers = {}
             self.assertEqual(node.set("k", "v").status, 401)
 
-    def test_skipped_release(self) -> None:
-        """Beside nodes of 0.10.0, a request fails or has its right effect, whichever release leads."""
-        self.release = "0.10.0"
-        old, _, new = nodes = self.make_mixed_cluster(released=2, **STEADY)
-        for leader in (old, new):
-            self.make_leader(leader)
-            for node in (old, new):
-                name = f"{leader.name}-{node.name}"
-                held = node.request("POST", f"/v1/locks/{name}", {"ttl": 600}, headers={"X-Label": "web:1;default"})
-                self.assertEqual(held.status, 200, held.body)
-                self.assertEqual([each.request("POST", f"/v1/locks/{name}", {}).status for each in nodes], [409] * 3)
-                self.assertEqual(node.request("PUT", f"/v1/kv/%FE{name}", b"value").status, 200)
-                self.assertEqual({each.request("GET", f"/v1/kv/%FE{name}").json["value"] for each in nodes}, {"value"})
-            path = f"/v1/namespaces/{leader.name}"
-            created = new.control("PUT", path, {"max_keys": 5, "replaces": None})
-            self.assertEqual(created.status, 400 if leader is old else 200)
-            self.assertEqual(old.control("GET", path).status, 404 if leader is old else 200)
-        self.assert_same_state(nodes)
+    def test_older_clients(self) -> None:
+        """The native and the blocking client of 0.11.0 work, although its nodes are refused."""
+        [node] = self.make_cluster(1)
+        command = [sys.executable, "-c", OLD_CLIENTS, f"127.0.0.1:{node.rpc_port}", f"127.0.0.1:{node.http_port}"]
+        variables = environment(first_path=released_program("0.11.0"))
+        done = subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, text=True, timeout=90)
+        self.assertEqual(done.stdout, "0.11.0 native\n", done.stderr)
+        self.assertEqual(node.get("k"), "fenced")
 
     def test_older_release(self) -> None:
-        """Beside nodes of 0.7.2, an upgraded node names the cause. After a stop of all nodes, it has all keys."""
-        self.release = "0.7.2"
+        """Beside nodes of 0.11.0, an upgraded node names the cause. After a stop of all nodes, it has all keys."""
+        self.release = "0.11.0"
         upgraded, *others = self.make_mixed_cluster(released=3, **STEADY)
         self.make_leader(others[0])
         self.assertEqual(upgraded.stop(), 0)
         upgraded.start()
         for node in (upgraded, *others):
-            self.wait_logged(node, "raftkv 0.7.2 or older")
-        self.wait_until(lambda: b"0.7.2 or older" in upgraded.request("GET", "/health/ready").body, "the cause")
+            self.wait_logged(node, "raftkv 0.11.0 or older")
+        self.wait_until(lambda: b"0.11.0 or older" in upgraded.request("GET", "/health/ready").body, "the cause")
         self.assertEqual(others[0].set("k", "v").status, 200)
         for node in others:
             self.assertEqual(node.stop(), 0)

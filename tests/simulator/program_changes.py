@@ -1,4 +1,4 @@
-"""Lowers the feature level, as a leader of 0.10.0 can during an upgrade, and changes etcd's alarms.
+"""Lowers the feature level, as the log of a cluster of 0.10.0 can, and changes etcd's alarms.
 
 The next write must raise the level again, which :mod:`tests.simulator.log_replay` checks.
 """

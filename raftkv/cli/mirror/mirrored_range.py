@@ -55,8 +55,8 @@ class MirrorCheckpoint:
     refusal: str = ""
 
     def encode(self) -> bytes:
-        """Return the stored form. It has no empty ``refusal``, since 0.11.0 refuses unknown fields."""
-        return orjson.dumps({name: value for name, value in vars(self).items() if name != "refusal" or value})
+        """Return the stored form."""
+        return orjson.dumps(self)
 
     @property
     def lease_salt(self) -> str:

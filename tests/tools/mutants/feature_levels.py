@@ -152,9 +152,9 @@ MUTANTS = (
     ),
     Mutant(
         name="old-program-connects",
-        rule="A node refuses peers of release 0.7.2 or older.",
+        rule="A node refuses peers of release 0.11.0 or older.",
         reference="B106",
-        edits=(Edit("raftkv/protocols/handshake.py", "if theirs.max_version < VERSION:", "if False:"),),
+        edits=(Edit("raftkv/protocols/handshake.py", "(VERSION if is_node else CLIENT_VERSION)", "CLIENT_VERSION"),),
         hints=("tests.unit.protocols.test_peer",),
     ),
     Mutant(

@@ -412,25 +412,25 @@ class HandshakeTests(PeerTestCase):
         self.assertTrue(self.dial("a", hello("b", cluster_id="")).lost)
 
     def test_old_release(self) -> None:
-        """B106: a node of 0.7.2 or older is refused with the cause, whichever side dials."""
+        """B106: a node of 0.11.0 or older is refused with the cause, whichever side dials."""
         self.node("a")
-        dialer = self.dial("a", hello("b", max_version=4))
+        dialer = self.dial("a", hello("b", max_version=5))
         self.assertTrue(dialer.lost)
-        self.assertIn("0.7.2 or older (protocol version 4) is not supported; stop all nodes", dialer.messages[0][1])
+        self.assertIn("0.11.0 or older (protocol version 5) is not supported; stop all nodes", dialer.messages[0][1])
         self.assertEqual(self.dial("a", hello("b")).messages[0][2], 1, "or the old node would refuse first")
 
     def test_offered_version(self) -> None:
-        """A node offers a higher version than 0.11.0, and accepts both that release and one that requires its own."""
+        """A node offers a higher version than 0.12.0, and accepts both that release and one that requires its own."""
         self.node("a")
-        self.assertEqual(self.dial("a", hello("b", max_version=5)).messages[0][2:4], (1, 6))
-        self.assertFalse(self.dial("a", hello("b", min_version=6, max_version=7)).lost)
+        self.assertEqual(self.dial("a", hello("b", max_version=6)).messages[0][2:4], (1, 7))
+        self.assertFalse(self.dial("a", hello("b", min_version=7, max_version=8)).lost)
 
     def test_incompatible_version(self) -> None:
         """A node with unsupported protocol versions gets the reason before its connection is closed."""
         self.node("a")
-        dialer = self.dial("a", hello("b", min_version=7, max_version=9))
+        dialer = self.dial("a", hello("b", min_version=8, max_version=9))
         self.assertTrue(dialer.lost)
-        self.assertIn("versions 7 to 9", dialer.messages[0][1])
+        self.assertIn("versions 8 to 9", dialer.messages[0][1])
         self.assertFalse(self.dial("a", hello("b", min_version=1, max_version=9)).lost)
 
     @marks.long

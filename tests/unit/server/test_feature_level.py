@@ -49,7 +49,7 @@ class LaggingFollowerTests(TrioTestCase):
 
 
 class LoweredLevelTests(TrioTestCase):
-    """A leader of 0.10.0 lowers the level during an upgrade. The RPC port refuses the command that stands for that."""
+    """The log of a cluster of 0.10.0 can lower the level. The RPC port refuses the command that stands for that."""
 
     settings = replace(TrioTestCase.settings, step_keys=2, step_seconds=0.3)
 

@@ -492,12 +492,6 @@ class MirrorTests(SynchronousTestCase):
         self.assert_refusal_lasts("has gone back", intercept=empty_the_source)
 
     @marks.long
-    def test_checkpoint_without_refusal(self):
-        """An ordinary checkpoint has no field that 0.11.0 would refuse."""
-        self.mirror()
-        self.assertNotIn(b"refusal", self.destination.call("Range", key=self.checkpoint_key()).kvs[0].value)
-
-    @marks.long
     def test_checkpoint_without_history(self):
         """A checkpoint of 0.10.0 continues without a new copy, and gets the history id."""
         self.fill(3)
