@@ -71,7 +71,8 @@ class BuiltManualTests(FunctionalTestCase):
         for query, page in (
             ("lock", "locks.html"),
             ("restore", "backup.html"),
-            ("leader election", "locks.html"),
+            ("leader election", "elections.html"),
+            ("typed settings", "typed-settings.html"),
             ("put_many", "api.html"),
             ("release notes", "news.html"),
         ):

@@ -187,8 +187,8 @@ class ClientPackageTests(FunctionalTestCase):
             "1 passed", self.follow("testing.md", "uv run --with ./raftkv python -m pytest", "test_expiry.py")
         )
         self.assertIn("uninstall raftkv-client first", self.call(self.python, "-c", NATIVE_IMPORT, status=1))
-        self.follow("frameworks.md", "uv remove raftkv-client")
-        self.follow("frameworks.md", "uv add --no-workspace ./raftkv")
+        self.follow("testing.md", "uv remove raftkv-client")
+        self.follow("testing.md", "uv add --no-workspace ./raftkv")
         self.call(self.python, "-c", NATIVE_IMPORT)
 
     def test_advice_for_pip(self) -> None:
@@ -199,8 +199,8 @@ class ClientPackageTests(FunctionalTestCase):
         self.follow("testing.md", f"pip install --force-reinstall --no-deps ./raftkv/{CLIENT}")
         self.call(self.python, "-c", "from raftkv.client.sync import KVClient")
         self.assertIn("uninstall raftkv-client first", self.call(self.python, "-c", NATIVE_IMPORT, status=1))
-        self.follow("frameworks.md", "pip uninstall raftkv-client", "--yes")
-        self.follow("frameworks.md", "pip install ./raftkv")
+        self.follow("testing.md", "pip uninstall raftkv-client", "--yes")
+        self.follow("testing.md", "pip install ./raftkv")
         self.call(self.python, "-c", NATIVE_IMPORT)
 
     def test_job_and_settings(self) -> None:
@@ -220,7 +220,7 @@ class ClientPackageTests(FunctionalTestCase):
         self.variables |= {"PATH": os.defpath, "PYTHONPATH": str(EXAMPLES), "RAFTKV_ADDRESSES": real}
         self.assertIn("raftkv_session (bool)", self.call(self.python, *PYTEST_WITH_NODE, "--help"))
         self.variables["PATH"] += f":{Path(sys.executable).parent}"
-        self.assertIn("= 5 passed", self.call(self.python, *PYTEST_WITH_NODE, "-n2", *(f"{name}.py" for name in SUITE)))
+        self.assertIn("= 6 passed", self.call(self.python, *PYTEST_WITH_NODE, "-n2", *(f"{name}.py" for name in SUITE)))
         self.assertEqual(counted_requests(real), before)
 
     def test_beside_raftkv(self) -> None:

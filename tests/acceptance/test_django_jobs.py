@@ -22,8 +22,8 @@ from tests.functional.processes import free_port
 
 KEY = "shop/cleanup"
 _PATIENCE_SECONDS = 120
-_HOOKS, _PATCH = blocks("examples.md", "Where to start and stop", "python")[:2]
-_ASYNC_JOB, _ALCHEMY_JOB = blocks("examples.md", "Database connections", "python")[:2]
+(_HOOKS,) = blocks("jobs.md", "Where to start and stop", "python")
+_ASYNC_JOB, _ALCHEMY_JOB, _PATCH = blocks("jobs.md", "Database connections", "python")
 _IDLE_USER = """
 INSERT INTO auth_user (username, password, first_name, last_name, email, is_superuser, is_staff, is_active, date_joined,
     last_login) VALUES ('idle', '', '', '', '', false, false, true, '2000-01-01', '2000-01-01')

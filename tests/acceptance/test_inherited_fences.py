@@ -222,7 +222,7 @@ class InheritedFenceTests(CommandTestCase):
 
     def test_fastapi(self) -> None:
         """A plain dependency is logged once, and the guide's dependency fences its endpoint."""
-        (guide,) = re.findall(r"(?s)(async def locked.*?)```", (ROOT / "docs/locks.md").read_text())
+        (guide,) = re.findall(r"(?s)(async def locked.*?)```", (ROOT / "docs/async-clients.md").read_text())
         (self.folder / "api.py").write_text(_API.format(guide=guide))
         server = self.spawn("-m", "uvicorn", "api:app", f"--port={self.port}", command=[sys.executable])
         self.wait_until(lambda: self.page("/late"), "the server", 120)

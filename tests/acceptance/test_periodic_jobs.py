@@ -27,7 +27,7 @@ def report(leadership):
 job = KVClient.from_env().election("shop/report").every(int(os.environ["PERIOD"]), report)
 mailer = job
 """,
-    "hooks": blocks("examples.md", "Where to start and stop", "python")[0],
+    "hooks": blocks("jobs.md", "Where to start and stop", "python")[0],
     "plain_site": """
 def application(request, start):
     start("200 OK", [])

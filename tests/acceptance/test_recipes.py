@@ -138,7 +138,7 @@ class RecipeTests(ShopTestCase):
 
     def test_run_id(self) -> None:
         """A run that is repeated in a later period reads the same id, and the next run reads another one."""
-        (read,) = re.findall(r"when the job starts: `(.*?)`", (ROOT / "docs/locks.md").read_text())
+        (read,) = re.findall(r"when the job starts: `(.*?)`", (ROOT / "docs/jobs.md").read_text())
         job = f"client.election('shop/hourly').every(1, lambda leadership: print(repr({read})) or input())"
         callers = self.start("import threading", f"with {job}: threading.Event().wait()")
         first = next_printing(callers)

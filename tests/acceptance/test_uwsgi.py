@@ -22,7 +22,7 @@ _REFUSAL = r"RuntimeError: raftkv: .*lazy-apps"
 
 def options_of_manual() -> list[str]:
     """Return the options that the manual requires."""
-    (sentence,) = re.findall(r"With \*\*uWSGI\*\*, set [^.]*", (ROOT / "docs/frameworks.md").read_text())
+    (sentence,) = re.findall(r"With \*\*uWSGI\*\*, set [^.]*", (ROOT / "docs/workers.md").read_text())
     return [f"--{name}" for name in re.findall(r"`([\w-]+)`", sentence)]
 
 

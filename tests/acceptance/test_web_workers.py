@@ -23,7 +23,7 @@ from tests.functional.processes import free_port
 PERIOD_SECONDS = 3
 _PATIENCE_SECONDS = 180
 _MODULES = {
-    "hooks": blocks("examples.md", "Where to start and stop", "python")[0],
+    "hooks": blocks("jobs.md", "Where to start and stop", "python")[0],
     "runs": f"""
 import logging, logged
 

@@ -20,10 +20,10 @@ def test_report(raftkv_env):
     make_report.apply(["monday"]).get()
     assert raftkv_env.client().get("shop/reports/last") == "monday"
 """
-#: Five tests, by their modules.
+#: Six tests, by their modules.
 SUITE = {
     "test_fastapi": (EXAMPLES / "test_theme.py").read_text(),
-    "test_settings": (EXAMPLES / "test_page_size.py").read_text(),
+    "test_shop": (EXAMPLES / "test_shop.py").read_text(),
     "test_django": _DJANGO,
     "test_celery": _CELERY,
 }

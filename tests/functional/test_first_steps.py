@@ -24,7 +24,7 @@ print("ready", flush=True)
 sys.stdin.read()
 """
 INSTALLATION = ("git clone ", "pipx ", "pip ")
-SERVERS = ("make cluster", "raftkv cluster", "raftkv run ", ".venv/bin/twistd -n ")
+SERVERS = ("make cluster", "raftkv cluster", "raftkv run ")
 STARTED = re.compile(r"Ctrl-C to stop|has caught up|waiting for an answer")
 #: These differ in each run.
 VARIABLE = (
@@ -103,7 +103,7 @@ class FirstStepsTests(FunctionalTestCase):
             self.server.wait(90)
 
     def check(self, page: Path) -> None:
-        """Run the commands of a page in their order, and compare the output; then run its Python code."""
+        """Run the commands of a page in their order, and compare the output; then run its Python code, and stop."""
         text = page.read_text()
         for name, settings in re.findall(r"```yaml\n# (\S+)\n(.*?)```", text, re.DOTALL):
             (self.folder / name).write_text(settings)
@@ -114,12 +114,14 @@ class FirstStepsTests(FunctionalTestCase):
                 if command.text.startswith(SERVERS):
                     printed = self.start_server(command.text)[: len(command.output)]
                 else:
-                    if command.text.startswith(".venv/bin/twistd raftkv "):  # a daemon, on the ports of the server
+                    if command.text.startswith(("twistd ", ".venv/bin/twistd ")):  # a daemon, on the server's ports
                         self.stop_server()
                     printed = self.output_of(self.shell(command.text))
                 self.assertEqual(comparable(printed), comparable(command.output))
         for code in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
             self.output_of([*self.inside, sys.executable, "-c", code])
+        [stop] = re.findall(r"`(kill .*?)`", text)
+        self.output_of(self.shell(stop))
 
     def output_of(self, command: list[str]) -> list[str]:
         """Run a command, which must succeed, and return the lines that it prints."""
@@ -132,11 +134,10 @@ class FirstStepsTests(FunctionalTestCase):
     def test_readme(self) -> None:
         """The README."""
         self.check(ROOT / "README.md")
-        [stop] = re.findall(r"`(kill .*?)`", (ROOT / "README.md").read_text())
-        self.output_of(self.shell(stop))
-        self.wait_until(lambda: len([*self.folder.glob("data/*/raftkv.pid")]) == 1, "the two nodes to stop")
+        self.wait_until(lambda: not [*self.folder.glob("data/*/raftkv.pid")], "the node to stop")
 
     def test_quick_start(self) -> None:
         """The quick start."""
         shutil.rmtree(self.folder / "conf")
         self.check(ROOT / "docs" / "quickstart.md")
+        self.wait_until(lambda: len([*self.folder.glob("raftkv-data/*/raftkv.pid")]) == 1, "the two nodes to stop")

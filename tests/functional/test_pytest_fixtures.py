@@ -219,9 +219,9 @@ build = Settings.__init__
 Settings.__init__ = lambda self, **values: time.sleep(0.2) or build(self, **values)
 
 def test_mock():
-    with mock.patch.object(type(settings), "current", Settings(page_size=7)):
-        assert settings.current.page_size == 7
-    assert settings.current.page_size == 20
+    with mock.patch.object(type(settings), "current", Settings(batch_size=7)):
+        assert settings.current.batch_size == 7
+    assert settings.current.batch_size == 20
 """
 _LONG_FIXTURES = """
 import atexit, os
@@ -917,13 +917,13 @@ class FixtureTests(FunctionalTestCase):
         """The manual's examples for FastAPI, Django and Celery pass, and the real cluster receives no request."""
         for name in ("fastapi", "httpx2", "django", "celery"):
             require_package(name)
-        self.assertIn("= 5 passed", self.pytest(**SUITE))
+        self.assertIn("= 6 passed", self.pytest(**SUITE))
         self.assertFalse(self.has_reached_real)
 
     def test_own_settings(self) -> None:
         """With the manual's fixture, a test does not see the settings of the previous one."""
-        tests = SUITE["test_settings"] + _SLOW_SETTINGS
-        self.assertIn("= 3 passed in", self.pytest(test_it=tests))
+        tests = SUITE["test_shop"] + _SLOW_SETTINGS
+        self.assertIn("= 4 passed in", self.pytest(test_it=tests))
 
     def test_other_runner(self) -> None:
         """``environment()`` redirects the tests of ``manage.py test``."""

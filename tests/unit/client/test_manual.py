@@ -59,17 +59,36 @@ class ManualTests(SynchronousTestCase):
         self.scope["watch"].close()  # the page does not start it, so it would warn during a later test
 
     def test_locks(self) -> None:
-        """The page about locks and elections."""
-        self.check("locks.md", at_least=7)
+        """The page about locks."""
+        self.check("locks.md", at_least=2)
 
-    def test_frameworks(self) -> None:
-        """The page about frameworks and processes."""
-        self.check("frameworks.md", at_least=4)
+    def test_typed_settings(self) -> None:
+        """The page about typed settings."""
+        self.check("typed-settings.md", at_least=4)
 
-    def check(self, name: str, *, at_least: int) -> None:
+    def test_jobs(self) -> None:
+        """The page about periodic jobs, up to the examples that need a framework."""
+        self.check("jobs.md", at_least=0, until="## Where to start and stop")
+        self.assertFalse(self.scope["nightly"].is_leader)
+
+    def test_elections(self) -> None:
+        """The page about elections."""
+        self.check("elections.md", at_least=2)
+
+    def test_leases(self) -> None:
+        """The page about leases."""
+        self.check("leases.md", at_least=3)
+
+    def test_async_clients(self) -> None:
+        """The page about the clients for asyncio and Twisted."""
+        self.check("async-clients.md", at_least=3)
+
+    def check(self, name: str, *, at_least: int, until: str | None = None) -> None:
         """Run every block that is no copy of an example's file, and compare the output with the page."""
         shown: list[str] = []
         text = (DOCS / name).read_text(encoding="utf-8")
+        if until is not None:
+            text = text[: text.index(until)]
         for block in re.findall(r"(?<!-->)\n```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
             # After the print, or below a loop on separate lines.
             shown.extend(re.findall(r"(?:print\(.*\)  |^)# (.*)$", block, re.MULTILINE))
