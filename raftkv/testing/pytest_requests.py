@@ -18,7 +18,8 @@ import pytest
 from raftkv.client.api.handles import RUNNER_OBSERVERS
 from raftkv.client.routing.addresses import RPC_OBSERVERS
 from raftkv.client.routing.discovered_route import DiscoveredRoute
-from raftkv.client.routing.retry import GiveUp, Route
+from raftkv.client.routing.retry import GiveUp
+from raftkv.client.routing.route import Route
 from raftkv.client.sending.address_checks import AddressChecks
 from raftkv.client.sending.call_runner import CallRunner
 from raftkv.client.sending.http_call import HTTPCall, HTTPRequest

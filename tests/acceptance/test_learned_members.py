@@ -6,7 +6,7 @@ import sys
 import time
 
 from raftkv.client import sync
-from raftkv.client.routing import retry
+from raftkv.client.routing import route as route_module
 from tests.functional.membership_test_case import MembershipTestCase
 from tests.functional.processes import Node, environment, free_port
 from tests.functional.proxies import NGINX, ProxyTestCase
@@ -50,7 +50,7 @@ class ProxyTests(ProxyTestCase):
 
     def test_only_the_proxy(self) -> None:
         """The client learns the list, and adds none of its addresses to those that calls try."""
-        self.patch(retry, "_FIRST_CHECK_SECONDS", (1, 1))
+        self.patch(route_module, "_FIRST_CHECK_SECONDS", (1, 1))
         port = self.run_nginx("proxy_set_header Host $host;", *self.start_nodes())
         url = f"http://127.0.0.1:{port}"
         client = self.enterContext(sync.KVClient(url, timeout=60))

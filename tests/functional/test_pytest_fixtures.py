@@ -496,10 +496,10 @@ def test_innocent(raftkv_store, monkeypatch):
 """
 _LEARNING_CLIENT = """
 import os, urllib.request
-from raftkv.client.routing import retry
+from raftkv.client.routing import route as route_module
 from raftkv.client.sync import KVClient
 
-retry._FIRST_CHECK_SECONDS = (3600, 3600)
+route_module._FIRST_CHECK_SECONDS = (3600, 3600)
 client = KVClient(os.environ["REAL"].replace("127.0.0.1", "localhost"))
 client.get("order")
 

@@ -30,7 +30,7 @@ from twisted.logger import globalLogPublisher
 
 from raftkv.client import Get, Put
 from raftkv.client.deferred import KVClient
-from raftkv.client.routing import retry
+from raftkv.client.routing import route as route_module
 from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
 from tests.simulator.final_checks import LoggedFailures, describe_event
 from tests.simulator.outcome import paused_collector
@@ -337,7 +337,7 @@ class Program:
 
 
 @paused_collector()
-@patch.object(retry, "_FIRST_CHECK_SECONDS", FIRST_CHECK_SECONDS)
+@patch.object(route_module, "_FIRST_CHECK_SECONDS", FIRST_CHECK_SECONDS)
 def run_seed(seed: int) -> Run:
     """Simulate one seed. An error in the log is a violation too."""
     run, logged = Run(seed), LoggedFailures(alarms_count=False)

@@ -41,7 +41,7 @@ from raftkv.client.results import (
     Written,
     name_bytes,
 )
-from raftkv.client.routing.retry import RetryPolicy
+from raftkv.client.routing.policy import RetryPolicy
 from raftkv.client.sending.call_runner import CallRunner
 from raftkv.client.sending.runtime import Flag, Runtime, seconds_or_forever
 from raftkv.client.validation import (

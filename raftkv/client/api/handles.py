@@ -34,7 +34,7 @@ from raftkv.client.recipes.watch_program import WatchProgram
 from raftkv.client.results import Record
 from raftkv.client.routing.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.routing.discovered_route import ClientSource, Discovery, client_source
-from raftkv.client.routing.retry import RetryPolicy, time_limit
+from raftkv.client.routing.policy import RetryPolicy, time_limit
 from raftkv.client.sending.call_runner import CallRunner
 from raftkv.client.sending.http_call import Core
 from raftkv.client.sending.reporting import ClientCounters, WriteLine, write_to_logging

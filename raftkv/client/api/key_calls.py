@@ -48,7 +48,7 @@ from raftkv.client.results import (
     text_bytes,
     value_bytes,
 )
-from raftkv.client.routing.retry import RetryPolicy, check_timeout
+from raftkv.client.routing.policy import RetryPolicy, check_timeout
 from raftkv.client.sending.runtime import Flag, Runtime
 from raftkv.client.validation import (
     LATEST,

@@ -44,7 +44,8 @@ from raftkv.client.results import (
 from raftkv.client.routing.addresses import parse_rpc_addresses
 from raftkv.client.routing.client_credentials import ClientCredentials, SecretSource
 from raftkv.client.routing.discovered_route import ClientSource, DiscoveredRoute, Discovery, client_source
-from raftkv.client.routing.retry import RetryPolicy, Route, time_limit
+from raftkv.client.routing.policy import RetryPolicy, time_limit
+from raftkv.client.routing.route import Route
 from raftkv.client.routing.session import SESSION_WINDOW, ClientSession, session_owner
 from raftkv.client.sending.reporting import ClientCounters, Reporter
 from raftkv.client.sending.runtime import Flag, Runtime, reactor_clock

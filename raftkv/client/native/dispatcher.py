@@ -18,7 +18,7 @@ from raftkv.client.native.decoding import TransactionReader
 from raftkv.client.native.pipeline import CallRequest, NativeRequest, Pipeline
 from raftkv.client.recipes.bulk_program import OnProgress
 from raftkv.client.results import Consistency
-from raftkv.client.routing.retry import check_timeout
+from raftkv.client.routing.policy import check_timeout
 from raftkv.client.routing.session import ClientSession
 from raftkv.errors import BadRequest, RaftKVError, TooLarge
 from raftkv.kvstore.command_checks import size_of

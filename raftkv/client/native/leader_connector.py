@@ -17,7 +17,9 @@ from raftkv.client.results import CertificateRefused, DifferentClusters, NotReac
 from raftkv.client.routing.addresses import parse_rpc_address_or_none
 from raftkv.client.routing.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.routing.discovered_route import LOOKUP_CHECK_SECONDS
-from raftkv.client.routing.retry import NOT_VERIFIED, LateHandshakes, Refusals, RetryPolicy, Route, worth_retrying
+from raftkv.client.routing.policy import RetryPolicy
+from raftkv.client.routing.retry import worth_retrying
+from raftkv.client.routing.route import NOT_VERIFIED, LateHandshakes, Refusals, Route
 from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.common.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.common.node_urls import COMPARISON_SECONDS

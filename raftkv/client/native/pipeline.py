@@ -19,7 +19,9 @@ from raftkv.client.host.call_hook import ATTEMPTS
 from raftkv.client.native.decoding import is_refusal, refused
 from raftkv.client.native.leader_connector import LeaderConnector
 from raftkv.client.results import CertificateRefused, ClientClosed, Consistency, NotReached
-from raftkv.client.routing.retry import GiveUp, RetryPolicy, RetryState, Route
+from raftkv.client.routing.policy import RetryPolicy
+from raftkv.client.routing.retry import GiveUp, RetryState
+from raftkv.client.routing.route import Route
 from raftkv.client.routing.session import ClientSession
 from raftkv.client.sending.reporting import Reporter
 from raftkv.errors import (

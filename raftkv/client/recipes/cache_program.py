@@ -32,8 +32,8 @@ from raftkv.client.recipes.recovery import Recovery, Start
 from raftkv.client.recipes.sized_pages import read_all
 from raftkv.client.recipes.watch_program import MIN_SILENCE_SECONDS, SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes, key_bytes, value_bytes
+from raftkv.client.routing.policy import MAX_TIMEOUT_SECONDS, Backoff, check_timeout
 from raftkv.client.routing.remedies import is_refusal
-from raftkv.client.routing.retry import MAX_TIMEOUT_SECONDS, Backoff, check_timeout
 from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.sending.runtime import Flag
 from raftkv.client.validation import LATEST, Reading, seconds_number

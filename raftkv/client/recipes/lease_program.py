@@ -20,8 +20,8 @@ from raftkv.client.recipes.recovery import Recovery, Start
 from raftkv.client.recipes.registered_keys import RegisteredKeys, with_leases
 from raftkv.client.requests import Compare, Put, Transaction, missing
 from raftkv.client.results import NotReached, UnexpectedAnswer, key_bytes, value_bytes
+from raftkv.client.routing.policy import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.routing.remedies import Remedy, remedy_of
-from raftkv.client.routing.retry import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.sending.runtime import Flag
 from raftkv.client.validation import Reading, seconds_number

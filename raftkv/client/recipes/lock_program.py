@@ -32,7 +32,8 @@ from raftkv.client.recipes.lease_program import LeaseKeeper
 from raftkv.client.recipes.recovery import Recovery
 from raftkv.client.recipes.watch_program import SILENCE_SECONDS, WatchProgram, check_wait
 from raftkv.client.results import CertificateRefused, ClientClosed, Record, name_bytes
-from raftkv.client.routing.retry import Backoff, check_timeout, worth_retrying
+from raftkv.client.routing.policy import Backoff, check_timeout
+from raftkv.client.routing.retry import worth_retrying
 from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner, Tenure
 from raftkv.client.sending.runtime import Flag, seconds_or_forever, wait_for_any
 from raftkv.client.validation import lease_number, seconds_number

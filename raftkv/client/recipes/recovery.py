@@ -3,8 +3,8 @@
 import math
 
 from raftkv.client.results import ClientClosed
+from raftkv.client.routing.policy import Backoff
 from raftkv.client.routing.remedies import Remedy, remedy_of
-from raftkv.client.routing.retry import Backoff
 from raftkv.client.sending.call_runner import CallRunner
 from raftkv.client.sending.runtime import Flag
 from raftkv.errors import Unauthenticated

@@ -8,7 +8,7 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Final, Literal
 
-from raftkv.client.routing.retry import Route
+from raftkv.client.routing.route import Route
 from raftkv.common.discovery import open_source
 from raftkv.common.discovery.certificate_names import use_names
 from raftkv.common.discovery.source_model import SourceAccess, SourceFailed, SourceName

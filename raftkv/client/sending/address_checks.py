@@ -1,6 +1,6 @@
 """Checks the addresses of an HTTP client in the background: the given ones, and those that the members advertise.
 
-:mod:`raftkv.client.routing.history_comparison` and :class:`raftkv.client.routing.retry.Route` decide what follows
+:mod:`raftkv.client.routing.history_comparison` and :class:`raftkv.client.routing.route.Route` decide what follows
 from the responses. The checks have connections of their own, so that no call waits for a new one.
 """
 

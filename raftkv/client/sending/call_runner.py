@@ -22,7 +22,8 @@ from raftkv.client.recipes.semaphore_waiters import SemaphoreWaiters
 from raftkv.client.recipes.update_queues import UpdateQueues
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.routing.discovered_route import LOOKUP_CHECK_SECONDS
-from raftkv.client.routing.retry import Backoff, GiveUp, RetryAfter, check_timeout
+from raftkv.client.routing.policy import Backoff, check_timeout
+from raftkv.client.routing.retry import GiveUp, RetryAfter
 from raftkv.client.sending.address_checks import AddressChecks
 from raftkv.client.sending.admission import Admission
 from raftkv.client.sending.fenced_writes import FencedWrites

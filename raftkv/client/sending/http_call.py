@@ -17,7 +17,9 @@ from raftkv.client.results import CertificateRefused, ClientClosed, DifferentClu
 from raftkv.client.routing.addresses import leader_address, parse_addresses, split_namespace, url_of_socket
 from raftkv.client.routing.client_credentials import NO_CREDENTIALS, ClientCredentials
 from raftkv.client.routing.discovered_route import ClientSource, DiscoveredRoute
-from raftkv.client.routing.retry import GiveUp, RetryAfter, RetryPolicy, RetryState, Route, worth_retrying
+from raftkv.client.routing.policy import RetryPolicy
+from raftkv.client.routing.retry import GiveUp, RetryAfter, RetryState, worth_retrying
+from raftkv.client.routing.route import Route
 from raftkv.client.routing.session import ClientSession, session_owner
 from raftkv.common.tls import ClientTls
 from raftkv.errors import (
@@ -83,7 +85,7 @@ class Core:
     """The state that all calls of a client share: addresses, sessions, credentials and time-outs.
 
     :param addresses: see :func:`parse_addresses`.
-    :param follow_leader: see :class:`~raftkv.client.routing.retry.Route`.
+    :param follow_leader: see :class:`~raftkv.client.routing.route.Route`.
     :param random: for the back-off; ``None``: the system's.
     :param entropy: returns random bytes for the client ID.
     :param source: of further addresses.

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from raftkv.client.operations.answers import MAX_ANSWER_BYTES, Answer
 from raftkv.client.routing.addresses import UNIX_SCHEME, path_of_socket
-from raftkv.client.routing.retry import NOT_VERIFIED
+from raftkv.client.routing.route import NOT_VERIFIED
 from raftkv.client.sending.http_call import HANDSHAKE_HEADER, HISTORY_HEADER, WAIT_CHECK, WAIT_HEADER, HTTPRequest
 from raftkv.client.sending.runtime import ExchangeFailed, ResponseTooLarge
 from raftkv.common.dialing.host_names import NEW_OWNER, Dialing

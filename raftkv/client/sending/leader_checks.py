@@ -15,7 +15,8 @@ from contextlib import suppress
 from typing import Final
 
 from raftkv.client.operations.answers import Answer
-from raftkv.client.routing.retry import Backoff, NamedLeader, RetryPolicy
+from raftkv.client.routing.policy import Backoff, RetryPolicy
+from raftkv.client.routing.route import NamedLeader
 from raftkv.client.sending.http_call import HANDSHAKE_HEADER, Core, HTTPRequest
 from raftkv.client.sending.runtime import ExchangeFailed, Flag, Runtime, Stopped, spawn
 

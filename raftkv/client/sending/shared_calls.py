@@ -21,7 +21,8 @@ from raftkv.client.host.call_hook import ATTEMPTS
 from raftkv.client.operations.answers import Answer, error_of
 from raftkv.client.operations.json_codec import encode_json, parse_json
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, value_fields
-from raftkv.client.routing.retry import Backoff, GiveUp, RetryPolicy
+from raftkv.client.routing.policy import Backoff, RetryPolicy
+from raftkv.client.routing.retry import GiveUp
 from raftkv.client.routing.session import ClientSession
 from raftkv.client.sending.address_checks import AddressChecks
 from raftkv.client.sending.admission import Admission

@@ -72,7 +72,7 @@ MUTANTS = (
         name="one-refusal-ends-a-call",
         rule="A call ends only if a certificate was refused at every address.",
         reference="our design",
-        edits=(Edit("raftkv/client/routing/retry.py", "is_everywhere and now >=", "now >="),),
+        edits=(Edit("raftkv/client/routing/route.py", "is_everywhere and now >=", "now >="),),
         hints=("tests.unit.client.test_addresses",),
     ),
 )

@@ -10,6 +10,7 @@ PERIODIC_PROGRAM = "raftkv/client/recipes/periodic_program.py"
 PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
 RECOVERY = "raftkv/client/recipes/recovery.py"
 RETRY = "raftkv/client/routing/retry.py"
+ROUTE = "raftkv/client/routing/route.py"
 SETTINGS_PROGRAM = "raftkv/client/recipes/settings_program.py"
 
 MUTANTS = (
@@ -49,7 +50,7 @@ MUTANTS = (
         name="first-write-without-comparison",
         rule="A cluster of one gets no write before the client has compared its addresses.",
         reference="our design",
-        edits=(Edit(RETRY, "return address not in self.comparison.checked", "return False"),),
+        edits=(Edit(ROUTE, "return address not in self.comparison.checked", "return False"),),
         hints=("tests.unit.client.test_named_cluster",),
     ),
     Mutant(
@@ -201,7 +202,7 @@ MUTANTS = (
         name="client-moves-to-earlier-leader",
         rule="A leader of an earlier term moves no call.",
         reference="our design",
-        edits=(Edit(RETRY, "term > self.named.term or", "term != self.named.term or"),),
+        edits=(Edit(ROUTE, "term > self.named.term or", "term != self.named.term or"),),
         hints=("tests.unit.client.test_leader_checks",),
     ),
     Mutant(

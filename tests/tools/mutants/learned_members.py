@@ -2,7 +2,7 @@
 
 from tests.tools.mutants.mutant import Edit, Mutant
 
-RETRY = "raftkv/client/routing/retry.py"
+ROUTE = "raftkv/client/routing/route.py"
 HINTS = ("tests.unit.client.test_members",)
 
 MUTANTS = (
@@ -10,35 +10,35 @@ MUTANTS = (
         name="unchecked-member-is-used",
         rule="Calls use a member's address only after a check has reached it.",
         reference="our design",
-        edits=(Edit(RETRY, "if each in self.proven and each not in given", "if each not in given"),),
+        edits=(Edit(ROUTE, "if each in self.proven and each not in given", "if each not in given"),),
         hints=HINTS,
     ),
     Mutant(
         name="member-of-other-history-is-used",
         rule="A member's address has to show the client's history.",
         reference="our design",
-        edits=(Edit(RETRY, "history == self.history and address in", "address in"),),
+        edits=(Edit(ROUTE, "history == self.history and address in", "address in"),),
         hints=HINTS,
     ),
     Mutant(
         name="former-address-introduces-history",
         rule="A given address whose member has left has to show the client's history.",
         reference="our design",
-        edits=(Edit(RETRY, " and address not in self._former\n", "\n"),),
+        edits=(Edit(ROUTE, " and address not in self._former\n", "\n"),),
         hints=HINTS,
     ),
     Mutant(
         name="starting-client-checks-members",
         rule="A client's first check of the members does not compete with the start of other clients.",
         reference="our design",
-        edits=(Edit(RETRY, "= _FIRST_CHECK_SECONDS", "= _LATER_CHECK_SECONDS"),),
+        edits=(Edit(ROUTE, "= _FIRST_CHECK_SECONDS", "= _LATER_CHECK_SECONDS"),),
         hints=HINTS,
     ),
     Mutant(
         name="change-of-members-waits-for-first-check",
         rule="A client checks the members soon after they have changed, also just after its start.",
         reference="our design",
-        edits=(Edit(RETRY, "self._planned + 1", "self._planned + 60"),),
+        edits=(Edit(ROUTE, "self._planned + 1", "self._planned + 60"),),
         hints=HINTS,
     ),
     Mutant(

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from raftkv.client.routing.retry import RetryPolicy
+from raftkv.client.routing.policy import RetryPolicy
 from raftkv.kvstore import commands
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase
 

@@ -10,7 +10,7 @@ from unittest import mock
 from raftkv import errors
 from raftkv.client import ClientCounters, Event, Put, Record, StaleCache, ValueNotText
 from raftkv.client.recipes import cache_program
-from raftkv.client.routing.retry import RetryPolicy
+from raftkv.client.routing.policy import RetryPolicy
 from raftkv.kvstore.commands import put
 from tests import marks
 from tests.unit.client.flavour_drivers import BlockingDriver, FlavouredTestCase, in_all_flavours

@@ -7,7 +7,9 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, NativeClient, NotReached
-from raftkv.client.routing.retry import RetryPolicy, RetryState, Route
+from raftkv.client.routing.policy import RetryPolicy
+from raftkv.client.routing.retry import RetryState
+from raftkv.client.routing.route import Route
 from raftkv.common.dialing.host_names import NO_CONNECTION, NO_HANDSHAKE
 from raftkv.errors import RequestTimeout
 from tests.unit.client.fakes import FixedRandom, Wire

@@ -21,7 +21,7 @@ from raftkv import errors
 from raftkv.client import ClientClosed, aio, deferred, sync
 from raftkv.client.fences.fencing import SCOPES
 from raftkv.client.recipes import grants, lead_program
-from raftkv.client.routing.retry import RetryPolicy
+from raftkv.client.routing.policy import RetryPolicy
 from raftkv.client.sending import call_runner
 from raftkv.client.sending.runtime import Task
 from raftkv.kvstore import commands

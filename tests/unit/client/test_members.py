@@ -13,9 +13,9 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import KVClient, aio, sync
-from raftkv.client.routing import retry
+from raftkv.client.routing import route as route_module
 from raftkv.client.routing.discovered_route import DiscoveredRoute
-from raftkv.client.routing.retry import Refusals, Route
+from raftkv.client.routing.route import Refusals, Route
 from raftkv.errors import AnonymousRefused, RequestTimeout
 from raftkv.server import replica
 from tests import marks
@@ -213,7 +213,7 @@ class PauseTests(SynchronousTestCase):
     """A client has made one call, and its request for the members is not due yet."""
 
     def setUp(self) -> None:
-        self.patch(retry, "_FIRST_CHECK_SECONDS", (3600, 3600))
+        self.patch(route_module, "_FIRST_CHECK_SECONDS", (3600, 3600))
         self.cluster = FakeCluster(1)
         self.addCleanup(self.cluster.close)
 

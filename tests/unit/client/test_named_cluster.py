@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import DifferentClusters
 from raftkv.client.api.handles import add_advertised
-from raftkv.client.routing.retry import Route
+from raftkv.client.routing.route import Route
 from raftkv.client.sending import address_checks
 from raftkv.client.sending.reporting import Reporter
 from raftkv.kvstore import commands

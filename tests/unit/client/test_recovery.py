@@ -11,8 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from raftkv import errors
 from raftkv.client import StaleCache, results
 from raftkv.client.recipes import lease_program
+from raftkv.client.routing.policy import Backoff, RetryPolicy
 from raftkv.client.routing.remedies import REMEDIES, Remedy, remedy_of
-from raftkv.client.routing.retry import Backoff, RetryPolicy
 from raftkv.client.sending.reporting import Reporter
 from raftkv.kvstore import commands
 from tests import marks

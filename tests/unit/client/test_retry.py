@@ -14,17 +14,9 @@ from raftkv.client.operations import Operation
 from raftkv.client.operations.answers import Answer, error_of
 from raftkv.client.routing.addresses import leader_address, parse_addresses
 from raftkv.client.routing.discovered_route import DiscoveredRoute
-from raftkv.client.routing.retry import (
-    AVOIDED_SECONDS,
-    Attempt,
-    GiveUp,
-    Refusals,
-    RetryAfter,
-    RetryPolicy,
-    RetryState,
-    Route,
-    worth_retrying,
-)
+from raftkv.client.routing.policy import RetryPolicy
+from raftkv.client.routing.retry import Attempt, GiveUp, RetryAfter, RetryState, worth_retrying
+from raftkv.client.routing.route import AVOIDED_SECONDS, Refusals, Route
 from raftkv.client.routing.session import SESSION_WINDOW, ClientSession
 from raftkv.client.sending.http_call import Core
 from raftkv.client.sending.runtime import reactor_clock
