@@ -11,6 +11,7 @@ from typing import ClassVar
 from twisted.trial.unittest import SynchronousTestCase
 
 import raftkv
+from raftkv.client.routing.route import Route
 from tests import marks
 
 PACKAGE = Path(raftkv.__file__).parent
@@ -317,3 +318,29 @@ class LayeringTests(SynchronousTestCase):
         if not root.is_dir():
             self.skipTest("the package is installed without its repository")
         self.assertEqual(list(root.rglob("__init__.py")), [])
+
+
+class RouteTests(SynchronousTestCase):
+    """Only a client's ``Route`` and its two parts touch their tables."""
+
+    def test_private_tables(self) -> None:
+        """No public attribute is a table that a caller could change."""
+        route = Route(["http://a:1"])
+        for owner in route, route.members, route.comparison:
+            tables = [name for name, value in vars(owner).items() if isinstance(value, dict | set | list)]
+            self.assertEqual([name for name in tables if not name.startswith("_")], [], type(owner).__name__)
+
+    def test_only_methods(self) -> None:
+        """No module assigns to their attributes from outside, or uses a private one. Nor does the subclass use one."""
+        private = {name for name in dir(Route(["http://a:1"])) if re.match("_[a-z]", name)}
+        for path in *modules(PACKAGE / "client"), *modules(PACKAGE / "testing"):
+            for node in ast.walk(parsed(path)):
+                if not isinstance(node, ast.Attribute):
+                    continue
+                owner = getattr(node.value, "attr", None) or getattr(node.value, "id", "")
+                if owner.lstrip("_") in ("route", "members", "comparison"):
+                    is_allowed = isinstance(node.ctx, ast.Load) and not node.attr.startswith("_")
+                else:
+                    is_allowed = path.name != "discovered_route.py" or node.attr not in private
+                if not is_allowed:
+                    self.fail(f"{path}:{node.lineno} touches {node.attr}; give its owner a method")

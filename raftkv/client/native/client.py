@@ -321,7 +321,7 @@ def _make_pipeline(
         route = Route(addresses, follow_leader=follow_leader)
     else:
         route = DiscoveredRoute(addresses, source, "rpc", follow_leader=follow_leader)
-    route.warn = reporter.other_cluster
+    route.on_other_cluster(reporter.other_cluster)
     drawn = SystemRandom() if random is None else random
     now = reactor_clock(reactor)
 

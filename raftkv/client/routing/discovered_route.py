@@ -192,9 +192,7 @@ class DiscoveredRoute(Route):
     def _take_results(self) -> None:
         while not self._results.empty():
             addresses, self.source_problem = self._results.get(), ""
-            if addresses != self.given:
-                self._use(addresses)
-                self._current = 0
+            self.replace_given(addresses)
 
     def _start_lookup(self, now: float) -> None:
         if now < self._next_lookup or (self._thread is not None and self._thread.is_alive()):

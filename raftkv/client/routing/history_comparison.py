@@ -17,18 +17,33 @@ class HistoryComparison:
 
     :ivar refusal: why calls fail; empty if they may be sent.
     :ivar is_due: whether calls have to wait for a comparison of all addresses, from :meth:`begin` to :meth:`end`.
-    :ivar checked: the addresses that may get calls: their nodes have peers, or a comparison has found no rival.
-    :ivar rivals: the histories that had a leader at the same time as the client's own.
     """
 
     def __init__(self) -> None:
         self.refusal = ""
         self.is_due = False
-        self.checked: set[str] = set()
-        self.rivals: set[str] = set()
+        self._checked: set[str] = set()
+        self._rivals: set[str] = set()  # histories that had a leader at the same time as the client's own
         self._own = ""
         self._shown: dict[str, str] = {}  # by address; only with a leader
         self._alone: set[str] = set()
+
+    def is_checked(self, address: str) -> bool:
+        """Return whether an address may get calls: its node has peers, or a comparison has found no rival."""
+        return address in self._checked
+
+    def is_rival(self, history: str) -> bool:
+        """Return whether a history has had a leader at the same time as the client's own."""
+        return history in self._rivals
+
+    def exempt(self, address: str) -> None:
+        """Let an address get calls, since the client has no other one to compare it with."""
+        self._checked.add(address)
+
+    def found_peers(self, address: str) -> None:
+        """Note that the node at an address has peers. That does not count while a comparison is due."""
+        if not self.is_due:
+            self._checked.add(address)
 
     def found_alone(self, address: str) -> None:
         """Note that an address leads to a cluster of one, as each node does whose file lacks its peers."""
@@ -38,7 +53,7 @@ class HistoryComparison:
     def restart(self) -> None:
         """Forget what the addresses have shown, since the client continues with another history."""
         self._shown.clear()
-        self.checked.clear()
+        self._checked.clear()
 
     def begin(self, given: Collection[str]) -> None:
         """Note that all addresses are asked again."""
@@ -52,8 +67,8 @@ class HistoryComparison:
         self._shown[address] = history
         self._own = self._own or history
         if len(histories := set(self._shown.values())) > 1:
-            self.rivals |= histories - {self._own}
-            self.checked.clear()
+            self._rivals |= histories - {self._own}
+            self._checked.clear()
             self.is_due = True
             self.refusal = describe_clusters([*{each: address for address, each in self._shown.items()}.values()])
 
@@ -61,7 +76,7 @@ class HistoryComparison:
         """Note that the addresses have responded, or that their time is over."""
         if len(set(self._shown.values())) <= 1:
             self.refusal, self.is_due = "", False
-            self.checked |= self._alone
+            self._checked |= self._alone
             self.accept()
         self._alone.clear()
 
@@ -69,4 +84,4 @@ class HistoryComparison:
         """Make the history that the addresses show the client's own, unless they are in dispute."""
         if self._shown and not self.is_due:
             self._own = next(iter(self._shown.values()))
-            self.rivals.discard(self._own)
+            self._rivals.discard(self._own)

@@ -18,7 +18,7 @@ from typing import Final
 
 from raftkv.client.results import CertificateRefused, NotReached, UnexpectedAnswer
 from raftkv.client.routing.policy import RetryPolicy
-from raftkv.client.routing.route import _LATE_SECONDS, NOT_VERIFIED, LateHandshakes, Refusals, Route
+from raftkv.client.routing.route import NOT_VERIFIED, LateHandshakes, Refusals, Route
 from raftkv.common.dialing.host_names import LOOKUP_PENDING, NO_HANDSHAKE
 from raftkv.errors import (
     AnonymousRefused,
@@ -98,6 +98,11 @@ class RetryState:
 
     # A copy of the route's: responses on older connections must not shorten the limits of a watch that needs a new one.
     _late: LateHandshakes | None = None
+    _answer: tuple[str, RaftKVError] | None = None  # the last error response, with its address
+    _failure: tuple[str, RaftKVError] | None = None  # the last failure without a response since then, with its address
+    _refusals: Refusals | None = None
+    _was_unauthenticated = False
+    _has_succeeded = False
     _has_changed_id = False
     _anonymous_refusal: AnonymousRefused | None = None
     _useless: frozenset[str] = frozenset()  # addresses that have refused an anonymous client, or have not responded
@@ -131,13 +136,6 @@ class RetryState:
         self._failures: dict[str, int] = {}  # by address
         self._backoff_until: dict[str, float] = {}  # by address
         self._maybe_received = False  # whether any attempt may have reached a server
-        self._answer: tuple[str, RaftKVError] | None = None  # the last error response, with its address
-        self._failure: tuple[str, RaftKVError] | None = (
-            None  # the last failure without a response since then, with its address
-        )
-        self._was_unauthenticated = False
-        self._refusals: Refusals | None = None
-        self._has_succeeded = False
         self._address = ""
         self._attempt_started = started
 
@@ -151,12 +149,10 @@ class RetryState:
             return GiveUp(self.timed_out())
         address = self._route.choose(now, prefer_leader=self._prefer_leader, backoff_until=self._backoff_until)
         self.attempted(address, now)
-        late = self._late or self._route.late_handshakes
-        if late and now > self._route.late_until:
-            self._route.late_handshakes.clear()
-        if address not in late:
+        of_route = self._route.late_handshakes(now)
+        if not (late := self._late or of_route) or address not in late:
             return Attempt(address, min(self.attempt_timeout_seconds, self.deadline - now))
-        self._late = LateHandshakes(late)
+        self._late = late
         factor = late.factor(address, self._random)
         seconds = self._policy.extended(self.attempt_timeout_seconds, factor)
         return Attempt(address, min(seconds, self.deadline - now), factor)
@@ -311,11 +307,7 @@ class RetryState:
         if str(error) == NOT_VERIFIED:
             self._route.not_verified(address)
         if str(error) == NO_HANDSHAKE:
-            # Concurrent calls that fail together double the limit only once.
-            self._late = self._late or LateHandshakes({**self._route.late_handshakes, address: 0})
-            self._late.timed_out(address)
-            self._route.late_handshakes[address] = self._late[address]
-            self._route.late_until = now + _LATE_SECONDS
+            self._late = self._route.handshake_timed_out(address, now, self._late)
         self._failures[address] = failures = self._failures.get(address, 0) + 1
         wait = max(self._policy.backoff_seconds(failures, self._random), error.retry_after_seconds or 0.0)
         if isinstance(error, Overloaded):

@@ -1,7 +1,7 @@
 """What a client knows about the addresses of its cluster, and which one the next attempt uses.
 
-A :class:`Route` does no I/O: its callers report responses and failures. :mod:`raftkv.client.routing.retry` decides
-whether there is another attempt.
+A :class:`Route` does no I/O. Its callers report requests, responses and failures through its methods, and only read its
+attributes. :mod:`raftkv.client.routing.retry` decides whether there is another attempt.
 """
 
 import math
@@ -13,8 +13,10 @@ from raftkv.client.routing.history_comparison import HistoryComparison
 from raftkv.client.routing.policy import Backoff, RetryPolicy
 
 AVOIDED_SECONDS: Final = 3.0  #: how long an address is tried last after it failed
-_UNPROVEN_SECONDS: Final = 30.0  # likewise for an advertised address that has never worked, as behind a tunnel
+_UNPROVEN_SECONDS: Final = 30.0  # the same for an advertised address that has never worked, as behind a tunnel
 _SILENT_SECONDS: Final = 1.0  # without a response, after which a cancellation counts as a failure of the address
+_BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its node no time to respond
+_WAITED_SECONDS: Final = 0.5  # unless cancelled calls have waited this long in all, as after a queue of their caller
 NOT_VERIFIED: Final = "the server at this address did not show that it belongs to the cluster"
 _MAX_HANDSHAKE_DOUBLINGS: Final = 3
 # The checks of the members need new connections. The first ones must not delay clients that start together, so they
@@ -66,7 +68,7 @@ class Members:
     def __init__(self) -> None:
         self.id = ""
         self.source = ""
-        self.listed: Sequence[str] = ()
+        self.listed: tuple[str, ...] = ()
         self.is_outdated = False
         self.due = math.inf
         self._planned = -math.inf
@@ -81,6 +83,15 @@ class Members:
                 self._delay_seconds = _LATER_CHECK_SECONDS
             self.id, self.is_outdated, self._pauses = members_id, True, Backoff(_BETWEEN_CHECKS)
             self.due = min(self.due, self._planned + 1)  # a node that lags behind can make the ids alternate
+
+    def update(self, listed: Sequence[str], random: Random) -> None:
+        """Replace the list. Each client puts it into another order, to spread the watches."""
+        self.listed, self.is_outdated = tuple(sorted(listed, key=lambda _: random.random())), False
+
+    def end_checks(self) -> None:
+        """Note that all listed addresses are in use. No check is due then, unless the list is outdated."""
+        if not self.is_outdated:
+            self.due = math.inf
 
     def plan_check(self, now: float, random: Random) -> float | None:
         """Return the seconds until the next check, or ``None`` if none is due.
@@ -113,10 +124,6 @@ class Route:
         named; empty if there is none.
     :ivar replacements: how often another history has replaced it.
     :ivar named: the leader of the highest term that was heard, even if it has failed since; ``None`` at first.
-    :ivar warn: called with a message when another history replaces it.
-    :ivar late_handshakes: with which a new call over HTTP begins, up to the time ``late_until``.
-    :ivar unanswered_since: by address, when the first HTTP request after its last response was sent.
-    :ivar cancelled_waits: by address, how long cancelled calls have waited since then, and when the last one ended.
     """
 
     refusal_seconds = 0.0  #: for how long all addresses have to refuse a certificate before a call ends
@@ -137,17 +144,26 @@ class Route:
         self.foreign = ""
         self.replacements = 0
         self.named: NamedLeader | None = None
-        self.late_handshakes = LateHandshakes()
-        self.late_until = 0.0
-        self.unanswered_since: dict[str, float] = {}
-        self.cancelled_waits: dict[str, tuple[float, float]] = {}
-        self.node_ids: dict[str, str | None] = {}  #: by address; a given name and an advertised one can share a node
-        self.warn: Callable[[str], None] = lambda _: None
+        self._late = LateHandshakes()  # with which a new call over HTTP begins, up to the time `_late_until`
+        self._late_until = 0.0
+        self._unanswered_since: dict[str, float] = {}  # when the first HTTP request after the last response was sent
+        # How long cancelled calls have waited since then, and when the last one ended.
+        self._cancelled_waits: dict[str, tuple[float, float]] = {}
+        self._node_ids: dict[str, str | None] = {}  # by address; a given name and an advertised one can share a node
+        self._warn: Callable[[str], None] = lambda _: None
         self._history_source = ""  # the address that has introduced it
         self.comparison = HistoryComparison()
         self._is_compared = False
         self._advertised: frozenset[str] = frozenset()  # those of `addresses` that were not given
-        self.proven: set[str] = set()  #: addresses that have responded
+        self._proven: set[str] = set()  # addresses that have responded
+
+    def on_other_cluster(self, warn: Callable[[str], None]) -> None:
+        """Call a function with a message whenever another history replaces the client's."""
+        self._warn = warn
+
+    def has_responded(self, address: str) -> bool:
+        """Return whether an address has ever responded for the client's cluster."""
+        return address in self._proven
 
     def is_given(self, address: str) -> bool:
         """Return whether an address comes from the user or the user's source, and its member has not left."""
@@ -169,6 +185,12 @@ class Route:
             self._advertised |= frozenset(added)
             self.addresses += added
 
+    def replace_given(self, addresses: Sequence[str]) -> None:
+        """Use the addresses of the user's source in place of the given ones. If they differ, begin with the first."""
+        if list(addresses) != self.given:
+            self._use(addresses)
+            self._current = 0
+
     @property
     def given(self) -> list[str]:
         """The addresses from the user or the user's source, including those of former members."""
@@ -180,38 +202,41 @@ class Route:
         return [address for address in self.members.listed if address not in self.addresses]
 
     def list_members(self, listed: Sequence[str], random: Random) -> None:
-        """Note the addresses of all members. Each client puts them into another order, to spread the watches."""
+        """Note the addresses of all members."""
         left = set(self.members.listed).difference(listed)
-        self.proven -= left
+        self._proven -= left
         self._former = (self._former | left).difference(listed)
-        self.members.listed, self.members.is_outdated = sorted(listed, key=lambda _: random.random()), False
+        self.members.update(listed, random)
         self._use(self.given)
 
-    def reached(self, address: str, history: str) -> None:
-        """Note the history that the check of a member's address has found."""
+    def reached(self, address: str, history: str, node_id: str | None = None) -> None:
+        """Note the history and the node that the check of a member's address has found."""
+        self._node_ids[address] = node_id
         if history == self.history and address in self.members.listed:
-            self.proven.add(address)
+            self._proven.add(address)
             self._use(self.given)
 
     def _use(self, given: Sequence[str]) -> None:
         """Use these addresses, and after them those of the members that have responded."""
         current = self.addresses[self._current] if self.addresses else None
-        learned = [each for each in dict.fromkeys(self.members.listed) if each in self.proven and each not in given]
+        learned = [each for each in dict.fromkeys(self.members.listed) if each in self._proven and each not in given]
         self.addresses, self._advertised = (*given, *learned), frozenset(learned)
         self._former.intersection_update(given)
         self._current = self.addresses.index(current) if current in self.addresses else len(self.addresses) - 1
         if current in self._former:
             self._rotate()
-        if not self.members.is_outdated and not self.unreached:
-            self.members.due = math.inf
+        if not self.unreached:
+            self.members.end_checks()
 
     def _rotate(self) -> None:
         """Prefer the next address, if possible that of another member. Two given ones may be proxies of one node."""
         old, following = self.addresses[self._current], self._current + 1
-        node_id = self.node_ids.get(old)
+        node_id = self._node_ids.get(old)
 
         def is_useless(new: str) -> bool:
-            is_alias = node_id is not None and node_id == self.node_ids.get(new) and bool({old, new} & self._advertised)
+            is_alias = (
+                node_id is not None and node_id == self._node_ids.get(new) and bool({old, new} & self._advertised)
+            )
             return new == old or is_alias or new in self._former
 
         best = min(self.addresses[following:] + self.addresses[:following], key=is_useless)
@@ -233,8 +258,8 @@ class Route:
     def needs_peers(self, address: str) -> bool:
         """Return whether the addresses have to be compared before a call, if the node at one is a cluster of one."""
         if len(self.addresses) - len(self._advertised) < 2:
-            self.comparison.checked.add(address)
-        return address not in self.comparison.checked
+            self.comparison.exempt(address)
+        return not self.comparison.is_checked(address)
 
     @property
     def leader(self) -> str | None:
@@ -270,7 +295,27 @@ class Route:
         candidates, until = self.candidates(now, prefer_leader=prefer_leader), backoff_until or {}
         return next((address for address in candidates if until.get(address, now) <= now), candidates[0])
 
-    def heard(self, address: str, *, leader: str | None, term: int, history: str = "", members_id: str = "") -> None:
+    def sent(self, address: str, now: float) -> None:
+        """Note an HTTP request that its node should answer promptly."""
+        if address not in self._unanswered_since:
+            self._unanswered_since[address] = now
+
+    def responded(self, address: str) -> None:
+        """Note an HTTP response which shows that an address serves calls."""
+        self._unanswered_since.pop(address, None)
+        if self._cancelled_waits:
+            self._cancelled_waits.pop(address, None)
+
+    def heard(
+        self,
+        address: str,
+        *,
+        leader: str | None,
+        term: int,
+        history: str = "",
+        members_id: str = "",
+        node_id: str | None = None,
+    ) -> None:
         """Note the leader that a response contains.
 
         A partitioned node can report an old leader, so the highest term wins. But a response from the current leader's
@@ -281,14 +326,15 @@ class Route:
         :param term: the node's term; 0 if unknown.
         :param history: the node's; empty if it reports none. Likewise ``members_id``.
         """
+        self._node_ids[address] = node_id
         if history and history != self.history and not self._adopt(address, history, has_leader=leader is not None):
             if address == self._leader:
                 self._leader, self._leader_term = None, 0
             return
         self._avoided_until.pop(address, None)
-        self.proven.add(address)
-        if self.late_handshakes:
-            self.late_handshakes.reset(address)
+        self._proven.add(address)
+        if self._late:
+            self._late.reset(address)
         if leader is not None and (self.named is None or term > self.named.term or self.history != self.named.history):
             self.named = NamedLeader(self.history, term, leader)
         if term < self._leader_term and address != self._leader:
@@ -306,7 +352,7 @@ class Route:
         if not self.is_given(address):
             return False
         comparison = self.comparison
-        if history in comparison.rivals or comparison.refusal:
+        if comparison.is_rival(history) or comparison.refusal:
             comparison.note(address, history, has_leader=has_leader)
             if comparison.refusal:
                 return False
@@ -314,7 +360,7 @@ class Route:
             if not has_leader and address != self._history_source:
                 return False  # such as a node that a recovery has left behind
             other = "before" if address == self._history_source else self._history_source
-            self.warn(
+            self._warn(
                 f"{address} leads to another cluster (history {history}) than {other} "
                 f"({self.history}); unless the cluster was restored or recovered, correct the client's addresses"
             )
@@ -322,7 +368,7 @@ class Route:
             self._is_compared = False
             self.replacements += 1
             self._leader, self._leader_term, self._current = None, 0, self.addresses.index(address)
-            self.proven.clear()
+            self._proven.clear()
             self.members, self._former = Members(), set()
             self._use(self.given)
         self.history, self._history_source = history, address
@@ -332,7 +378,7 @@ class Route:
     def failed(self, address: str, now: float) -> None:
         """Note that an address failed. Others are tried first for a while."""
         self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
-        is_plausible = address in self.given or address in self.proven
+        is_plausible = address in self.given or address in self._proven
         self._avoided_until[address] = now + (AVOIDED_SECONDS if is_plausible else _UNPROVEN_SECONDS)
         if address == self._leader:
             self._leader = None
@@ -341,16 +387,46 @@ class Route:
         if address == self.addresses[self._current]:
             self._rotate()
 
-    def cancelled(self, address: str, now: float) -> None:
-        """Note that a caller has cancelled an attempt. With a short limit of its own, no attempt would ever fail."""
-        if now >= (since := self.unanswered_since.get(address, now)) + _SILENT_SECONDS:
+    def late_handshakes(self, now: float) -> LateHandshakes | None:
+        """Return a copy of the limits with which a new call begins; ``None`` if no handshake was late recently."""
+        if not self._late:
+            return None
+        if now > self._late_until:
+            self._late.clear()
+            return None
+        return LateHandshakes(self._late)
+
+    def handshake_factor(self, address: str, random: Random) -> float:
+        """Draw the limit of a handshake that belongs to no call, as a multiple of ``connect_timeout``."""
+        return self._late.factor(address, random)
+
+    def handshake_timed_out(self, address: str, now: float, own: LateHandshakes | None) -> LateHandshakes:
+        """Double a call's limit at an address, and let new calls begin with that; return the call's limits.
+
+        :param own: the limits that the call has used, if any.
+        """
+        own = own or LateHandshakes({**self._late, address: 0})  # calls that fail together double the limit only once
+        own.timed_out(address)
+        self._late[address], self._late_until = own[address], now + _LATE_SECONDS
+        return own
+
+    def cancelled(self, address: str, now: float, *, began: float) -> None:
+        """Note that a caller has cancelled an attempt. With a short limit of its own, no attempt would ever fail.
+
+        :param began: when the call began.
+        """
+        since = self._unanswered_since.get(address, now)
+        waited, counted_until = self._cancelled_waits.get(address, (0.0, since))
+        waited += now - max(began, counted_until)  # calls that overlap count once
+        self._cancelled_waits[address] = waited, now
+        if (now - began >= _BRIEF_SECONDS or waited >= _WAITED_SECONDS) and now >= since + _SILENT_SECONDS:
             self.failed(address, now)
             following = self.addresses[self._current]
-            node_id = None if self.is_given(address) else self.node_ids.get(address)  # given ones may be two proxies
-            if node_id and node_id == self.node_ids.get(following):
+            node_id = None if self.is_given(address) else self._node_ids.get(address)  # given ones may be two proxies
+            if node_id and node_id == self._node_ids.get(following):
                 self.failed(following, now)
             # The next address may be in the same failed zone, so it gets one call and not another second.
-            self.unanswered_since.setdefault(self.addresses[self._current], since)
+            self._unanswered_since.setdefault(self.addresses[self._current], since)
 
 
 class Refusals:

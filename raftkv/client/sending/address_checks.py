@@ -125,6 +125,5 @@ class AddressChecks:
                 if is_given:
                     core.route.comparison.note(address, history, has_leader=has_leader)
                 else:
-                    core.route.node_ids[address] = headers.get("x-raft-node")
-                    core.route.reached(address, history)
+                    core.route.reached(address, history, headers.get("x-raft-node"))
         ended(address)

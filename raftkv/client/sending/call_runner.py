@@ -583,7 +583,7 @@ class _Parts:
     """
 
     def __init__(self, core: Core, runtime: Runtime, max_running: int, reporter: Reporter, closing: Flag) -> None:
-        core.route.warn = reporter.other_cluster
+        core.route.on_other_cluster(reporter.other_cluster)
         self.process = this_process()
         self.core = core
         self.runtime = runtime

@@ -48,8 +48,6 @@ HANDSHAKE_HEADER: Final = "X-Raft-Handshake"
 # succeed otherwise. TCP derives its retransmission time-out from the first round trip in the same way.
 _RESPONSE_TIMES: Final = 3
 _SMOOTHING: Final = 0.25  # the weight of the latest response time in the moving average
-_BRIEF_SECONDS: Final = 0.04  # a call that is cancelled sooner has given its node no time to respond
-_WAITED_SECONDS: Final = 0.5  # unless cancelled calls have waited this long in all, as after a queue of their caller
 _ACCEPTED_SECONDS: Final = 1.0  # a request that has waited so long for a lock had a valid token at first
 _FAILED_NODES: Final = 3  # the most that a cluster of seven survives
 _RATE_LIMITS: Final = (429, 503)  # statuses of proxies; nginx uses the second. Smaller pages would need more requests.
@@ -142,19 +140,18 @@ class Core:
 
     def heard(self, address: str, headers: Mapping[str, str]) -> None:
         """Note a response, and the leader that its headers contain."""
-        if headers.get("x-raft-leader") != "":  # a node without a leader answers stale reads, but holds other calls
-            self.route.unanswered_since.pop(address, None)
-            self.route.cancelled_waits.pop(address, None)
-        if "x-raft-leader" not in headers or headers.get("x-raft-term") == "":
+        leader, term = headers.get("x-raft-leader"), headers.get("x-raft-term", "0")
+        if leader != "":  # a node without a leader answers stale reads, but holds other calls
+            self.route.responded(address)
+        if leader is None or not term:
             return  # the response of a proxy, or to a client that is not logged in
-        self.route.node_ids[address] = headers.get("x-raft-node")
-        term = headers.get("x-raft-term", "")
         self.route.heard(
             address,
-            leader=_leader_address(headers["x-raft-leader"], asked=address),
+            leader=_leader_address(leader, asked=address),
             term=int(term) if term.isascii() and term.isdigit() else 0,
             history=headers.get("x-raft-history", ""),
             members_id=headers.get("x-raft-members", ""),
+            node_id=headers.get("x-raft-node"),
         )
 
     def url_of(self, address: str, headers: dict[str, str]) -> str:
@@ -170,7 +167,7 @@ class Core:
         """Return a request for a health check, which has no credentials."""
         headers: dict[str, str] = {}
         url = self.url_of(address, headers) + path
-        if (factor := self.route.late_handshakes.factor(address, self.random)) > 1:
+        if (factor := self.route.handshake_factor(address, self.random)) > 1:
             headers[HANDSHAKE_HEADER] = str(factor)
             timeout_seconds = self.policy.extended(timeout_seconds, factor)
         return HTTPRequest(method="GET", url=url, headers=headers, body=None, timeout_seconds=timeout_seconds)
@@ -267,28 +264,28 @@ class HTTPCall[T]:
         attempt = self._retries.attempt(now)
         if isinstance(attempt, GiveUp):
             return attempt
-        self.address = attempt.address
+        self.address = address = attempt.address
         self._sent = now
         self._is_under_way, self._is_answered = True, False
-        operation = self._operation
+        core, operation = self._core, self._operation
         if not operation.wait_seconds:
-            self._core.route.unanswered_since.setdefault(attempt.address, now)
+            core.route.sent(address, now)
         headers = dict(operation.headers)
         if attempt.handshake_factor != 1:
             headers[HANDSHAKE_HEADER] = str(attempt.handshake_factor)
-        if attempt.address not in self._core.route.comparison.checked:
-            self._needs_peers = self._core.route.needs_peers(attempt.address)
+        if not core.route.comparison.is_checked(address):
+            self._needs_peers = core.route.needs_peers(address)
             if self._needs_peers:
                 headers[PEERS_HEADER] = "true"
         if self._sequence is not None:
             headers["X-Client-Id"] = self._client_id
             headers["X-Request-Seq"] = str(self._sequence)
-        if self._core.token != self._token and not self._keeps_token and not operation.is_login:
-            self._token = self._core.token or ""
+        if core.token != self._token and not self._keeps_token and not operation.is_login:
+            self._token = core.token or ""
         if self._token:
             headers["Authorization"] = f"Bearer {self._token}"
-        base = self._core.url_of(self.address, headers)
-        if (namespace := self._core.credentials.namespace) and operation.target.startswith(_IN_NAMESPACES):
+        base = core.url_of(address, headers)
+        if (namespace := core.credentials.namespace) and operation.target.startswith(_IN_NAMESPACES):
             base += f"/ns/{namespace}"
         return HTTPRequest(
             method=operation.method,
@@ -323,8 +320,8 @@ class HTTPCall[T]:
             result = self._operation.interpret(answer)
         except RaftKVError as error:
             if self._operation.none_if_missing and isinstance(error, KeyNotFound):
-                if self._needs_peers and not self._core.route.comparison.is_due:
-                    self._core.route.comparison.checked.add(self.address)
+                if self._needs_peers:
+                    self._core.route.comparison.found_peers(self.address)
                 return Finished(None)
             is_wrong_token = isinstance(error, Unauthenticated) and not isinstance(error, AnonymousRefused)
             if is_wrong_token and self._token and self._core.credentials.is_renewable:
@@ -342,8 +339,8 @@ class HTTPCall[T]:
             if isinstance(error, UnexpectedAnswer) and self._shorten_for_proxy(error) and not worth_retrying(error):
                 return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
             return self._retries.failed(now, error, maybe_received=error.outcome == "unknown", answered=True)
-        if self._needs_peers and not self._core.route.comparison.is_due:
-            self._core.route.comparison.checked.add(self.address)
+        if self._needs_peers:
+            self._core.route.comparison.found_peers(self.address)
         if self._operation.is_write and not self._operation.wait_seconds:
             self._core.write_answered(now - self._sent)
         return Finished(result)
@@ -400,15 +397,8 @@ class HTTPCall[T]:
 
     def cancelled(self, now: float) -> None:
         """Handle an attempt that its caller has cancelled. A wait for a lock says nothing about the node."""
-        if self._operation.wait_seconds:
-            return
-        route = self._core.route
-        since = route.unanswered_since.get(self.address, now)
-        waited, counted_until = route.cancelled_waits.get(self.address, (0.0, since))
-        waited += now - max(self._began, counted_until)  # calls that overlap count once
-        route.cancelled_waits[self.address] = waited, now
-        if now - self._began >= _BRIEF_SECONDS or waited >= _WAITED_SECONDS:
-            route.cancelled(self.address, now)
+        if not self._operation.wait_seconds:
+            self._core.route.cancelled(self.address, now, began=self._began)
 
     def check_addresses(self) -> None:
         """Raise the error of the call if the addresses lead to several clusters."""

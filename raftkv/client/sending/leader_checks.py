@@ -85,7 +85,7 @@ class LeaderChecks:
         attempt.forget = stop.on_set(attempt.set)
         # In a process with hundreds of new clients, even the timers would delay the handshakes.
         if not address.startswith("https:") or (
-            attempt.named and (address in self._route.proven or not url or self._waits_long_for_handshakes)
+            attempt.named and (self._route.has_responded(address) or not url or self._waits_long_for_handshakes)
         ):
             if self._cancel is None:
                 self._cancel = self._runtime.call_later(OVERDUE_SECONDS, self._start)

@@ -157,7 +157,7 @@ class SharedCalls:
     def _may_send(self, is_write: bool) -> bool:
         route = self._core.route
         leader = route.leader
-        if leader not in route.comparison.checked or route.comparison.is_due or leader != route.preferred:
+        if leader != route.preferred or route.comparison.is_due or not route.comparison.is_checked(leader):
             return False
         pause = self._pauses.get((leader, is_write))
         return self._core.token is not None and (pause is None or self._runtime.now() >= pause.due)

@@ -50,7 +50,7 @@ MUTANTS = (
         name="first-write-without-comparison",
         rule="A cluster of one gets no write before the client has compared its addresses.",
         reference="our design",
-        edits=(Edit(ROUTE, "return address not in self.comparison.checked", "return False"),),
+        edits=(Edit(ROUTE, "return not self.comparison.is_checked(address)", "return False"),),
         hints=("tests.unit.client.test_named_cluster",),
     ),
     Mutant(
@@ -265,7 +265,7 @@ MUTANTS = (
         name="cancellation-leaves-live-node",
         rule="Cancellations with a response between them move nothing.",
         reference="our design",
-        edits=(Edit("raftkv/client/sending/http_call.py", "self.route.unanswered_since.pop(address, None)", "pass"),),
+        edits=(Edit("raftkv/client/sending/http_call.py", "self.route.responded(address)", "pass"),),
         hints=("tests.unit.client.test_own_limits",),
     ),
     Mutant(

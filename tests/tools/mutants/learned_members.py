@@ -10,7 +10,7 @@ MUTANTS = (
         name="unchecked-member-is-used",
         rule="Calls use a member's address only after a check has reached it.",
         reference="our design",
-        edits=(Edit(ROUTE, "if each in self.proven and each not in given", "if each not in given"),),
+        edits=(Edit(ROUTE, "if each in self._proven and each not in given", "if each not in given"),),
         hints=HINTS,
     ),
     Mutant(
@@ -61,8 +61,8 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/client/sending/http_call.py",
-                "if attempt.address not in",
-                "if operation.is_write and attempt.address not in",
+                "if not core.route.comparison.is_checked(",
+                "if operation.is_write and not core.route.comparison.is_checked(",
             ),
         ),
         hints=("tests.unit.client.test_named_cluster",),

@@ -446,7 +446,8 @@ class RouteTests(SynchronousTestCase):
     def test_second_name(self) -> None:
         """After a failure, another address of the same node is not the next one."""
         alias, other = self.route.addresses[1:]
-        self.route.node_ids.update({A: "n1", alias: "n1", other: "n2"})
+        for address, node_id in (A, "n1"), (alias, "n1"), (other, "n2"):
+            self.route.reached(address, "ours", node_id)
         self.route.failed(A, 0)
         self.assertEqual(self.route.choose(0, prefer_leader=True), other)
 

@@ -9,7 +9,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import aio, sync
 from raftkv.client.routing import route as route_module
-from raftkv.client.sending import http_call
 from tests.support.running_time import use_running_time
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.fakes import A, B, C, FakeResponse
@@ -245,7 +244,7 @@ class OtherFlavourTests(SynchronousTestCase):
     def setUp(self):
         use_running_time(self)
         self.patch(route_module, "_SILENT_SECONDS", 0)
-        self.patch(http_call, "_BRIEF_SECONDS", 0)
+        self.patch(route_module, "_BRIEF_SECONDS", 0)
         self.cluster = FakeCluster()
         self.addCleanup(self.cluster.close)
 
