@@ -320,6 +320,51 @@ class LayeringTests(SynchronousTestCase):
         self.assertEqual(list(root.rglob("__init__.py")), [])
 
 
+class ClientLayerTests(SynchronousTestCase):
+    """The order of the folders and loose modules in ``raftkv/client``."""
+
+    # From the top. Each imports only those of later rows, and not its neighbours.
+    LAYERS: ClassVar[list[set[str]]] = [
+        {"__init__"},
+        {"native"},  # it uses the runtime for Twisted
+        {"sync", "aio", "deferred"},
+        {"api"},
+        {"recipes"},
+        {"sending"},
+        {"operations", "fences"},
+        {"routing"},
+        {"host"},
+        {"validation"},
+        {"requests"},
+        {"model"},
+        {"results"},
+    ]
+    DEPTH: ClassVar[dict[str, int]] = {name: depth for depth, names in enumerate(LAYERS) for name in names}
+
+    def layer_of(self, path: Path) -> str:
+        return path.relative_to(PACKAGE / "client").parts[0].removesuffix(".py")
+
+    def test_places(self) -> None:
+        """Each folder and each loose module has a place."""
+        found = {self.layer_of(path) for path in modules(PACKAGE / "client")}
+        self.assertEqual(
+            found, set(self.DEPTH), "use a layer's folder, or correct LAYERS in tests/unit/test_layering.py"
+        )
+
+    def test_downward(self) -> None:
+        """Imports point downward, also those for type checkers."""
+        for path in modules(PACKAGE / "client"):
+            here = self.layer_of(path)
+            for node in ast.walk(parsed(path)):
+                if isinstance(node, ast.Import | ast.ImportFrom):
+                    prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+                    for alias in node.names:
+                        if found := re.match(r"raftkv\.client\b\.?(\w*)", prefix + alias.name):
+                            used = found[1] if found[1] in self.DEPTH else "__init__"
+                            if used != here and self.DEPTH[used] <= self.DEPTH.get(here, -1):
+                                self.fail(f"{path}:{node.lineno}: {here} must not import {used}, which is not below it")
+
+
 class RouteTests(SynchronousTestCase):
     """Only a client's ``Route`` and its two parts touch their tables."""
 

@@ -68,7 +68,7 @@ class Calls(KeyCalls):
         return await self._runner.fenced_writes.track(fence, write)
 
     def _update_queues(self) -> UpdateQueues:
-        return self._runner.update_queues
+        return self._runner.single(UpdateQueues)
 
     def _runtime(self) -> Runtime:
         return self._runner.runtime

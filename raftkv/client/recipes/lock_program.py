@@ -14,11 +14,14 @@ An election is a lock named ``elections/NAME``. The cluster shows its leader as 
 """
 
 import math
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
 from typing import Final
+from weakref import WeakValueDictionary
 
 from raftkv.client import operations
 from raftkv.client.fences.fencing import Scope
@@ -34,7 +37,7 @@ from raftkv.client.recipes.watch_program import SILENCE_SECONDS, WatchProgram, c
 from raftkv.client.results import CertificateRefused, ClientClosed, Record, name_bytes
 from raftkv.client.routing.policy import Backoff, check_timeout
 from raftkv.client.routing.retry import worth_retrying
-from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner, Tenure
+from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.sending.runtime import Flag, seconds_or_forever, wait_for_any
 from raftkv.client.validation import lease_number, seconds_number
 from raftkv.errors import (
@@ -52,6 +55,33 @@ from raftkv.errors import (
 # Of one request; a longer wait needs several. Far below the lifetime of a session, and below the limit of the servers.
 MAX_WAIT_SECONDS: Final = 300.0
 _PAUSE_SECONDS: Final = 0.05
+_RECENT_TENURES: Final = 10_000
+
+
+@dataclass(kw_only=True)
+class Tenure:
+    """One token of a lock that is held with a lease of the caller. All requests with that lease get the same token.
+
+    :ivar holders: how many requests have returned it to the program.
+    :ivar is_released: whether its release was sent, and so may be applied at any time.
+    """
+
+    holders: int = 0
+    is_released: bool = False
+
+
+class Tenures:
+    """The tenures of one client. The recent ones stay even if the program drops its lock object."""
+
+    def __init__(self) -> None:
+        self._known: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()
+        self._recent: deque[Tenure] = deque(maxlen=_RECENT_TENURES)
+
+    def of(self, lock: str, token: int) -> Tenure:
+        """Return what the client knows about a token of a lock."""
+        tenure = self._known.setdefault((lock, token), Tenure())
+        self._recent.append(tenure)
+        return tenure
 
 
 class LockProgram:
@@ -306,7 +336,7 @@ class LockProgram:
         return self._lock_name.encode(), held.token
 
     def _tenure_of(self, held: HeldLock) -> Tenure:
-        return Tenure() if self._lease is None else self._runner.tenure(self._lock_name, held.token)
+        return Tenure() if self._lease is None else self._runner.single(Tenures).of(self._lock_name, held.token)
 
     def _give_back_unless_held(self, held: HeldLock) -> Operation[object] | None:
         tenure = self._tenure_of(held)

@@ -29,7 +29,7 @@ from raftkv.client import operations
 from raftkv.client.fences.fencing import SCOPES, Scope
 from raftkv.client.recipes.lead_program import exit_in, leaves
 from raftkv.client.recipes.lock_program import LockProgram
-from raftkv.client.recipes.settings_program import SettingsProgram
+from raftkv.client.recipes.settings_program import SettingsProgram, started_settings
 from raftkv.client.requests import Put, Transaction
 from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.sending.runtime import Stopped, Task
@@ -127,7 +127,7 @@ class PeriodicProgram:
             if record is None:
                 await self._write(lock, Put(self._key, str(period.start)))
             elif self._last_start(record.value, now) < period.done_from:
-                behind = [each for each in self._runner.settings if each.is_behind] if is_first_run else []
+                behind = [each for each in started_settings(self._runner) if each.is_behind] if is_first_run else []
                 is_first_run = False
                 if not behind:
                     await self._run(leadership, lock, period)

@@ -22,7 +22,7 @@ from raftkv.client.recipes.grants import see_through
 from raftkv.client.recipes.iteration import ItemIteration, PageIteration
 from raftkv.client.recipes.lease_program import KEEPALIVES_PER_TTL, LeaseKeeper
 from raftkv.client.recipes.lock_program import LockProgram
-from raftkv.client.recipes.semaphore_waiters import SemaphoreWaiters, Waiter
+from raftkv.client.recipes.semaphore_waiters import Semaphores, SemaphoreWaiters, Waiter
 from raftkv.client.recipes.watch_program import SILENCE_SECONDS, WatchProgram
 from raftkv.client.requests import Compare, Put, Range, Transaction
 from raftkv.client.results import ClientClosed, Record, SemaphoreFull, name_bytes
@@ -121,7 +121,7 @@ class SemaphoreProgram(LockProgram):
 
     async def _acquire(self, persists: bool) -> None:
         deadline = self._runner.runtime.now() + self._wait_seconds
-        waiters = self._runner.semaphore_waiters.setdefault((self._name, self._limit), SemaphoreWaiters(self._limit))
+        waiters = self._runner.single(Semaphores).waiters(self._name, self._limit)
         with waiters.admission() as admitted:
             if not admitted.is_set:
                 await self._wait_for_admission(waiters, admitted, deadline)

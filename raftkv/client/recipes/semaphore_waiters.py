@@ -9,6 +9,7 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol
+from weakref import WeakValueDictionary
 
 from raftkv.client.sending.runtime import Flag
 
@@ -96,3 +97,14 @@ class SemaphoreWaiters:
                     successor.copy, waiter.copy = waiter.copy, None
                 successor.turn.set()
             waiter.discard_copy()
+
+
+class Semaphores:
+    """The semaphores for which callers of one client wait. Each is forgotten with its last caller."""
+
+    def __init__(self) -> None:
+        self._waiters: WeakValueDictionary[tuple[str, int], SemaphoreWaiters] = WeakValueDictionary()
+
+    def waiters(self, name: str, limit: int) -> SemaphoreWaiters:
+        """Return the callers that wait for a slot of a semaphore, and have given this limit."""
+        return self._waiters.setdefault((name, limit), SemaphoreWaiters(limit))

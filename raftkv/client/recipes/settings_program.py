@@ -14,7 +14,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+from weakref import WeakKeyDictionary, WeakSet
 
 from raftkv.client.host.process import Process, this_process
 from raftkv.client.model import Event
@@ -29,6 +30,13 @@ from raftkv.errors import BadRequest, Compacted, RaftKVError
 _MAX_EARLIER_READS: Final = 100  # after a change of a field's type, its whole history is invalid
 _CHECK_SECONDS: Final = 60.0  # no event reports a compaction
 _CHECK_PAUSE_SECONDS: Final = 1.0  # limits the reads after a series of invalid writes
+# Not with CallRunner.single, whose objects are new after a fork: a child's job waits for the settings that it inherits.
+_started: Final[WeakKeyDictionary[CallRunner, WeakSet[SettingsProgram[Any]]]] = WeakKeyDictionary()
+
+
+def started_settings(runner: CallRunner) -> WeakSet[SettingsProgram[Any]]:
+    """Return the settings of a client that were ever started, also before a fork or in an earlier event loop."""
+    return _started.setdefault(runner, WeakSet())
 
 
 class _Write(NamedTuple):
@@ -117,7 +125,7 @@ class SettingsProgram[T](CacheProgram):
             await self._start_if_inherited()  # waits for the job's attempt, and repeats it if that fails
             return
         self._warned = set()  # each worker logs what it ignores, also if its parent has done so
-        self._runner.settings.add(self)
+        started_settings(self._runner).add(self)
         await super().start()
 
     @property

@@ -5,21 +5,17 @@
 
 import math
 import os
-from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from typing import Any, Final
-from weakref import WeakSet, WeakValueDictionary
+from typing import Any, Final, Protocol, runtime_checkable
 
 from raftkv.client.fences.fencing import InheritedFence, Scope
 from raftkv.client.host.call_hook import ATTEMPTS, OnCall
 from raftkv.client.host.process import this_process
 from raftkv.client.operations import Operation, login
 from raftkv.client.operations.answers import Answer
-from raftkv.client.recipes.semaphore_waiters import SemaphoreWaiters
-from raftkv.client.recipes.update_queues import UpdateQueues
 from raftkv.client.results import CertificateRefused, ClientClosed, UnexpectedAnswer
 from raftkv.client.routing.discovered_route import LOOKUP_CHECK_SECONDS
 from raftkv.client.routing.policy import Backoff, check_timeout
@@ -46,26 +42,18 @@ from raftkv.errors import Conflict, LockNotHeld, RaftKVError, RequestTimeout, Un
 
 SETTLING_SECONDS: Final = 2.0  #: how long a cancelled caller, or close(), waits until a lock or lease was returned
 _RELEASE_POLL_SECONDS: Final = 0.01
-_RECENT_TENURES: Final = 10_000
 _IGNORED_TOKEN: Final = "none"  # refused once there are users, which causes another login
 
 
-@dataclass(kw_only=True)
-class Tenure:
-    """One token of a lock that is held with a lease of the caller. All requests with that lease get the same token.
-
-    :ivar holders: how many requests have returned it to the program.
-    :ivar is_released: whether its release was sent, and so may be applied at any time.
-    """
-
-    holders: int = 0
-    is_released: bool = False
+@runtime_checkable
+class _Closable(Protocol):
+    def close(self) -> None: ...
 
 
 class CallRunner:
     """Carries out the calls, watches and leases of one client.
 
-    In the child of a fork it starts with new client IDs, connections and locks. So does an unpickled copy, and an
+    In the child of a fork it starts with new client IDs, connections and locks. So does an unpickled copy, and a
     runner that is used in another event loop than before.
 
     :param make_core: makes the :class:`~raftkv.client.sending.http_call.Core`, given ``entropy``.
@@ -75,7 +63,6 @@ class CallRunner:
     :param write: writes the lines of the log. It can be pickled.
     :ivar reporter: counts and logs retries and the like.
     :ivar closing: set when the client is closed. Everything that was spawned ends then.
-    :ivar settings: each ``SettingsProgram`` that was ever started, also before a fork.
     """
 
     def __init__(
@@ -91,7 +78,6 @@ class CallRunner:
         if not isinstance(max_running, int) or max_running < 1:
             raise ValueError(f"max_connections: found {max_running!r}, expected at least 1")
         self.closing = Flag()
-        self.settings: WeakSet[Any] = WeakSet()
         self._make_core = make_core
         self._make_runtime = make_runtime
         self._max_running = max_running
@@ -115,19 +101,18 @@ class CallRunner:
         return self._here().runtime
 
     @property
-    def update_queues(self) -> UpdateQueues:
-        """The pending calls of ``update``."""
-        return self._here().update_queues
-
-    @property
-    def semaphore_waiters(self) -> WeakValueDictionary[tuple[str, int], SemaphoreWaiters]:
-        """The callers that wait for a slot, by the name and the limit of their semaphore."""
-        return self._here().semaphore_waiters
-
-    @property
     def fenced_writes(self) -> FencedWrites:
         """The writes that the release of their lock waits for."""
         return self._here().fenced_writes
+
+    def single[T](self, kind: type[T]) -> T:
+        """Return the client's one object of a class, for this process and event loop. Recipes keep their state in it.
+
+        It is made at the first use, without arguments. If it has a method ``close``, :meth:`close` calls that.
+        """
+        singles = self._here().singles
+        found: T = singles[kind] if kind in singles else singles.setdefault(kind, kind())
+        return found
 
     def call[T](
         self, operation: Operation[T], *, timeout_seconds: float | None = None, stop: Flag | None = None
@@ -248,7 +233,9 @@ class CallRunner:
         for stop in list(parts.running):
             stop.set()
         parts.admission.close()
-        parts.update_queues.close()
+        for each in list(parts.singles.values()):
+            if isinstance(each, _Closable):
+                each.close()
         parts.address_checks.stop()
         deadline = parts.runtime.now() + SETTLING_SECONDS
         while parts.unsettled and (left := deadline - parts.runtime.now()) > 0:
@@ -268,13 +255,6 @@ class CallRunner:
     def has_writes(self, fence: tuple[bytes, int]) -> bool:
         """Return whether writes with a fence are pending in an open client."""
         return fence in self._parts.fenced_writes and not self.closing.is_set
-
-    def tenure(self, lock: str, token: int) -> Tenure:
-        """Return what the client knows about a token of a lock."""
-        parts = self._here()
-        tenure = parts.tenures.setdefault((lock, token), Tenure())
-        parts.recent_tenures.append(tenure)
-        return tenure
 
     def begin[T](self, operation: Operation[T], *, timeout_seconds: float | None = None) -> HTTPCall[T]:
         """Make a call. It keeps its sequence number until :meth:`end`.
@@ -578,7 +558,7 @@ class _Parts:
 
     :ivar running: a flag for each running call, which cancels it.
     :ivar unsettled: a flag for each block that :meth:`CallRunner.close` waits for, set at its end.
-    :ivar tenures: by lock and token. Those in ``recent_tenures`` stay even if the program drops its lock object.
+    :ivar singles: the objects of :meth:`CallRunner.single`, by their classes.
     :ivar over: set when :meth:`CallRunner.close` stops waiting.
     """
 
@@ -592,15 +572,12 @@ class _Parts:
         self.leader_checks = LeaderChecks(core, runtime, closing)
         self.node_checks = NodeChecks(core, runtime, self.leader_checks, self.address_checks)
         self.fenced_writes = FencedWrites(runtime)
-        self.update_queues = UpdateQueues()
-        self.semaphore_waiters: WeakValueDictionary[tuple[str, int], SemaphoreWaiters] = WeakValueDictionary()
+        self.singles: dict[type, Any] = {}
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
         self.shared = SharedCalls(
             core, runtime, self.admission, self.leader_checks, self.address_checks, reporter, closing, self.unsettled
         )
-        self.tenures: WeakValueDictionary[tuple[str, int], Tenure] = WeakValueDictionary()
-        self.recent_tenures: deque[Tenure] = deque(maxlen=_RECENT_TENURES)
         self.over = Flag()
         self.login: _Login | None = None
         self.login_backoff = Backoff()

@@ -65,6 +65,13 @@ class ForkTests(ForkTestCase):
         child.result()
         self.assertEqual((self.count(), len(self.ids())), (102, 2))
 
+    def test_state_of_recipes(self) -> None:
+        """The child gets a new object for the state of a recipe, and the parent keeps its own."""
+        runner = self.client._runner
+        runner.single(list).append("parent")
+        self.assertEqual(self.in_child(lambda: runner.single(list)).result(), [])
+        self.assertEqual(runner.single(list), ["parent"])
+
     def test_parent_keeps_its_connections(self) -> None:
         """A child that closes its client, and its watch, takes nothing from the parent."""
         watch = self.client.watch("k")

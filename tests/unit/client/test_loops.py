@@ -46,6 +46,17 @@ class LoopTests(SynchronousTestCase):
         self.assertEqual(self.numbers(), [(self.numbers()[0][0], str(number + 1)) for number in range(20)])
         self.cluster.wait_for(lambda: not self.cluster._open)
 
+    def test_state_of_recipes(self) -> None:
+        """The object for the state of a recipe is the same within an event loop, and new in the next one."""
+
+        async def count_twice() -> list[int]:
+            for _ in range(2):
+                self.client._runner.single(list).append((await self.client.increment("n")).value)
+            return self.client._runner.single(list)
+
+        self.assertEqual(asyncio.run(count_twice()), [1, 2])
+        self.assertEqual(asyncio.run(count_twice()), [3, 4])
+
     def test_loop_that_was_dropped(self) -> None:
         """A loop that is closed in the middle of calls leaves none of their numbers or places to the next."""
         client = KVClient(*self.cluster.addresses, max_connections=1)

@@ -7,10 +7,12 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred
 
 from raftkv import errors
-from raftkv.client import DELETE
+from raftkv.client import DELETE, ClientClosed
+from raftkv.client.recipes.update_queues import UpdateQueues
 from raftkv.kvstore import commands
 from tests import marks
 from tests.unit.client import native_cases
+from tests.unit.client.fakecluster import GUARD_SECONDS
 from tests.unit.client.flavour_drivers import FlavouredTestCase, in_all_flavours
 from tests.unit.client.logged_case import LoggedTestCase
 
@@ -56,6 +58,14 @@ class UpdateTests(FlavouredTestCase):
             return after(inner) if inspect.isawaitable(inner) else "overtaken"
 
         self.assertEqual(self.run_call(lambda: self.client.update("n", outer)).text, "10")
+
+    def test_closed_while_queued(self) -> None:
+        """Closing the client ends a queued update, even if the one before it keeps its turn."""
+        with self.client._runner.single(UpdateQueues).joined([b"n"]) as [(queue, _)]:
+            waiting = self.driver.start(lambda: self.client.update("n", plus_one, timeout=600))
+            self.cluster.wait_for(lambda: len(queue.turns) == 2)
+            self.run_call(self.client.close)
+            self.assertRaises(ClientClosed, waiting.result, GUARD_SECONDS)
 
     def test_expiry(self) -> None:
         """A key keeps its expiry. If it expires during the update, the function gets ``None``."""
