@@ -49,13 +49,14 @@ def put(
         query.append(("ttl", seconds_text(ttl)))
     return Operation(
         method="PUT",
-        target=_path_of(key) + query_string(query),
+        target=_path_of(key) + query_string(query) if query else _path_of(key),
         headers={"Content-Type": RAW, **_condition_headers(condition), **fence_headers(fence)},
         body=value,
         read=_read_written,
         is_write=True,
         sessioned=True,
         prefer_leader=True,
+        is_shareable=True,
         key=key,
         fence=fence,
         lease=lease or 0,
@@ -72,6 +73,7 @@ def delete(key: bytes, condition: Condition, fence: CheckedFence) -> Operation[D
         is_write=True,
         sessioned=True,
         prefer_leader=True,
+        is_shareable=True,
         key=key,
         fence=fence,
     )
@@ -103,6 +105,7 @@ def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Op
         is_write=True,
         sessioned=True,
         prefer_leader=True,
+        is_shareable=True,
         key=key,
         fence=fence,
     )
@@ -136,12 +139,14 @@ def _condition_headers(condition: Condition) -> dict[str, str]:
 def _get[T](
     key: bytes, reading: Reading, headers: Mapping[str, str], read: Callable[[Answer], T]
 ) -> Operation[T | None]:
+    query = read_query(reading)
     return Operation(
         method="GET",
-        target=_path_of(key) + query_string(read_query(reading)),
+        target=_path_of(key) + query_string(query) if query else _path_of(key),
         headers=headers,
         read=read,
         prefer_leader=reading.consistency != "stale",
+        is_shareable=not query,
         key=key,
         none_if_missing=True,
     )

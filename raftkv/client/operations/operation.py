@@ -38,6 +38,7 @@ class Operation[T]:
     :ivar wait_seconds: how long the server may wait before it responds. Such a write uses a separate session, so that
         it does not block the window of sequence numbers for others.
     :ivar is_login: whether it is sent without a token.
+    :ivar is_shareable: whether it can share a request with others: a write of one key, or its read without options.
     :ivar none_if_missing: whether the result is ``None`` if the key does not exist.
     """
 
@@ -58,6 +59,7 @@ class Operation[T]:
     queues: bool = True
     wait_seconds: float = 0.0
     is_login: bool = False
+    is_shareable: bool = False
     none_if_missing: bool = False
 
     @property

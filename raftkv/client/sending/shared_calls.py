@@ -145,12 +145,10 @@ class SharedCalls:
 
     def accepts(self, operation: Operation[Any]) -> bool:
         """Return whether a call can join a group now."""
-        target, is_write = operation.target, operation.is_write
-        if is_write:
-            fits = operation.sessioned and len(target) + len(operation.body or b"") <= _MAX_CALL_BYTES
-        else:
-            fits = "?" not in target and len(target) <= _MAX_CALL_BYTES and operation.key not in self._large
-        if not fits or not target.startswith(("/v1/kv/", "/v1/increment")) or self._closing.is_set:
+        if not operation.is_shareable or self._closing.is_set:
+            return False
+        is_write, size_bytes = operation.is_write, len(operation.target) + len(operation.body or b"")
+        if size_bytes > _MAX_CALL_BYTES or (not is_write and operation.key in self._large):
             return False
         return (is_write, None) in self._open or self._may_send(is_write)  # each group checks that again
 
