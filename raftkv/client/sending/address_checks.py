@@ -14,6 +14,7 @@ from raftkv.client.operations.answers import fields_of
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.routing.addresses import leader_address
 from raftkv.client.sending.http_call import Core
+from raftkv.client.sending.reporting import Reporter
 from raftkv.client.sending.runtime import ExchangeFailed, Flag, Runtime, Stopped, read_whole, spawn
 from raftkv.common.node_urls import COMPARISON_SECONDS, members_id
 
@@ -21,16 +22,24 @@ from raftkv.common.node_urls import COMPARISON_SECONDS, members_id
 class AddressChecks:
     """The checks of one client. Only the request for the list of members has credentials.
 
+    :param reporter: is notified when the calls move to another node.
     :param closing: ends them.
     """
 
-    def __init__(self, core: Core, runtime: Runtime, closing: Flag) -> None:
+    def __init__(self, core: Core, runtime: Runtime, reporter: Reporter, closing: Flag) -> None:
         self._core = core
         self._runtime = runtime
+        self._reporter = reporter
         self._closing = closing
         self._over: Flag | None = None  # of the comparison that calls wait for
         self._until = 0.0
         self._cancel: Callable[[], object] | None = None  # ends the pause before a check of the members
+
+    def after_success(self) -> None:
+        """After a successful call or group of calls, report a change of the node, and start the checks that are due."""
+        if (node := self._core.route.preferred) != self._reporter.node:
+            self._reporter.moved(self._runtime.now(), node)
+        self.start()
 
     def start(self) -> None:
         """Ask the other addresses in the background, once for each history, and the members if that is due."""

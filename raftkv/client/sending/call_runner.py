@@ -365,9 +365,7 @@ class CallRunner:
             else:
                 raise call.abandoned(under_way=True) if isinstance(outcome, Stopped) else outcome
             if isinstance(verdict, Finished):
-                if (node := parts.core.route.preferred) != self.reporter.node:
-                    self.reporter.moved(runtime.now(), node)
-                parts.address_checks.start()
+                parts.address_checks.after_success()
                 return verdict.value
             if isinstance(verdict, RetryAfter) and verdict.reason:
                 self.reporter.retried(runtime.now(), verdict.reason)
@@ -428,9 +426,7 @@ class CallRunner:
             else:
                 verdict = call.answered(runtime.now(), answer)
             if isinstance(verdict, Finished):
-                if (node := parts.core.route.preferred) != self.reporter.node:
-                    self.reporter.moved(runtime.now(), node)
-                parts.address_checks.start()
+                parts.address_checks.after_success()
                 return verdict.value
             if verdict is None:
                 raise call.abandoned(under_way=True)
@@ -568,7 +564,7 @@ class _Parts:
         self.core = core
         self.runtime = runtime
         self.admission = Admission(max_running)
-        self.address_checks = AddressChecks(core, runtime, closing)
+        self.address_checks = AddressChecks(core, runtime, reporter, closing)
         self.leader_checks = LeaderChecks(core, runtime, closing)
         self.node_checks = NodeChecks(core, runtime, self.leader_checks, self.address_checks)
         self.fenced_writes = FencedWrites(runtime)
@@ -576,7 +572,7 @@ class _Parts:
         self.running: dict[Flag, None] = {}
         self.unsettled: dict[Flag, None] = {}
         self.shared = SharedCalls(
-            core, runtime, self.admission, self.leader_checks, self.address_checks, reporter, closing, self.unsettled
+            core, runtime, self.admission, self.leader_checks, self.address_checks, closing, self.unsettled
         )
         self.over = Flag()
         self.login: _Login | None = None

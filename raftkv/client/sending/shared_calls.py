@@ -28,7 +28,6 @@ from raftkv.client.sending.address_checks import AddressChecks
 from raftkv.client.sending.admission import Admission
 from raftkv.client.sending.http_call import Core, HTTPCall
 from raftkv.client.sending.leader_checks import LeaderChecks
-from raftkv.client.sending.reporting import Reporter
 from raftkv.client.sending.runtime import ExchangeFailed, Flag, Runtime
 from raftkv.common.shared_calls import CALLS_PATH, MAX_CALLS
 from raftkv.errors import NoLeader, Overloaded, RaftKVError, RequestTimeout, Unauthenticated
@@ -119,7 +118,6 @@ class SharedCalls:
         admission: Admission,
         leader_checks: LeaderChecks,
         address_checks: AddressChecks,
-        reporter: Reporter,
         closing: Flag,
         unsettled: dict[Flag, None],
     ) -> None:
@@ -131,7 +129,6 @@ class SharedCalls:
         self._admission = admission
         self._leader_checks = leader_checks
         self._address_checks = address_checks
-        self._reporter = reporter
         self._unsettled = unsettled
         self._closing = closing
         self._open: dict[tuple[bool, float | None], _Group] = {}
@@ -312,7 +309,9 @@ class SharedCalls:
             self._large.clear()
         sent, now = now, self._runtime.now()
         if len(others) < len(members):
-            self._note_success(now, write_seconds=now - sent if group.is_write else None)
+            if group.is_write:
+                core.write_answered(now - sent)
+            self._address_checks.after_success()
         # As in TCP's slow start, the calls under way can double with each round trip.
         is_served = outcomes and not any(isinstance(each, Answer) and each.status == 429 for each in others)
         is_prompt = is_served and now - sent < min(_PROMPT_SECONDS, _PROMPT_SHARE * shared.attempt_timeout_seconds)
@@ -334,14 +333,6 @@ class SharedCalls:
         if member.number:
             self._core.session.give_back(member.number[1])
         return True
-
-    def _note_success(self, now: float, *, write_seconds: float | None) -> None:
-        """Do once for a group what each successful call does."""
-        if write_seconds is not None:
-            self._core.write_answered(write_seconds)
-        if (node := self._core.route.preferred) != self._reporter.node:
-            self._reporter.moved(now, node)
-        self._address_checks.start()
 
 
 def _is_repeated(outcome: Outcome) -> bool:
