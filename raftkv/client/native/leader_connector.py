@@ -25,7 +25,6 @@ from raftkv.common.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
 from raftkv.common.node_urls import COMPARISON_SECONDS
 from raftkv.common.tls import REFUSED
 from raftkv.errors import AnonymousRefused, RaftKVError, Unauthenticated
-from raftkv.kvstore.feature_levels import HIGHEST_LEVEL
 from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
@@ -171,7 +170,7 @@ class LeaderConnector:
 
     def _protocol(self, ready: Callable[[RpcClientProtocol], None], hello_seconds: float) -> RpcClientProtocol:
         return RpcClientProtocol(
-            identity=replace(client_identity(), feature_level=HIGHEST_LEVEL),  # or 0.10.0 escapes binary keys
+            identity=client_identity(),
             purpose=Purpose.CLIENT,
             ready=ready,
             clock=self._reactor,

@@ -369,7 +369,7 @@ def _answer_of(result: dict[str, Any]) -> Answer:
 
 
 def _outcome_of_refusal(answer: Answer) -> Outcome:
-    """Return what a response without results means for each call. It may be that of an older node, or of a proxy."""
+    """Return what a response without results means for each call. It may be that of a proxy."""
     if isinstance(error_of(answer, is_write=True), _FOR_EACH_CALL):
         return answer
     if 300 <= answer.status < 500:

@@ -83,7 +83,7 @@ class FakeCluster:
     :ivar before: functions by the line of a request, which run before it is served. An error is its response.
     :ivar seen: all requests but health checks, in the order in which they came.
     :ivar probes: the health checks.
-    :ivar history: that the responses name; empty for none, as with release 0.2.0.
+    :ivar history: that the responses name; empty for none, as if a proxy removes it.
     :ivar leader: the URL that they name as the leader's; empty for none.
     :ivar term: that they name; empty for the store's.
     :ivar is_alone: whether the nodes claim to be a cluster of one.

@@ -107,7 +107,6 @@ class RpcNetwork:
     :ivar nodes: who listens where; an address without a node refuses connections.
     :ivar wires: every connection ever made.
     :ivar stalled: addresses that accept and then say nothing.
-    :ivar old: addresses of nodes that know no reads but those of keys.
     """
 
     _log = Logger()
@@ -117,7 +116,6 @@ class RpcNetwork:
         self.nodes: dict[str, OneNode] = {}
         self.wires: list[Wire] = []
         self.stalled: set[str] = set()
-        self.old: set[str] = set()
 
     def endpoint(self, address: str) -> IStreamClientEndpoint:
         return _Endpoint(lambda factory: self._connect(address, factory))
@@ -146,7 +144,7 @@ class RpcNetwork:
                 node, node, clock=self.clock, wall_seconds=self.clock.seconds, config=FOR_ALL_MACHINES
             ),
             calls=node_calls(node),
-            reads={} if address in self.old else reads,
+            reads=reads,
             settings=RpcSettings(),
             identity=Identity(
                 cluster_id="c0",

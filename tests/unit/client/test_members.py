@@ -202,7 +202,7 @@ class SourceTests(SimulatedTestCase):
         self.assertEqual(self.result(client.page()).revision, 0)
 
     def test_without_id(self) -> None:
-        """A node that reports no changes, as of 0.11.0, is not asked: former addresses would delay each failover."""
+        """Without an id, as if a proxy removes it, no list is read: former addresses would delay each failover."""
         self.patch(replica, "members_id", lambda _: "")
         self.start()
         self.await_first_check(self.make(leader := ADDRESSES[self.cluster.leader()]))

@@ -332,7 +332,7 @@ class ModelTests(NativeTestCase):
 
 
 class FaultTests(NativeTestCase):
-    """Lost responses, old nodes, malformed responses."""
+    """Lost and malformed responses."""
 
     def lose_answer(self, call: Callable[[], Deferred[Any]]) -> Any:
         """Make a call whose first answer is lost with its connection."""
@@ -397,24 +397,6 @@ class FaultTests(NativeTestCase):
         error = self.failureResultOf(read, errors.RequestTimeout).value
         self.assertEqual(error.outcome, "not_applied")
         self.assertNotIn("taken effect", str(error))
-
-    def test_old_node(self) -> None:
-        """If a node does not know a read, its error reaches the caller; other calls work."""
-        self.network.old = {A}
-        self.run_call(self.client.set("k", "v"))
-        for call in (
-            self.client.page(),
-            self.client.count(),
-            self.client.get("k", revision=1),
-            self.client.lease_info(1),
-            self.client.leases().__anext__(),
-            self.client.range().__anext__(),
-        ):
-            error = self.error_of(call, errors.NotFound)
-            self.assertIn("unknown call", str(error))
-            self.assertEqual(error.outcome, "not_applied")
-        self.assertEqual(self.run_call(self.client.transaction(success=[Get("k")])).results[0].text, "v")
-        self.assertEqual(len(self.network.wires), 1)
 
     def test_cancel(self) -> None:
         """Cancelling a page of many parts asks for no more of them."""

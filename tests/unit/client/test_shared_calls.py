@@ -451,9 +451,8 @@ class FailureTests(SharingTestCase):
         self.assertEqual(self.results(self.gets(200 * CROWD)), [None] * 200 * CROWD)
 
     def test_route_refused(self):
-        """After the refusal of an older node or a proxy, the calls go alone, with their own errors."""
-        old = b'{"error": {"code": "not_found", "message": "unknown path", "outcome": "not_applied"}}'
-        for status, body in ((404, old), (403, b"<html>"), (405, b""), (413, b"<html>"), (301, b"")):
+        """After the refusal of a proxy, the calls go alone, with their own errors."""
+        for status, body in ((404, b"<html>"), (403, b"<html>"), (405, b""), (413, b"<html>"), (301, b"")):
             self.client = self.make()
             self.respond(status, body)
             self.crowd()
