@@ -10,10 +10,9 @@
 - Calls fail with a :class:`RaftKVError`. The errors of servers are in :mod:`raftkv.errors`; the common ones are also
   here.
 
-The flavours ``aio``, ``deferred`` and ``sync`` list the same methods, which are written once in ``key_calls`` and
-``calls``, and each has a ``runtime`` that waits and sends. Below that, ``programs`` carries out calls, watches, leases,
-locks and elections; ``http_call`` and ``retry`` decide what to send where and when; ``operations`` builds the requests
-and reads the responses. ``native`` is the native client.
+The folders are layers, and each imports only those after it: the flavours ``native``, ``aio``, ``deferred`` and
+``sync``; ``api``; ``recipes``; ``sending``; ``operations`` and ``fences``; ``routing``; ``host``.
+``docs/architecture.md`` follows a call through them.
 
 Twisted is imported only when one of the classes for it is used.
 """

@@ -56,7 +56,7 @@ def coroutine[**P, T](
 def coroutine_self[**P, S: Handle[Any]](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, S]]:
-    """Likewise, but the method returns its object."""
+    """Make a method that runs a coroutine of the object's program, and returns the object."""
 
     async def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
         await hooked(self, method.__name__, method)(self._use(), *args, **kwargs)

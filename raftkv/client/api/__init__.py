@@ -1,4 +1,4 @@
-"""What the user calls: the methods, their docstrings, and the objects that they return, written once for all flavours.
+"""What the user calls: the methods and the objects that they return, written once for all flavours.
 
 A method checks its arguments, and then starts an operation or a recipe. The flavours only decide how the caller waits.
 """

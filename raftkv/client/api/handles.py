@@ -529,7 +529,7 @@ def make_runner(
 
     :param make_runtime: makes the runtime, given ``max_connections`` and ``connect_timeout_seconds``. Can be pickled.
     :param transport: as for :class:`Core`.
-    :param clock: likewise.
+    :param clock: as for :class:`Core`.
     :param write: as for :class:`CallRunner`.
     """
     first = [addresses] if isinstance(addresses, str) else addresses

@@ -68,7 +68,7 @@ def deferred[**P, T](
 def deferred_self[**P, S: Handle[Any]](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
 ) -> Callable[Concatenate[S, P], Deferred[S]]:
-    """Likewise, but the Deferred fires with the method's object."""
+    """Make a method that runs a coroutine of the object's program; its Deferred fires with the object."""
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[S]:
         running = Deferred.fromCoroutine(hooked(self, method.__name__, method)(self._use(), *args, **kwargs))

@@ -172,7 +172,7 @@ class NativeClient:
 
     @property
     def counters(self) -> ClientCounters:
-        """As for :class:`raftkv.client.KVClient`."""
+        """How often the client has recovered from a failure. Each recovery is also logged, up to a limit."""
         return self._reporter.counters
 
     def close(self) -> Deferred[None]:

@@ -266,7 +266,7 @@ class CandidateProgram:
             await self._runner.runtime.wait(self._task.ended, math.inf)
 
     async def ask_to_stop(self) -> None:
-        """Likewise, but do not wait. A second request does not interrupt the function's cleanup."""
+        """Ask the function to stop, without waiting. A second request does not interrupt its cleanup."""
         if self._is_running() and not self._is_stopping:
             self._is_stopping = True
             self._task.cancel()

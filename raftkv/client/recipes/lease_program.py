@@ -232,7 +232,7 @@ class LeaseProgram:
         await self._start(persists=False)
 
     async def enter(self) -> None:
-        """Likewise, for a ``with`` block, which is certain to call :meth:`leave`."""
+        """Request the lease and keep it alive for a ``with`` block, which is certain to call :meth:`leave`."""
         await self._start(persists=True)
 
     async def when_lost(self, timeout: float = math.inf) -> bool:

@@ -178,7 +178,7 @@ class LockProgram:
         await self._take(persists=False)
 
     async def enter(self, scope: Scope) -> None:
-        """Likewise, for a ``with`` block, which is certain to call :meth:`leave`.
+        """Acquire the lock and keep it alive for a ``with`` block, which is certain to call :meth:`leave`.
 
         :param scope: fences from now on. Only the caller can enter it, since this may run in another context.
         """

@@ -17,7 +17,7 @@ class Remedy(Enum):
 
     TIME = auto()  #: an outage, or a lost history: a later attempt can succeed
     OPERATOR = auto()  #: a refusal that lasts until an operator frees space or raises a limit
-    ACCESS = auto()  #: likewise, but at the start it probably shows wrong credentials or a wrong address
+    ACCESS = auto()  #: needs an operator; at the start it probably shows wrong credentials or a wrong address
     PROGRAM = auto()  #: only another request, or the program's own handling
 
 

@@ -42,7 +42,7 @@ PEERS_HEADER: Final = "X-Raft-If-Peers"
 #: it; it is a header because nothing else passes through treq.
 WAIT_HEADER: Final = "X-Raft-Wait"
 WAIT_REQUEST, WAIT_CHECK = "request", "check"
-#: Likewise for the pool: the limit of a TLS handshake as a multiple of ``connect_timeout``, unless that is 1.
+#: Only for the pool: the limit of a TLS handshake as a multiple of ``connect_timeout``, unless that is 1.
 HANDSHAKE_HEADER: Final = "X-Raft-Handshake"
 # A short call's attempt lasts at least this many times the usual response time of writes; on a slow network none would
 # succeed otherwise. TCP derives its retransmission time-out from the first round trip in the same way.

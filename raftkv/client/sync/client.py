@@ -64,7 +64,7 @@ def blocking[**P, T](
 def blocking_self[**P, S: Handle[Any]](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
 ) -> Callable[Concatenate[S, P], S]:
-    """Likewise, but the method returns its object."""
+    """Make a method that runs a coroutine of the object's program to its end, and returns the object."""
 
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
         program = self._use()
@@ -77,7 +77,7 @@ def blocking_self[**P, S: Handle[Any]](
 def blocking_end[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    """Likewise, for the end of a ``with`` block: the coroutine runs even if its caller is interrupted before that."""
+    """Make a method for the end of a ``with`` block, whose coroutine runs even if its caller is interrupted first."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return leave(
