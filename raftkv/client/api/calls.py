@@ -280,6 +280,18 @@ class Calls(KeyCalls):
 
         This client's writes within the block are fenced, also those of tasks that it starts: they fail with
         :exc:`~raftkv.errors.LockNotHeld` once the lock is lost. ``acquire()`` fences nothing; pass ``lock=`` then.
+        The block itself goes on after a loss. A lock is not reentrant: a nested call waits like any other caller.
+
+        Rare cases of the fence, which also apply to semaphores, leaderships and jobs:
+
+        - In nested blocks, a write sends the innermost lock, and a semaphore only if there is no lock. It fails at once
+          if the client knows that any of them is lost.
+        - The fence ends when a block releases its lock, the function of ``lead`` returns, or a run of ``every``
+          succeeds. Tasks that are left then write without it. It stays after a loss, after an error of such a function
+          or run, and after ``run``.
+        - A server that you start in a block inherits its fence. With asyncio and Twisted, so do a cache's callbacks.
+        - On free-threaded Python, or with ``-X thread_inherit_context=1``, a thread that starts in a block inherits its
+          fence, like a task. A pool starts its threads on demand, so pass ``lock=False`` in those of a lasting pool.
 
         A held lock is ``lost`` if an operator releases it or revokes its lease, or if the cluster is restored or
         recovered. It is also lost if it cannot be renewed, as with a full cluster or quota, or a revoked
