@@ -14,7 +14,7 @@ from setuptools import setup
 HERE = Path(__file__).parent
 RELATIVE_LINK = re.compile(r"(!?)\[([^]]*)\]\((?!https?:)([^)]*)\)")
 #: The sections of the README that ``START`` and ``END`` replace.
-CLONE_SECTIONS = ("## Run a node", "## Three daemons", "## Documentation")
+CLONE_SECTIONS = ("## Run a node", "## Documentation")
 START = """
 It needs Linux and Python 3.14. After the installation, this starts three nodes in any folder, until Ctrl-C:
 
