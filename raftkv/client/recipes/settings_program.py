@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
+from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -299,27 +300,26 @@ class SettingsProgram[T](CacheProgram):
         ignored |= {key: reasons[key] for key in pending}
         for keys in dict.fromkeys(unnamed[key] for key in pending):
             refused = [(key, pending[key].value) for key in sorted(keys) if key in pending]
-            if len(refused) > 1:
-                explained = [key for key, _ in refused if unnamed[key] is keys]
-                reason = reasons[explained[0]]
-                ignored |= dict.fromkeys(explained, f"{self._culprit(accepted, refused, reason)}: {reason}")
+            if len(refused) > 1 and (culprit := self._culprit(accepted, refused)):
+                ignored |= {key: f"{culprit}: {reasons[key]}" for key, _ in refused if unnamed[key] is keys}
         lacking = frozenset(key for key in state.lacking if key in pending and key not in accepted)
         return SettingsState(
             current=current, accepted=accepted, ignored=ignored, writes=writes, pending=pending, lacking=lacking
         )
 
-    def _culprit(self, accepted: Mapping[str, bytes], refused: list[tuple[str, bytes | None]], reason: str) -> str:
-        """Return a key whose change brings about a refusal, since a validator's error need not name one."""
+    def _culprit(self, accepted: Mapping[str, bytes], refused: list[tuple[str, bytes | None]]) -> str | None:
+        """Return a key without whose change a refusal would not occur, since a validator's error need not name one."""
 
-        def is_refused(count: int) -> bool:
+        def refusal(changes: Iterable[tuple[str, bytes | None]]) -> object:
             try:
-                self._model.build(_changed(accepted, dict(refused[:count])))
-            except (Exception, SystemExit) as error:
-                return _reason_of(error) == reason
-            return False
+                self._model.build(_changed(accepted, dict(changes)))
+            except (Exception, SystemExit) as error:  # several rules can have one text
+                return _reason_of(error), [line for _, line in walk_tb(error.__traceback__)]
+            return None
 
-        key, _ = refused[bisect_left(range(1, len(refused)), True, key=is_refused)]
-        return key
+        whole = refusal(refused)
+        key, _ = refused[bisect_left(range(1, len(refused)), True, key=lambda count: refusal(refused[:count]) == whole)]
+        return key if refusal(each for each in refused if each[0] != key) != whole else None
 
     def _report(self, ignored: Mapping[str, str], pending: Mapping[str, _Write]) -> None:
         """Log each ignored key once, and a field's key again if it gets another invalid value."""

@@ -277,6 +277,26 @@ class BlockingRuleTests(StoredTestCase):
         with self.client.settings("s/", model, start_within=None) as settings:
             self.assertEqual(settings.ignored, dict.fromkeys(names, "field37: ValueError: too large"))
 
+    def test_rules_with_one_text(self) -> None:
+        """A key is not blamed because a part of the transaction would break another rule with the same text."""
+
+        def two_rules(settings: Any) -> None:
+            if settings.batch > settings.max_batch:
+                raise ValueError("no")
+            if settings.workers > 64:
+                raise ValueError("no")
+
+        def one_rule(settings: Any) -> None:
+            if settings.batch > settings.max_batch or settings.workers > 64:
+                raise ValueError("no")
+
+        fields = [("batch", int, 1), ("debug", bool, False), ("max_batch", int, 50), ("workers", int, 1)]
+        self.transact(batch="100", debug="true", max_batch="500", workers="640")
+        for check, reason in ((two_rules, "workers: ValueError: no"), (one_rule, "ValueError: no")):
+            model = make_dataclass("S", fields, namespace={"__post_init__": check})
+            with self.client.settings("s/", model, start_within=None) as settings:
+                self.assertEqual(set(settings.ignored.values()), {reason})
+
     def test_builds_at_the_start(self) -> None:
         """Their number does not depend on that of the fields, even if these were written after the typo."""
         builds, build = [], SettingsModel.build
