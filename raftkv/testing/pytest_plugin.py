@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from raftkv.testing.pytest_redirection import Redirection
     from raftkv.testing.pytest_requests import RequestGuard
 
+# Aliases, since pytest before 8.4.2 evaluates the annotations of fixtures, and these names import the server.
 type _Cluster = testing.LocalCluster | testing.ProcessCluster
+type _Store = testing.MemoryStore
 
 _SESSION_OPTION: Final = "raftkv_session"
 _REDIRECTION: Final[pytest.StashKey[Redirection]] = pytest.StashKey()
@@ -122,7 +124,7 @@ def raftkv_cluster(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
 
 
 @pytest.fixture
-def raftkv_store(request: pytest.FixtureRequest) -> Iterator[testing.MemoryStore]:
+def raftkv_store(request: pytest.FixtureRequest) -> Iterator[_Store]:
     """An empty ``MemoryStore``. It does not affect ``from_env()``, but a request to its addresses fails the test."""
     with _failing_in_one_line():
         store = testing.MemoryStore()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import Any, Final
 
 from raftkv.client.fences.fencing import InheritedFence, Scope
 from raftkv.client.host.call_hook import ATTEMPTS, OnCall
@@ -43,11 +43,6 @@ from raftkv.errors import Conflict, LockNotHeld, RaftKVError, RequestTimeout, Un
 SETTLING_SECONDS: Final = 2.0  #: how long a cancelled caller, or close(), waits until a lock or lease was returned
 _RELEASE_POLL_SECONDS: Final = 0.01
 _IGNORED_TOKEN: Final = "none"  # refused once there are users, which causes another login
-
-
-@runtime_checkable
-class _Closable(Protocol):
-    def close(self) -> None: ...
 
 
 class CallRunner:
@@ -234,7 +229,7 @@ class CallRunner:
             stop.set()
         parts.admission.close()
         for each in list(parts.singles.values()):
-            if isinstance(each, _Closable):
+            if hasattr(each, "close"):
                 each.close()
         parts.address_checks.stop()
         deadline = parts.runtime.now() + SETTLING_SECONDS

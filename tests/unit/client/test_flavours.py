@@ -42,6 +42,37 @@ asyncio.run(main())
 print(sorted(name for name in sys.modules if name.partition(".")[0] in ("twisted", "treq", "klein", "zope")))
 """
 
+PLUGIN_SIGNATURES = """
+import inspect, sys
+from raftkv.testing import pytest_plugin
+
+for name, function in vars(pytest_plugin).items():
+    if name.lstrip("_").startswith(("raftkv_", "pytest_")) and callable(function):
+        inspect.signature(inspect.unwrap(function))
+        print(name)
+print("twisted" in sys.modules)
+"""
+
+CLOSED_AT_EXIT = """
+from raftkv.client import sync
+from raftkv.client.recipes.lock_program import Tenures
+
+class Application:
+    client = sync.KVClient("http://127.0.0.1:1")
+
+    def __del__(self):
+        self.client.close()
+        print("closed")
+
+application = Application()
+application.client._runner.single(Tenures)
+"""
+
+
+def run_program(source):
+    folder = Path(raftkv.__file__).parents[1]
+    return subprocess.run([sys.executable, "-c", source], capture_output=True, text=True, timeout=60, cwd=folder)
+
 
 class FlavourTests(SynchronousTestCase):
     """The flavours compared with each other."""
@@ -73,12 +104,20 @@ class FlavourTests(SynchronousTestCase):
         self.assertEqual(shown, ["Deferred[Written]", "Written"])
         self.assertEqual(signature(raftkv.client.aio.KVClient.watch).return_annotation, "Watch")
 
+    def test_plugin_without_server(self) -> None:
+        """The annotations of fixtures and hooks import no server. pytest before 8.4.2 evaluates them in each run."""
+        done = run_program(PLUGIN_SIGNATURES)
+        self.assertIn("raftkv_store\n", done.stdout, done.stderr)
+        self.assertEqual(done.stdout.split()[-1], "False")
+
+    def test_closed_at_exit(self) -> None:
+        """A finalizer can close a client whose recipes have state, although Python cannot import anything by then."""
+        done = run_program(CLOSED_AT_EXIT)
+        self.assertEqual(done.stdout, "closed\n", done.stderr)
+
     def test_no_twisted(self) -> None:
         """The asyncio and the blocking client work in a program that never imports Twisted."""
-        command = [sys.executable, "-c", WITHOUT_TWISTED]
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=60, check=False, cwd=Path(raftkv.__file__).parents[1]
-        )
+        done = run_program(WITHOUT_TWISTED)
         self.assertEqual((done.stdout, done.stderr), ("not_applied\nnot_applied\n[]\n", ""))
 
     @marks.long
