@@ -29,7 +29,7 @@ def send_mail(leadership):
 # The tests begin here.
 @pytest.fixture(autouse=True)
 def default_settings(raftkv_env):
-    """Write and delete any one setting. When that has arrived, the previous test's values are gone too."""
+    """raftkv_env has deleted all keys, but settings learns that later. So make a change, and wait for it."""
     client.set("shop/settings/batch_size", "20")
     settings.wait_for(client.delete("shop/settings/batch_size").revision)
 
