@@ -293,7 +293,7 @@ class TakeoverTests(TrapTestCase):
 
         self.empty_disk(A)
         self.on(A, "systemctl start raftkv")  # with its old file, it would bootstrap a second cluster
-        self.assert_refused("does not work beside 0.11.0", f"raftkv deploy {self.new}")
+        self.assert_refused("skips a release from 0.11.0", f"raftkv deploy {self.new}")
         self.shell(f"raftkv deploy {bundle('0.12.0').path}", f"raftkv deploy {first.path}")
         self.assert_one_cluster()
 

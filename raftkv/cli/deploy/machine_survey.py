@@ -134,16 +134,20 @@ def refuse_lost_majority(members: Mapping[str, Mapping[str, Any]], empty: Iterab
 
 
 def refuse_skipped_release(machines: Mapping[str, Machine], version: str) -> None:
-    """Fail if a running node is more than one minor release from a version, since the two would refuse each other."""
+    """Fail if a running node is more than one minor release from a version, since the two would refuse each other.
+
+    If other nodes already run that version, such a node has missed their upgrades, and only catches up.
+    """
 
     def is_far(present: str) -> bool:
         old, new = (re.match(r"(\d+)\.(\d+)", each) for each in (present, version))
         return bool(old and new and old[1] == new[1] and abs(int(old[2]) - int(new[2])) > 1)
 
     running = {host: each.version or "" for host, each in machines.items() if each.is_running}
-    if far := [f"{present} on {host}" for host, present in running.items() if is_far(present)]:
+    far = [f"{present} on {host}" for host, present in sorted(running.items()) if is_far(present)]
+    if far and version not in running.values():
         raise Failure(
-            f"{version} does not work beside {', '.join(far)}",
+            f"{version} skips a release from {', '.join(far)}",
             "failed",
             advice="deploy each minor release in turn, or first stop these nodes with 'systemctl stop raftkv'; "
             "see 'From an older release' in the manual",

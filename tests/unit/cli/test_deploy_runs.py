@@ -125,7 +125,7 @@ class ProgramTests(MachinesInFoldersTestCase):
     def test_skipped_release(self) -> None:
         """A running cluster moves by one minor release at a time, in either direction. Patches do not count."""
         self.deploy(self.wheel("0.11.0"))
-        self.assert_no_change("0.13.0 does not work beside 0.11.0 on a, 0.11.0 on b", self.wheel("0.13.0"))
+        self.assert_no_change("0.13.0 skips a release from 0.11.0 on a, 0.11.0 on b", self.wheel("0.13.0"))
         for version in ("0.12.3", "0.13.0"):
             self.deploy(self.wheel(version))
         self.assert_no_change("deploy each minor release in turn", self.bundle("0.11.0").path)
@@ -136,11 +136,20 @@ class ProgramTests(MachinesInFoldersTestCase):
         """Stopped nodes start with any release, but not while one node still runs."""
         self.deploy(self.wheel("0.11.0"))
         for host, machine in self.machines.items():
-            self.assert_no_change(f"beside 0.11.0 on {host}", self.wheel("0.13.0"))
+            self.assert_no_change(f"from 0.11.0 on {host}", self.wheel("0.13.0"))
             machine.run("systemctl", "stop", "raftkv.service")
         self.deploy(self.wheel("0.13.0"))
         for machine in self.machines.values():
             self.assertEqual(machine.starts, [self.bundle("0.11.0").id, self.bundle("0.13.0").id])
+
+    def test_machine_that_has_missed_releases(self) -> None:
+        """It gets the release that the others already run."""
+        self.deploy(self.wheel("0.13.0"))
+        late = self.machines["c"]
+        write_program(old := late.programs / "old", "0.11.0")
+        late.link.unlink()
+        late.link.symlink_to(old)
+        self.assertIn("c: restart: 0.11.0 (old) -> 0.13.0", self.plan()[-1])
 
     def test_failed_program(self) -> None:
         """It reaches one machine, leaves nothing there, and does not become the folder's."""
