@@ -70,8 +70,8 @@ class HistoryIdentity:
         self.adopt(max((peer.history_id or "" for peer in self.proven_peers()), default=""))
 
     def proven_peers(self) -> list[Identity]:
-        """Return the connected nodes that share this history, and whose programs keep its id."""
-        return [peer for peer in self._peers if peer.history_id is not None and self._is_proven(peer)]
+        """Return the connected nodes that share this history."""
+        return [peer for peer in self._peers if self._is_proven(peer)]
 
     def proposed_id(self, term: int) -> str:
         """Return the present id, or else the one that this node creates as the leader of a term."""

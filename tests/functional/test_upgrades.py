@@ -75,6 +75,17 @@ class UpgradeTests(LoadTestCase, MixedClusterTestCase):
         self.assertEqual(done.stdout, "0.11.0 native\n", done.stderr)
         self.assertEqual(node.get("k"), "fenced")
 
+    def test_older_node_joins(self) -> None:
+        """A node of 0.11.0 asks to join as a client does. It is refused before it becomes a member."""
+        [first] = self.make_cluster(1)
+        joiner = self.make_node("joiner", join=[f"127.0.0.1:{first.rpc_port}"])
+        joiner.start(first_path=released_program("0.11.0"))
+        self.wait_logged(joiner, "raftkv 0.11.0 or older cannot join")
+        self.assertEqual(len(first.request("GET", "/v1/cluster").json["members"]), 1)
+        joiner.wait()
+        joiner.start(first_path=released_program())
+        self.wait_ready(joiner)
+
     def test_older_release(self) -> None:
         """Beside nodes of 0.11.0, an upgraded node names the cause. After a stop of all nodes, it has all keys."""
         self.release = "0.11.0"

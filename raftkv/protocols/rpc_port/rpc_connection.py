@@ -174,9 +174,8 @@ class RpcServerProtocol(HandshakeProtocol):
         """Note whether the other side is a client or a node."""
         self._from_node = hello.purpose is Purpose.NODE
         self._place = place_of(self.transport)
-        self._login = RpcLogin(
-            self._authorizer, facts_of(self.transport), hello.identity.node_id if self._from_node else None
-        )
+        node_id = hello.identity.node_id if self._from_node else None
+        self._login = RpcLogin(self._authorizer, facts_of(self.transport), node_id, hello.max_version)
         self._totals.clients += not self._from_node
         self._is_member = self._login.is_member
         self.weighs_objects = not self._is_member

@@ -12,6 +12,7 @@ from raftkv.errors import BadRequest, Forbidden, RaftKVError
 from raftkv.interfaces import Command, Result
 from raftkv.kvstore.account_commands import check_name
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
+from raftkv.protocols.handshake import NEWEST_REFUSED, VERSION
 from raftkv.protocols.rpc_port.rpc_calls import Call, CallArguments
 from raftkv.transport.connection_facts import ConnectionFacts
 
@@ -27,14 +28,16 @@ class RpcLogin:
     """The credentials of one connection: those of its last ``login``, or else its certificate.
 
     :param node_id: the member that the other side claims to be; ``None`` for a client.
+    :param version: the highest protocol version that the other side offers.
     :ivar access: the store as these credentials may use it.
     """
 
-    def __init__(self, authorizer: Authorizer, peer: ConnectionFacts, node_id: str | None) -> None:
+    def __init__(self, authorizer: Authorizer, peer: ConnectionFacts, node_id: str | None, version: int) -> None:
         self.access = authorizer.access_of(peer)
         self._authorizer = authorizer
         self._peer = peer
         self._node_id = node_id
+        self._version = version
         self._credentials = NO_CREDENTIALS
 
     @property
@@ -67,6 +70,8 @@ class RpcLogin:
             return self._admit(CLIENT_CALLS[name], name).addCallback(lambda _: call(arguments))
         elif name == "join":
             self._authorizer.admit_member(self._peer, str(arguments.get("id")))
+            if self._version < VERSION:  # the handshake has taken it for a client
+                raise BadRequest(f"raftkv {NEWEST_REFUSED} or older cannot join; upgrade that node")
         else:
             raise Forbidden(f"clients may not use the call {name!r}")
         return call(arguments)

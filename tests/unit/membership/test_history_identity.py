@@ -72,7 +72,7 @@ class KeeperTests(SynchronousTestCase):
 
     def test_needs_majority(self) -> None:
         """A leader creates one id, when a majority can keep it."""
-        for peer, count in ((hello("ba", None), 0), (hello("bc"), 0), (hello("ba"), 1), (hello("ca"), 1)):
+        for peer, count in ((hello("bc"), 0), (hello("ba"), 1), (hello("ca"), 1)):
             self.history.update(MEMBERS, [peer])
             self.keeper.tick()
             self.assertEqual(self.stored, [self.history.history_id] * count)
