@@ -1,1 +1,0 @@
-``raftkv bundle`` writes one file with Python, raftkv, its pinned dependencies and both engines, for x86-64 or arm64. Unpacked anywhere on a Linux with glibc 2.28, it runs a node. Building needs the new extra ``deploy``.

@@ -1,1 +1,0 @@
-``raftkv deploy`` takes a clone, a wheel or bundles, and gives all machines the same bundle. They need neither Python nor a package index, only Linux with glibc 2.28 on x86-64 or arm64. A failed installation leaves nothing on their disks.

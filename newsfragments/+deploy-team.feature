@@ -1,1 +1,0 @@
-The plan of ``raftkv deploy`` shows old and new versions and values, and a backup's revision and the time of its file. ``--restart`` restarts all nodes, one at a time. ``raftkv init`` writes a ``.gitignore`` for the secrets. The manual says how to deploy from git, and how to remove raftkv from a machine.
