@@ -136,7 +136,7 @@ def refuse_lost_majority(members: Mapping[str, Mapping[str, Any]], empty: Iterab
 def refuse_skipped_release(machines: Mapping[str, Machine], version: str) -> None:
     """Fail if a running node is more than one minor release from a version, since the two would refuse each other.
 
-    If other nodes already run that version, such a node has missed their upgrades, and only catches up.
+    If more nodes already run that version, such nodes have missed their upgrades, and only catch up.
     """
 
     def is_far(present: str) -> bool:
@@ -145,7 +145,7 @@ def refuse_skipped_release(machines: Mapping[str, Machine], version: str) -> Non
 
     running = {host: each.version or "" for host, each in machines.items() if each.is_running}
     far = [f"{present} on {host}" for host, present in sorted(running.items()) if is_far(present)]
-    if far and version not in running.values():
+    if far and len(far) >= list(running.values()).count(version):
         raise Failure(
             f"{version} skips a release from {', '.join(far)}",
             "failed",

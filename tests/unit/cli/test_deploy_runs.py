@@ -143,13 +143,14 @@ class ProgramTests(MachinesInFoldersTestCase):
             self.assertEqual(machine.starts, [self.bundle("0.11.0").id, self.bundle("0.13.0").id])
 
     def test_machine_that_has_missed_releases(self) -> None:
-        """It gets the release that the others already run."""
+        """It gets the release that the others already run, and does not let them go back to its own."""
         self.deploy(self.wheel("0.13.0"))
         late = self.machines["c"]
         write_program(old := late.programs / "old", "0.11.0")
         late.link.unlink()
         late.link.symlink_to(old)
         self.assertIn("c: restart: 0.11.0 (old) -> 0.13.0", self.plan()[-1])
+        self.assert_no_change("0.11.0 skips a release from 0.13.0 on a", self.wheel("0.11.0"))
 
     def test_failed_program(self) -> None:
         """It reaches one machine, leaves nothing there, and does not become the folder's."""
