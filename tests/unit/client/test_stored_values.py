@@ -278,7 +278,7 @@ class BlockingRuleTests(StoredTestCase):
             self.assertEqual(settings.ignored, dict.fromkeys(names, "field37: ValueError: too large"))
 
     def test_rules_with_one_text(self) -> None:
-        """A key is not blamed because a part of the transaction would break another rule with the same text."""
+        """A key is not blamed because a part of the transaction breaks a similar rule, or an error quotes its value."""
 
         def two_rules(settings: Any) -> None:
             if settings.batch > settings.max_batch:
@@ -290,9 +290,14 @@ class BlockingRuleTests(StoredTestCase):
             if settings.batch > settings.max_batch or settings.workers > 64:
                 raise ValueError("no")
 
+        def quoting_rule(settings: Any) -> None:
+            if settings.debug:
+                raise ValueError(f"not with {settings.workers}")
+
         fields = [("batch", int, 1), ("debug", bool, False), ("max_batch", int, 50), ("workers", int, 1)]
         self.transact(batch="100", debug="true", max_batch="500", workers="640")
-        for check, reason in ((two_rules, "workers: ValueError: no"), (one_rule, "ValueError: no")):
+        reasons = {two_rules: "workers: ValueError: no", one_rule: "ValueError: no"}
+        for check, reason in {**reasons, quoting_rule: "ValueError: not with 640"}.items():
             model = make_dataclass("S", fields, namespace={"__post_init__": check})
             with self.client.settings("s/", model, start_within=None) as settings:
                 self.assertEqual(set(settings.ignored.values()), {reason})
