@@ -3,6 +3,8 @@
 import io
 import json
 import re
+import subprocess
+import sys
 from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import replace
 
@@ -10,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.raft.election import ElectionState
 from tests.functional.processes import ROOT
-from tests.simulator import __main__ as command_line
+from tests.simulator import run_kinds
 from tests.simulator.__main__ import main
 from tests.simulator.features import FEATURES, Backups, features_of
 from tests.simulator.shrinking import Reduction
@@ -67,17 +69,24 @@ class CommandLineTests(SynchronousTestCase):
     def test_weekly_seeds(self) -> None:
         """With the flag of the weekly workflow, each feature and each scenario gets at least 5 % of the seeds."""
         (flag,) = re.findall(r'make simulate .*FLAGS="(\S+)', (ROOT / ".github/workflows/scheduled.yml").read_text())
-        outcome = command_line.run_seed(7, reduction=Reduction(seconds=0))
+        outcome = run_kinds.run_seed(7, reduction=Reduction(seconds=0))
 
         def runner(*names: str):
             return lambda seed, features=(), **_: replace(
                 outcome, operations=dict.fromkeys(names or features_of(seed, features), 1)
             )
 
-        self.patch(command_line, "run_seed", runner())
-        self.patch(command_line, "_SCENARIOS", {name: (runner(name), "") for name in command_line._SCENARIOS})
+        self.patch(run_kinds, "run_seed", runner())
+        self.patch(run_kinds, "SCENARIOS", {name: (runner(name), "") for name in run_kinds.SCENARIOS})
         counts = json.loads(self.run_main(flag, "--seeds", "1000", "--json")[1])["operations"]
-        self.assertEqual([name for name in (*FEATURES, *command_line._SCENARIOS) if counts.get(name, 0) < 50], [])
+        self.assertEqual([name for name in (*FEATURES, *run_kinds.SCENARIOS) if counts.get(name, 0) < 50], [])
+
+    def test_several_processes(self) -> None:
+        """The workers of the real command find the function for ``--all``, with the default start method."""
+        command = [sys.executable, "-m", "tests.simulator", "--all", "--jobs=2", "--seeds=1", "--until=0", "--json"]
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertEqual(json.loads(done.stdout)["seeds"], 1)
 
     def test_impossible_features(self) -> None:
         """Flags that exclude each other are refused."""

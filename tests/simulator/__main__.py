@@ -5,53 +5,18 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import replace
 from functools import partial
 
-from tests.simulator.discovery_simulation import run_discovery_seed
 from tests.simulator.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED
-from tests.simulator.image_simulation import run_image_seed
-from tests.simulator.kubernetes.kubernetes_simulation import run_kubernetes_seed
 from tests.simulator.outcome import Outcome
-from tests.simulator.rollout_simulation import run_rollout_seed
-from tests.simulator.semaphore_simulation import run_semaphore_seed
-from tests.simulator.settings_simulation import run_settings_seed
+from tests.simulator.run_kinds import KINDS, Run
 from tests.simulator.shrinking import COMPLETE, Reduction, Shrunk, shrink
 from tests.simulator.simulation import run_seed
 from tests.simulator.tally import Tally, describe
-from tests.simulator.transfer_simulation import run_transfer_seed
-
-Run = Callable[..., Outcome]  #: runs a seed, see :func:`run_seed`
 
 _PROGRESS_SECONDS = 5.0
-#: Runs of another kind, by flag, with its help.
-_SCENARIOS: dict[str, tuple[Run, str]] = {
-    "discovery": (run_discovery_seed, "only found clusters, through an unreliable source"),
-    "kubernetes": (run_kubernetes_seed, "only send the traffic of Kubernetes, and check the guarantees of etcd's API"),
-    "rollouts": (run_rollout_seed, "only let a tool replace machines by their readiness"),
-    "semaphores": (run_semaphore_seed, "only let Python clients compete for a semaphore"),
-    "settings": (run_settings_seed, "only let Python clients follow settings through typos and refusals"),
-    "transfers": (run_transfer_seed, "only let Python clients update several keys, and write under locks"),
-    "images": (run_image_seed, "only let copies of a Python client's memory image write"),
-}
-
-
-def _run_any_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
-    """Simulate a mixed seed. Every second one is instead a scenario, or gets a feature that no mixed seed draws."""
-    others = [*_SCENARIOS, *(name for name, feature in FEATURES.items() if not feature.SHARE)]
-    name = others[seed // 2 % len(others)] if seed % 2 else ""
-    if name in _SCENARIOS:
-        run, _ = _SCENARIOS[name]
-        return replace(run(seed, keep_trace=keep_trace, reduction=reduction), features=(name,))
-    return run_seed(seed, features=[name] if name else [], keep_trace=keep_trace, reduction=reduction)
-
-
-_KINDS: dict[str, tuple[Run, str]] = {
-    **_SCENARIOS,
-    "all": (_run_any_seed, "give every feature and each of these simulations a share of the seeds"),
-}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -62,7 +27,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parse(arguments)
     seeds = range(options.start, options.start + options.seeds)
     reduction = Reduction(without=options.without, clients=options.clients, seconds=options.until)
-    run: Run = _KINDS[options.scenario][0] if options.scenario else partial(run_seed, features=options.features)
+    run: Run = KINDS[options.scenario][0] if options.scenario else partial(run_seed, features=options.features)
     flags = [f"--{name}" for name in (*options.features, options.scenario) if name]
     if options.trace:
         return _print_traces(seeds, reduction, run)
@@ -87,7 +52,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
         summary = (feature.__doc__ or "").partition("\n")[0]
         added.add_argument(f"--{name}", dest="features", action="append_const", const=name, default=[], help=summary)
     scenarios = parser.add_mutually_exclusive_group()
-    for name, (_, summary) in _KINDS.items():
+    for name, (_, summary) in KINDS.items():
         scenarios.add_argument(f"--{name}", dest="scenario", action="store_const", const=name, help=summary)
     parser.add_argument("--shrink", type=int, default=5, help="number of failing seeds to reduce (default: 5)")
     parser.add_argument("--without", type=_numbers, default=frozenset(), help="faults to leave out, such as 2,5,1006")
