@@ -353,8 +353,7 @@ class TwinTests(SynchronousTestCase):
             return
         anew = b"\r\n".join(b"%b: %b" % item for item in parsed.headers.items())
         self.assertEqual(parse_headers(anew), parsed)
-        lowered = block.lower()
-        self.assertLessEqual(lowered.count(b"content-length:") + lowered.count(b"transfer-encoding:"), 1, block)
+        self.assertLessEqual(len(re.findall(rb"(?im)^(?:content-length|transfer-encoding):", block)), 1, block)
         for line in block.split(b"\r\n") if block else []:
             name, colon, value = line.partition(b":")
             self.assertTrue(colon and re.fullmatch(rb"[A-Za-z0-9,-]+", name.replace(b",", b"")), block)
