@@ -1,5 +1,6 @@
 """Measures work without a clock, as the number of lines or instructions of raftkv that are executed."""
 
+import gc
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -80,9 +81,12 @@ def _trace(work, in_frame, *, instructions=False, packages=()):
         frame.f_trace_opcodes = instructions
         return in_frame
 
-    previous = sys.gettrace()
+    previous, collects = sys.gettrace(), gc.isenabled()
+    gc.disable()  # the collector would run the finalizers of other tests
     sys.settrace(in_call)
     try:
         work()
     finally:
         sys.settrace(previous)
+        if collects:
+            gc.enable()

@@ -6,7 +6,6 @@ responds. So the counts depend neither on the machine nor on its load.
 
 import asyncio
 import dataclasses
-import gc
 import selectors
 import socket
 from contextlib import ExitStack, suppress
@@ -52,9 +51,6 @@ class _ClientCalls(SteadyClusterTestCase):
         self.write(commands.put(b"k", b"v"))
         response_parser._cached_head.cache_clear()
         with ExitStack() as self.stack:
-            if gc.isenabled():  # the collector would run the finalizers of other tests
-                gc.disable()
-                self.stack.callback(gc.enable)
             client = self.make_client()
             calls = {
                 "get": lambda: self.assertEqual(self.finish(client.get("k")), "v"),
