@@ -105,6 +105,8 @@ class Liveness:
         def finished() -> None:
             pending.pop()
 
+        # A late copy of an answered write can fill the leader's limit for uncommitted bytes.
+        self._cluster.clock.run_while(lambda: not self.has_answered_all_writes(), limit_seconds=5)
         begun = len(self._history)
         for name in sorted(self._cluster.committed_configuration().members):
             if name in self._cluster.allowed_failures.out_of_service:

@@ -18,6 +18,7 @@ from raftkv.errors import RaftKVError
 from raftkv.interfaces import IBackup, Result
 from raftkv.kvstore import Store
 from raftkv.kvstore.commands import DEFAULT_LOCK_TTL_MS, OK, fenced, grant, keepalive, lock, put, with_label
+from raftkv.kvstore.namespaces import number_of
 from raftkv.offline.archive_replay import RebuiltState, ReplayTarget, StoredFile, read_snapshot, rebuild_state
 from raftkv.offline.backup_restore import restore
 from raftkv.persistence.segmented_log import LogSettings
@@ -216,7 +217,8 @@ class _Attempt(CheckedCluster):
     def _is_old(self, key: bytes) -> bool:
         """Return whether a key cannot have changed since the backup."""
         record = self._old.get(key)
-        return not key.startswith(self._prefix) and not (record and record[4])
+        is_being_freed = number_of(key) in self._old.accounts.removed_namespaces.rows
+        return not key.startswith(self._prefix) and not (record and record[4]) and not is_being_freed
 
     def _download(self, backup: IBackup) -> object:
         disk = MemoryDisk("/backup")

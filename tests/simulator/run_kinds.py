@@ -29,7 +29,7 @@ SCENARIOS: dict[str, tuple[Run, str]] = {
 }
 
 
-def _run_any_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
+def run_any_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction = COMPLETE) -> Outcome:
     """Simulate a mixed seed. Every second one is instead a scenario, or gets a feature that no mixed seed draws."""
     others = [*SCENARIOS, *(name for name, feature in FEATURES.items() if not feature.SHARE)]
     name = others[seed // 2 % len(others)] if seed % 2 else ""
@@ -41,5 +41,5 @@ def _run_any_seed(seed: int, *, keep_trace: bool = False, reduction: Reduction =
 
 KINDS: dict[str, tuple[Run, str]] = {
     **SCENARIOS,
-    "all": (_run_any_seed, "give every feature and each of these simulations a share of the seeds"),
+    "all": (run_any_seed, "give every feature and each of these simulations a share of the seeds"),
 }
