@@ -136,7 +136,7 @@ def refuse_lost_majority(members: Mapping[str, Mapping[str, Any]], empty: Iterab
 def refuse_skipped_release(machines: Mapping[str, Machine], version: str) -> None:
     """Fail if a running node is more than one minor release from a version, since the two would refuse each other.
 
-    If more nodes already run that version, such nodes have missed their upgrades, and only catch up.
+    Such nodes are accepted if more nodes already run that version, since they have only missed an upgrade.
     """
 
     def is_far(present: str) -> bool:
