@@ -308,19 +308,18 @@ class SettingsProgram[T](CacheProgram):
         )
 
     def _culprit(self, accepted: Mapping[str, bytes], refused: list[tuple[str, bytes | None]]) -> str | None:
-        """Return a key without whose change a refusal would not occur, since a validator's error need not name one."""
+        """Return a key without whose change the others are valid, since a validator's error need not name one."""
 
-        def refusal(changes: Iterable[tuple[str, bytes | None]]) -> tuple[str, list[int]]:
+        def refusal(changes: Iterable[tuple[str, bytes | None]]) -> object:
             try:
                 self._model.build(_changed(accepted, dict(changes)))
             except (Exception, SystemExit) as error:  # several rules can have one text
                 return _reason_of(error), [line for _, line in walk_tb(error.__traceback__)]
-            return "", []
+            return None
 
-        _, lines = whole = refusal(refused)
+        whole = refusal(refused)
         key, _ = refused[bisect_left(range(1, len(refused)), True, key=lambda count: refusal(refused[:count]) == whole)]
-        _, lines_without = refusal(each for each in refused if each[0] != key)  # the text may quote a valid key
-        return key if lines_without != lines else None
+        return None if refusal(each for each in refused if each[0] != key) else key
 
     def _report(self, ignored: Mapping[str, str], pending: Mapping[str, _Write]) -> None:
         """Log each ignored key once, and a field's key again if it gets another invalid value."""

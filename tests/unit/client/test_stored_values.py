@@ -294,9 +294,15 @@ class BlockingRuleTests(StoredTestCase):
             if settings.debug:
                 raise ValueError(f"not with {settings.workers}")
 
+        def hidden_rule(settings: Any) -> None:  # without max_batch, the first rule would hide the second
+            if settings.batch > settings.max_batch:
+                raise ValueError("too large")
+            if settings.debug:
+                raise ValueError("no")
+
         fields = [("batch", int, 1), ("debug", bool, False), ("max_batch", int, 50), ("workers", int, 1)]
         self.transact(batch="100", debug="true", max_batch="500", workers="640")
-        reasons = {two_rules: "workers: ValueError: no", one_rule: "ValueError: no"}
+        reasons = {two_rules: "workers: ValueError: no", one_rule: "ValueError: no", hidden_rule: "ValueError: no"}
         for check, reason in {**reasons, quoting_rule: "ValueError: not with 640"}.items():
             model = make_dataclass("S", fields, namespace={"__post_init__": check})
             with self.client.settings("s/", model, start_within=None) as settings:
