@@ -70,7 +70,8 @@ class ContainerTestCase(FunctionalTestCase):
                 self.assertIn(f"!{source}", context)
                 self.copy("image", ROOT / source, target + source * target.endswith("/"))
         command = self.moved("image", instructions("RUN")[0])
-        variables = {**os.environ, "PATH": f"{sys.base_prefix}/bin:{SYSTEM_PATH}", "PYTHONPATH": ""}
+        python = Path(sys.base_prefix).resolve()  # the image's user cannot follow a link in a private home folder
+        variables = {**os.environ, "PATH": f"{python}/bin:{SYSTEM_PATH}", "PYTHONPATH": ""}
         done = subprocess.run(["sh", "-c", command], env=variables, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
