@@ -91,6 +91,8 @@ class ReplacedMachineTests(DiscoveryTestCase, MixedClusterTestCase):
             self.assertEqual(gone.stop(), 0)
             self.assertEqual(self.call(f"incr n -a {added.url} --timeout 30").strip(), str(number + 1))
         self.assertEqual([node.status()["alarms"] for node in new], [[]] * 3)
+        self.publish(new)
+        self.wait_for_voters(*new)  # with four voters, the restart would end the majority
         self.restart_with(new[0], self.release)
 
     def readiness(self, node: Node) -> bytes:
