@@ -49,6 +49,7 @@ class PythonTestCase(ClientProgramTests):
                 "opentelemetry-sdk",
                 "pydantic",
                 "pydantic-settings",
+                "pytest",
                 "pytz",
                 "ruff",
             )
