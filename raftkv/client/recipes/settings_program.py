@@ -301,7 +301,8 @@ class SettingsProgram[T](CacheProgram):
         for keys in dict.fromkeys(unnamed[key] for key in pending):
             refused = [(key, pending[key].value) for key in sorted(keys) if key in pending]
             if len(refused) > 1 and (culprit := self._culprit(accepted, refused)):
-                ignored |= {key: f"{culprit}: {reasons[key]}" for key, _ in refused if unnamed[key] is keys}
+                hint = f"(valid without the change of {culprit})"  # a rule about two keys may mean the other one
+                ignored |= {key: f"{reasons[key]} {hint}" for key, _ in refused if unnamed[key] is keys}
         lacking = frozenset(key for key in state.lacking if key in pending and key not in accepted)
         return SettingsState(
             current=current, accepted=accepted, ignored=ignored, writes=writes, pending=pending, lacking=lacking

@@ -275,7 +275,22 @@ class BlockingRuleTests(StoredTestCase):
         model = make_dataclass("S", [(name, int, 0) for name in names], namespace={"__post_init__": check})
         self.transact(**dict.fromkeys(names, "9"))
         with self.client.settings("s/", model, start_within=None) as settings:
-            self.assertEqual(settings.ignored, dict.fromkeys(names, "field37: ValueError: too large"))
+            reason = "ValueError: too large (valid without the change of field37)"
+            self.assertEqual(settings.ignored, dict.fromkeys(names, reason))
+
+    def test_rule_about_two_keys(self) -> None:
+        """Either key would do, so the reason does not say that the error is about the one that it names."""
+
+        def check(settings: Any) -> None:
+            if settings.throttle and settings.rate < 1:
+                raise ValueError("must be positive")
+
+        model = make_dataclass("S", [("rate", int, 10), ("throttle", bool, False)], namespace={"__post_init__": check})
+        self.transact(rate="0", throttle="true")
+        with self.client.settings("s/", model, start_within=None) as settings:
+            self.assertEqual(
+                set(settings.ignored.values()), {"ValueError: must be positive (valid without the change of throttle)"}
+            )
 
     def test_rules_with_one_text(self) -> None:
         """A key is not blamed because a part of the transaction breaks a similar rule, or an error quotes its value."""
@@ -302,7 +317,8 @@ class BlockingRuleTests(StoredTestCase):
 
         fields = [("batch", int, 1), ("debug", bool, False), ("max_batch", int, 50), ("workers", int, 1)]
         self.transact(batch="100", debug="true", max_batch="500", workers="640")
-        reasons = {two_rules: "workers: ValueError: no", one_rule: "ValueError: no", hidden_rule: "ValueError: no"}
+        named = "ValueError: no (valid without the change of workers)"
+        reasons = {two_rules: named, one_rule: "ValueError: no", hidden_rule: "ValueError: no"}
         for check, reason in {**reasons, quoting_rule: "ValueError: not with 640"}.items():
             model = make_dataclass("S", fields, namespace={"__post_init__": check})
             with self.client.settings("s/", model, start_within=None) as settings:
