@@ -10,7 +10,7 @@ from pathlib import Path
 from raftkv.cli.bundle.bundle_file import pack
 from tests.support.bundles import bundle, unpack, wheel
 from tests.support.machines.containers import HOSTS, wait_until
-from tests.support.machines.deployed_cluster import CURL, DeployedClusterTestCase, commands
+from tests.support.machines.deployed_cluster import DeployedClusterTestCase, commands
 from tests.support.machines.machine_image import PASSWORD, WITH_PIP, program_layer
 from tests.support.released.programs import released_program
 
@@ -26,9 +26,6 @@ class TrapTestCase(DeployedClusterTestCase):
         """Run the script of a folder, by default the host's own, and return its output."""
         self.shell(f"ssh {host} rm -rf given", f"scp -r {folder or f'raftkv-cluster/{host}'} {host}:given")
         return self.shell(f"ssh {host} sudo sh given/install.sh {arguments}", status=status)
-
-    def await_answer(self, host: str, text: str) -> None:
-        wait_until(lambda: text in self.machines[host].run(f"{CURL} localhost/health/ready")[1], f"{text} on {host}")
 
     def assert_refused(self, message: str, command: str = "raftkv deploy") -> str:
         """Check that a command fails with a message, and changes no running machine."""

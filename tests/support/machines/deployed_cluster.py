@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.functional.manual_commands import blocks
 from tests.support.bundles import bundle
-from tests.support.machines.containers import MachinesTestCase
+from tests.support.machines.containers import MachinesTestCase, wait_until
 from tests.support.machines.machine_image import program_layer
 
 CURL = "curl -sS --unix-socket /var/lib/raftkv/control.sock"
@@ -90,6 +90,9 @@ class DeployedClusterTestCase(MachinesTestCase):
 
     def status_of(self, host: str, path: str = "status") -> dict:
         return json.loads(self.machines[host].run(f"{CURL} 'localhost/v1/{path}'")[1])
+
+    def await_answer(self, host: str, text: str) -> None:
+        wait_until(lambda: text in self.machines[host].run(f"{CURL} localhost/health/ready")[1], f"{text} on {host}")
 
     def leftovers(self, host: str) -> list[str]:
         """Return the files of runs that have ended, and programs that are incomplete or were never used."""
