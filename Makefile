@@ -100,7 +100,7 @@ components: ## Install programs that some tests need (as root)
 
 # One process more than cores, since most modules wait for much of their time.
 acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the full suites that are due: upgrades, other programs, browsers (FLAGS="test_way_back", FLAGS=--all)
-	@$(APT_INSTALL) e2fsprogs gcc libc6-dev postgresql qemu-system-common qemu-user wine wine64 xfsprogs >/dev/null
+	@$(APT_INSTALL) e2fsprogs firefox-esr gcc libc6-dev libnss3-tools postgresql qemu-system-common qemu-user wine wine64 xfsprogs >/dev/null
 	@test -d .components/image-root || tests/bootstrap_debian.sh .components/image-root
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
 		--platform win-64 --override-channels -c conda-forge python=$(firstword $(PYTHONS))
