@@ -22,6 +22,7 @@ from raftkv.client.operations.key_operations import (
     get_text,
     increment,
     page,
+    poll,
     put,
     watch,
 )
@@ -67,6 +68,7 @@ __all__ = [
     "locks",
     "login",
     "page",
+    "poll",
     "proclaim",
     "put",
     "put_together",

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Final, NoReturn
 
-from raftkv.client.model import Counter, DeletedRange, EventType, Page
+from raftkv.client.model import Counter, DeletedRange, Event, EventType, Page
 from raftkv.client.operations.answers import Answer, Fields, fields_of
 from raftkv.client.operations.json_codec import encode_json
 from raftkv.client.operations.operation import (
@@ -19,7 +19,7 @@ from raftkv.client.operations.operation import (
     seconds_text,
     value_fields,
 )
-from raftkv.client.operations.wire_types import PAGE, RECORD, decode
+from raftkv.client.operations.wire_types import PAGE, POLL, RECORD, decode, events_of
 from raftkv.client.results import (
     Deleted,
     Record,
@@ -278,6 +278,17 @@ def watch(
         target="/v1/watch" + query_string(query),
         headers={"Accept": "text/event-stream"},
         read=_never,
+    )
+
+
+def poll(edges: Edges, after: int, reading: Reading) -> Operation[tuple[list[Event], int]]:
+    """Read the next events of a range without waiting for any, and the revision up to which they are complete."""
+    query: Query = [*edges.items(), ("from_revision", str(after + 1)), ("prev_kv", "false"), ("poll", "0")]
+    return Operation(
+        method="GET",
+        target="/v1/watch" + query_string(query),
+        read=lambda answer: (events_of((found := decode(POLL, answer.body)).events, is_whole=True), found.revision),
+        prefer_leader=reading.consistency != "stale",
     )
 
 

@@ -99,11 +99,17 @@ class _Delete(_Wire, tag="delete"):
     prev_kv: WireRecord | None = None
 
 
+class _Poll(_Wire):
+    events: list[_Put | _Delete]
+    revision: int
+
+
 RECORD: Final = Decoder(WireRecord)
 RECORDS: Final = Decoder(_Records)
 PAGE: Final = Decoder(WirePage)
 EVENT: Final[Decoder[_Put | _Delete]] = Decoder(_Put | _Delete)
 EVENTS: Final = Decoder(list[_Put | _Delete])
+POLL: Final = Decoder(_Poll)
 
 
 def decode[T](decoder: Decoder[T], source: bytes | Mapping[str, Any]) -> T:
