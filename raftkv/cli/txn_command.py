@@ -14,7 +14,7 @@ from raftkv.cli.failures import CONDITION_STATUS, Failure
 from raftkv.cli.printing import one_line, value_of
 from raftkv.client import Fence
 from raftkv.client.fences.fencing import chosen_fence
-from raftkv.client.operations.answers import fields_of
+from raftkv.client.operations.answers import document_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, fence_headers
 from raftkv.client.sync.runtime import run
 from raftkv.common.file_kinds import NotUtf8, decode_text, read_input
@@ -86,7 +86,7 @@ def txn(
         target="/v1/txn",
         headers={**JSON_HEADERS, **fence_headers(fence)},
         body=document.encode(),
-        read=lambda answer: fields_of(answer).raw,
+        read=document_of,
         is_write=True,
         sessioned=True,
         fence=fence,

@@ -234,9 +234,9 @@ class LockInfo:
     """
 
     name: str
-    token: int | None
-    lease: int | None
-    remaining: float | None
+    token: int | None = None
+    lease: int | None = None
+    remaining: float | None = None
     waiting: int
     label: str | None = field(default=None, compare=False)
     waiters: tuple[str | None, ...] = field(default=(), compare=False)
@@ -268,17 +268,6 @@ class SemaphoreInfo:
 
     def __bool__(self) -> bool:
         return bool(self.holders)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LockPage:
-    """One page of locks, ordered by name.
-
-    :ivar next: the token of the next page; ``None`` on the last one.
-    """
-
-    locks: tuple[LockInfo, ...]
-    next: str | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

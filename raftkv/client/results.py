@@ -212,7 +212,7 @@ class Status:
     cluster_id: str
     role: str
     term: int
-    leader: str | None
+    leader: str | None = None
     commit_index: int
     applied_index: int
     first_index: int
@@ -224,7 +224,7 @@ class Status:
     digest: str
     uptime: float
     version: str
-    alarms: tuple[Any, ...]
+    alarms: tuple[Any, ...] = ()
     raw: Mapping[str, Any]
 
 
@@ -249,9 +249,9 @@ class Member:
     http_addr: str
     role: str
     leader: bool
-    match_index: int | None
-    healthy: bool | None
-    last_contact: float | None
+    match_index: int | None = None
+    healthy: bool | None = None
+    last_contact: float | None = None
     promoting: bool = False
     leader_priority: int | None = None
     round_trip: float | None = None
@@ -268,7 +268,7 @@ class Cluster:
     """
 
     cluster_id: str
-    leader: str | None
+    leader: str | None = None
     term: int
     members: tuple[Member, ...]
     raw: Mapping[str, Any]

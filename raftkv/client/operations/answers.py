@@ -1,20 +1,21 @@
-"""Interprets HTTP responses: a checked JSON object, or one of the errors in :mod:`raftkv.errors`.
+"""Interprets HTTP responses: a JSON object, or one of the errors in :mod:`raftkv.errors`.
 
 A response that does not look like raftkv's API raises :class:`~raftkv.client.results.UnexpectedAnswer`.
 """
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final
 
+from msgspec import Struct, convert, field
+
 from raftkv.client.operations.json_codec import parse_json
+from raftkv.client.operations.wire_types import decode, decode_field, malformed
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.errors import BY_CODE, AnonymousRefused, Forbidden, LockHeld, MissingRight, Outcome, RaftKVError
 
 MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024  #: of a response or an event; many times the largest value in JSON
-_SHOWN_BYTES: Final = 200  # of a malformed response, in messages
 
 
 @dataclass(slots=True, kw_only=True)  # not frozen, which would take three times as long
@@ -29,95 +30,69 @@ class Answer:
     body: bytes
 
 
-class Fields:
-    """A JSON object whose fields are checked when they are read.
+class _Error(Struct):
+    code: str
+    message: str
+    outcome: Outcome
 
-    :param answer: the response that contains it, for errors.
-    :param found: the object, or another value, which is an error.
-    :param where: its path in the body, for messages; empty for the whole body.
+
+class _Refusal(Struct):
+    error: _Error
+    needs: dict[str, Any] | None = None
+    setting: object = None
+
+
+class _CallResult(Struct, rename="kebab", gc=False):
+    status: int
+    content_type: str
+    retry_after: str | None = None
+    body: str | None = None
+    body_base64: bytes | None = field(default=None, name="body_base64")
+
+    def to_answer(self) -> Answer:
+        if (body := self.body_base64 if self.body is None else self.body.encode()) is None:
+            raise UnexpectedAnswer(200, "the result of a call has no body")
+        headers = {"content-type": self.content_type}
+        if self.retry_after is not None:
+            headers["retry-after"] = self.retry_after
+        return Answer(status=self.status, headers=headers, body=body)
+
+
+class _CallResults(Struct):
+    results: list[_CallResult | None]
+
+
+def answers_in(answer: Answer) -> list[Answer | None]:
+    """Return the responses to calls that have shared a request; ``None`` for one that the node has left out.
+
+    :raises UnexpectedAnswer: one is malformed.
     """
-
-    def __init__(self, answer: Answer, found: object, where: str = "") -> None:
-        if not isinstance(found, dict):
-            raise UnexpectedAnswer(
-                answer.status, f"{where or 'the body'} is not a JSON object: {_excerpt(answer.body)}"
-            )
-        self._answer = answer
-        self._where = where
-        self.raw: Mapping[str, Any] = found
-
-    def integer(self, name: str) -> int:
-        """Return an integer."""
-        found = self.raw.get(name)
-        if type(found) is int:
-            return found
-        raise self._wrong(name, "an integer")
-
-    def number(self, name: str) -> float:
-        """Return a number."""
-        found = self.raw.get(name)
-        if isinstance(found, int | float) and not isinstance(found, bool):
-            return float(found)
-        raise self._wrong(name, "a number")
-
-    def text(self, name: str) -> str:
-        """Return a string."""
-        found = self.raw.get(name)
-        if isinstance(found, str):
-            return found
-        raise self._wrong(name, "a string")
-
-    def boolean(self, name: str) -> bool:
-        """Return true or false."""
-        found = self.raw.get(name)
-        if isinstance(found, bool):
-            return found
-        raise self._wrong(name, "true or false")
-
-    def objects(self, name: str) -> list[Fields]:
-        """Return a list of objects."""
-        found = self.raw.get(name)
-        if isinstance(found, list):
-            return [Fields(self._answer, item, f"{name}[{index}]") for index, item in enumerate(found)]
-        raise self._wrong(name, "a list")
-
-    def object(self, name: str) -> Fields:
-        """Return a nested object."""
-        return Fields(self._answer, self.raw.get(name), f"{self._where}.{name}" if self._where else name)
-
-    def items(self, name: str) -> list[Callable[[], Fields] | None]:
-        """Return a list of objects and nulls: a function that returns the object, or ``None``."""
-        found = self.raw.get(name)
-        if not isinstance(found, list):
-            raise self._wrong(name, "a list")
-        return [
-            None if item is None else partial(Fields, self._answer, item, f"{name}[{index}]")
-            for index, item in enumerate(found)
-        ]
-
-    def has(self, name: str) -> bool:
-        """Return whether a field exists and is not null."""
-        return self.raw.get(name) is not None
-
-    def wrong(self, name: str, expected: str) -> UnexpectedAnswer:
-        """Return the error for a field that the caller found to be invalid."""
-        return self._wrong(name, expected)
-
-    def _wrong(self, name: str, expected: str) -> UnexpectedAnswer:
-        path = f"{self._where}.{name}" if self._where else name
-        return UnexpectedAnswer(self._answer.status, f"{path}: found {self.raw.get(name)!r:.80}, expected {expected}")
+    return [None if each is None else each.to_answer() for each in decode(_CallResults, answer.body).results]
 
 
-def fields_of(answer: Answer) -> Fields:
-    """Parse the body as a JSON object.
+def document_of(answer: Answer) -> dict[str, Any]:
+    """Return the whole JSON object of a response, including fields that the client does not know.
 
     :raises UnexpectedAnswer: it is not one.
     """
     try:
-        found = parse_json(answer.body)
-    except ValueError:
-        raise UnexpectedAnswer(answer.status, f"the body is not JSON: {_excerpt(answer.body)}") from None
-    return Fields(answer, found)
+        if isinstance(document := parse_json(answer.body), dict):
+            return document
+        raise ValueError("expected a JSON object")
+    except ValueError as error:
+        raise malformed(error, answer.body) from None
+
+
+def decode_with_raw[T](kind: type[T], answer: Answer) -> T:
+    """Decode a result whose ``raw`` is the whole JSON object.
+
+    :raises UnexpectedAnswer: the response is malformed.
+    """
+    document = document_of(answer)
+    try:
+        return convert({**document, "raw": document}, kind)
+    except ValueError as error:
+        raise malformed(error, answer.body) from None
 
 
 def error_of(answer: Answer, *, is_write: bool, key: bytes = b"", lock: bytes = b"", lease: int = 0) -> RaftKVError:
@@ -127,26 +102,26 @@ def error_of(answer: Answer, *, is_write: bool, key: bytes = b"", lock: bytes = 
     :param key: the request's, for errors that contain it; likewise ``lock`` and ``lease``.
     """
     try:
-        body = fields_of(answer)
-        error = Fields(answer, body.raw.get("error"), "error")
-        code, message = error.text("code"), error.text("message")
-        outcome = _outcome(error)
+        refusal = decode(_Refusal, answer.body)
+        code, message, outcome = refusal.error.code, refusal.error.message, refusal.error.outcome
         cls = BY_CODE.get((code, ""))
-        if cls is Forbidden and body.has("needs"):
-            made: RaftKVError | None = MissingRight(message, dict(body.object("needs").raw))
-        elif code == AnonymousRefused.code and body.raw.get("setting") == "auth.anonymous":
+        if cls is Forbidden and refusal.needs is not None:
+            made: RaftKVError | None = MissingRight(message, refusal.needs)
+        elif code == AnonymousRefused.code and refusal.setting == "auth.anonymous":
             made = AnonymousRefused(message)
         elif cls is LockHeld:
-            made = LockHeld(lock, body.integer("holder"))
+            made = LockHeld(lock, decode_field("holder", int, answer.body))
         elif cls is None or not cls.fields:
             made = cls(message) if cls is not None else None
         else:
             # The response has only some of the fields; the client knows the others from its request.
             known = {"message": message, "outcome": outcome, "key": key, "name": lock, "lease": lease}
             known |= {"method": message, "allowed": ()}
-            made = cls(*(body.integer(name) if name in cls.json_fields else known[name] for name, _ in cls.fields))
+            for name in cls.json_fields:
+                known[name] = decode_field(name, int, answer.body)
+            made = cls(*(known[name] for name, _ in cls.fields))
     except UnexpectedAnswer as unexpected:
-        made = unexpected.with_outcome("unknown" if is_write else "not_applied")
+        made = UnexpectedAnswer(answer.status, unexpected.reason, "unknown" if is_write else "not_applied")
     else:
         if made is None:
             made = UnexpectedAnswer(answer.status, f"{code}: {message}", outcome)
@@ -159,13 +134,6 @@ def error_of(answer: Answer, *, is_write: bool, key: bytes = b"", lock: bytes = 
     return made
 
 
-def _outcome(error: Fields) -> Outcome:
-    found = error.raw.get("outcome")
-    if found == "not_applied" or found == "unknown":
-        return "unknown" if found == "unknown" else "not_applied"
-    raise error.wrong("outcome", "not_applied or unknown")
-
-
 def _retry_after(answer: Answer) -> float | None:
     """Return ``Retry-After`` in seconds; ``None`` if it is missing, or a date."""
     try:
@@ -173,8 +141,3 @@ def _retry_after(answer: Answer) -> float | None:
     except ValueError:
         return None
     return seconds if math.isfinite(seconds) and seconds >= 0 else None
-
-
-def _excerpt(body: bytes) -> str:
-    shown = body[:_SHOWN_BYTES].decode("utf-8", "backslashreplace")
-    return repr(shown) + ("..." if len(body) > _SHOWN_BYTES else "")

@@ -2,25 +2,25 @@
 
 import json
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
-from raftkv.client.operations.answers import Fields, fields_of
+from raftkv.client.operations.answers import decode_with_raw, document_of
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, Query, query_string
-from raftkv.client.results import Cluster, Member, Status
+from raftkv.client.operations.wire_types import decode_field
+from raftkv.client.results import Cluster, Status
 from raftkv.errors import BadRequest
 
 
 def status() -> Operation[Status]:
     """Read the status of a node."""
-    return Operation(method="GET", target="/v1/status", read=lambda answer: _read_status(fields_of(answer)))
+    return Operation(method="GET", target="/v1/status", read=partial(decode_with_raw, Status))
 
 
 def cluster() -> Operation[Cluster]:
     """Read the members."""
-    return Operation(
-        method="GET", target="/v1/cluster", read=lambda answer: _read_cluster(fields_of(answer)), prefer_leader=True
-    )
+    return Operation(method="GET", target="/v1/cluster", read=partial(decode_with_raw, Cluster), prefer_leader=True)
 
 
 def change_members(document: Mapping[str, Any]) -> Operation[Cluster]:
@@ -33,7 +33,7 @@ def change_members(document: Mapping[str, Any]) -> Operation[Cluster]:
         target="/v1/cluster/members",
         headers=JSON_HEADERS,
         body=json.dumps(document).encode(),
-        read=lambda answer: _read_cluster(fields_of(answer)),
+        read=partial(decode_with_raw, Cluster),
         is_write=True,
         prefer_leader=True,
     )
@@ -46,7 +46,7 @@ def transfer_leadership(to: str | None = None) -> Operation[str]:
         target="/v1/cluster/transfer-leadership",
         headers=JSON_HEADERS,
         body=json.dumps({} if to is None else {"to": to}).encode(),
-        read=lambda answer: fields_of(answer).text("leader"),
+        read=lambda answer: decode_field("leader", str, answer.body),
         is_write=True,
         prefer_leader=True,
     )
@@ -59,7 +59,7 @@ def login(user: str, password: str) -> Operation[str]:
         target="/v1/auth/login",
         headers=JSON_HEADERS,
         body=json.dumps({"user": user, "password": password}).encode(),
-        read=lambda answer: fields_of(answer).text("token"),
+        read=lambda answer: decode_field("token", str, answer.body),
         prefer_leader=True,
         is_login=True,
     )
@@ -86,59 +86,6 @@ def request(
         target=quote(path, safe="/%") + query_string(parameters),
         headers={} if document is None else JSON_HEADERS,
         body=None if document is None else json.dumps(document).encode(),
-        read=lambda answer: dict(fields_of(answer).raw),
+        read=document_of,
         is_write=method != "GET",
-    )
-
-
-def _read_status(body: Fields) -> Status:
-    alarms = body.raw.get("alarms")
-    return Status(
-        node_id=body.text("node_id"),
-        cluster_id=body.text("cluster_id"),
-        role=body.text("role"),
-        term=body.integer("term"),
-        leader=body.text("leader") if body.has("leader") else None,
-        commit_index=body.integer("commit_index"),
-        applied_index=body.integer("applied_index"),
-        first_index=body.integer("first_index"),
-        last_index=body.integer("last_index"),
-        snapshot_index=body.integer("snapshot_index"),
-        revision=body.integer("revision"),
-        compact_revision=body.integer("compact_revision"),
-        keys=body.integer("keys"),
-        digest=body.text("digest"),
-        uptime=body.number("uptime"),
-        version=body.text("version"),
-        alarms=tuple(alarms) if isinstance(alarms, list) else (),
-        raw=body.raw,
-    )
-
-
-def _read_cluster(body: Fields) -> Cluster:
-    return Cluster(
-        cluster_id=body.text("cluster_id"),
-        leader=body.text("leader") if body.has("leader") else None,
-        term=body.integer("term"),
-        members=tuple(_read_member(member) for member in body.objects("members")),
-        raw=body.raw,
-    )
-
-
-def _read_member(body: Fields) -> Member:
-    return Member(
-        id=body.text("id"),
-        raft_addr=body.text("raft_addr"),
-        rpc_addr=body.text("rpc_addr"),
-        http_addr=body.text("http_addr"),
-        role=body.text("role"),
-        leader=body.boolean("leader"),
-        match_index=body.integer("match_index") if body.has("match_index") else None,
-        healthy=body.boolean("healthy") if body.has("healthy") else None,
-        last_contact=body.number("last_contact") if body.has("last_contact") else None,
-        promoting=body.raw.get("promoting") is True,
-        former=body.raw.get("former") is True,
-        standby=body.raw.get("standby") is True,
-        leader_priority=body.integer("leader_priority") if body.has("leader_priority") else None,
-        round_trip=body.number("round_trip") if body.has("round_trip") else None,
     )

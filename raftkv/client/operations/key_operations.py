@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NoReturn
 
 from raftkv.client.model import Counter, DeletedRange, Event, EventType, Page
-from raftkv.client.operations.answers import Answer, Fields, fields_of
+from raftkv.client.operations.answers import Answer
 from raftkv.client.operations.json_codec import encode_json
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
@@ -19,7 +19,7 @@ from raftkv.client.operations.operation import (
     seconds_text,
     value_fields,
 )
-from raftkv.client.operations.wire_types import PAGE, POLL, RECORD, decode, events_of
+from raftkv.client.operations.wire_types import WirePage, WirePoll, WireRecord, decode, decode_field, events_of
 from raftkv.client.results import (
     Deleted,
     Record,
@@ -52,7 +52,7 @@ def put(
         target=_path_of(key) + query_string(query) if query else _path_of(key),
         headers={"Content-Type": RAW, **_condition_headers(condition), **fence_headers(fence)},
         body=value,
-        read=_read_written,
+        read=lambda answer: decode(Written, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -69,7 +69,7 @@ def delete(key: bytes, condition: Condition, fence: CheckedFence) -> Operation[D
         method="DELETE",
         target=_path_of(key),
         headers={**_condition_headers(condition), **fence_headers(fence)},
-        read=_read_deleted,
+        read=lambda answer: decode(Deleted, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -81,12 +81,14 @@ def delete(key: bytes, condition: Condition, fence: CheckedFence) -> Operation[D
 
 def get_record(key: bytes, reading: Reading) -> Operation[Record | None]:
     """Read a key with its revisions."""
-    return _get(key, reading, _JSON_ONLY, lambda answer: decode(RECORD, answer.body).to_record(read_staleness(answer)))
+    return _get(
+        key, reading, _JSON_ONLY, lambda answer: decode(WireRecord, answer.body).to_record(read_staleness(answer))
+    )
 
 
 def get_text(key: bytes, reading: Reading) -> Operation[str | None]:
     """Read a value as text. The result is :exc:`~raftkv.client.results.ValueNotText` if it is not UTF-8."""
-    return _get(key, reading, _JSON_ONLY, lambda answer: decode(RECORD, answer.body).to_record().text)
+    return _get(key, reading, _JSON_ONLY, lambda answer: decode(WireRecord, answer.body).to_text())
 
 
 def get_bytes(key: bytes, reading: Reading) -> Operation[bytes | None]:
@@ -101,7 +103,7 @@ def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Op
         target="/v1/increment",
         headers={**JSON_HEADERS, **fence_headers(fence)},
         body=encode_json(increment_fields(key, by, ttl)),
-        read=lambda answer: read_counter(fields_of(answer)),
+        read=lambda answer: decode(Counter, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -123,7 +125,7 @@ def compact(revision: int) -> Operation[int]:
         target="/v1/compact",
         headers=JSON_HEADERS,
         body=encode_json({"revision": revision}),
-        read=lambda answer: fields_of(answer).integer("compact_revision"),
+        read=lambda answer: decode_field("compact_revision", int, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -154,21 +156,6 @@ def _get[T](
 
 def _path_of(key: bytes) -> str:
     return "/v1/kv/" + path_segment(key)
-
-
-def _read_written(answer: Answer) -> Written:
-    body = fields_of(answer)
-    return Written(revision=body.integer("revision"), lease=body.integer("lease") if body.has("lease") else None)
-
-
-def read_counter(body: Fields) -> Counter:
-    """Read the result of an increment."""
-    return Counter(value=body.integer("value"), revision=body.integer("revision"))
-
-
-def _read_deleted(answer: Answer) -> Deleted:
-    body = fields_of(answer)
-    return Deleted(deleted=body.boolean("deleted"), revision=body.integer("revision"))
 
 
 def _read_raw(answer: Answer) -> bytes:
@@ -208,7 +195,7 @@ def page(
         target=target(limit),
         short_target=target(1) if may_shrink and limit != 1 else "",
         headers=_WITH_BUDGET if may_shrink else _JSON_ONLY,
-        read=lambda answer: decode(PAGE, answer.body).to_page(with_values=not keys_only),
+        read=lambda answer: decode(WirePage, answer.body).to_page(with_values=not keys_only),
         prefer_leader=reading.consistency != "stale",
     )
 
@@ -219,7 +206,7 @@ def count(edges: Edges, reading: Reading) -> Operation[int]:
         method="GET",
         target="/v1/kv" + query_string([*edges.items(), ("count_only", "true"), *read_query(reading)]),
         headers=_JSON_ONLY,
-        read=lambda answer: fields_of(answer).integer("count"),
+        read=lambda answer: decode_field("count", int, answer.body),
         prefer_leader=reading.consistency != "stale",
     )
 
@@ -230,17 +217,12 @@ def delete_range(edges: Edges, fence: CheckedFence) -> Operation[DeletedRange]:
         method="DELETE",
         target="/v1/kv" + query_string(list(edges.items())),
         headers=fence_headers(fence),
-        read=_read_deleted_range,
+        read=lambda answer: decode(DeletedRange, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
         fence=fence,
     )
-
-
-def _read_deleted_range(answer: Answer) -> DeletedRange:
-    body = fields_of(answer)
-    return DeletedRange(deleted=body.integer("deleted"), revision=body.integer("revision"))
 
 
 def watch(
@@ -287,7 +269,7 @@ def poll(edges: Edges, after: int, reading: Reading) -> Operation[tuple[list[Eve
     return Operation(
         method="GET",
         target="/v1/watch" + query_string(query),
-        read=lambda answer: (events_of((found := decode(POLL, answer.body)).events, is_whole=True), found.revision),
+        read=lambda answer: (events_of((found := decode(WirePoll, answer.body)).events, is_whole=True), found.revision),
         prefer_leader=reading.consistency != "stale",
     )
 

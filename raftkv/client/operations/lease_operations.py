@@ -10,16 +10,14 @@ from raftkv.client.model import (
     ElectionInfo,
     GrantedLease,
     HeldLock,
-    Leader,
     LeaseInfo,
     LeaseLike,
     LeasePage,
     LockInfo,
-    LockPage,
     RevokedLease,
     Unlocked,
 )
-from raftkv.client.operations.answers import Answer, Fields, fields_of
+from raftkv.client.operations.answers import Answer
 from raftkv.client.operations.json_codec import encode_json
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
@@ -27,9 +25,16 @@ from raftkv.client.operations.operation import (
     Query,
     path_segment,
     query_string,
-    read_keys,
-    read_value,
     value_fields,
+)
+from raftkv.client.operations.wire_types import (
+    WireElection,
+    WireGranted,
+    WireLease,
+    WireLeases,
+    WireLocks,
+    decode,
+    decode_field,
 )
 from raftkv.client.results import name_bytes, text_bytes, value_bytes
 from raftkv.client.validation import lease_number, positive, seconds_number
@@ -42,7 +47,7 @@ def grant_lease(ttl: float) -> Operation[GrantedLease]:
         target="/v1/leases",
         headers=JSON_HEADERS,
         body=encode_json({"ttl": ttl}),
-        read=_read_granted,
+        read=lambda answer: decode(WireGranted, answer.body).to_result(),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -61,7 +66,7 @@ def keep_alive(lease: int, *, queues: bool = True) -> Operation[GrantedLease]:
         method="POST",
         lease=lease,
         target=f"/v1/leases/{lease}/keepalive",
-        read=_read_granted,
+        read=lambda answer: decode(WireGranted, answer.body).to_result(),
         is_write=True,
         idempotent=True,
         prefer_leader=True,
@@ -75,7 +80,7 @@ def revoke_lease(lease: int) -> Operation[RevokedLease]:
         method="DELETE",
         lease=lease,
         target=f"/v1/leases/{lease}",
-        read=_read_revoked,
+        read=lambda answer: decode(RevokedLease, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -92,14 +97,14 @@ def lease_info(lease: int, limit: int | None) -> Operation[LeaseInfo]:
         method="GET",
         lease=lease,
         target=f"/v1/leases/{lease}" + query_string(query),
-        read=lambda answer: _read_info(fields_of(answer)),
+        read=lambda answer: decode(WireLease, answer.body).to_result(),
         prefer_leader=True,
     )
 
 
 def leases(limit: int, continue_from: str | None) -> Operation[LeasePage]:
     """Read a page of all leases."""
-    return _list("/v1/leases", limit, continue_from, _read_page)
+    return _list("/v1/leases", limit, continue_from, lambda answer: decode(WireLeases, answer.body).to_result())
 
 
 def _list[T](
@@ -111,35 +116,6 @@ def _list[T](
     if continue_from is not None:
         query.append(("continue", continue_from))
     return Operation(method="GET", target=path + query_string(query), read=read, prefer_leader=True)
-
-
-def _read_granted(answer: Answer) -> GrantedLease:
-    body = fields_of(answer)
-    return GrantedLease(id=body.integer("lease"), ttl=body.number("ttl"))
-
-
-def _read_revoked(answer: Answer) -> RevokedLease:
-    body = fields_of(answer)
-    return RevokedLease(deleted=body.integer("deleted"), revision=body.integer("revision"))
-
-
-def _read_info(body: Fields) -> LeaseInfo:
-    return LeaseInfo(
-        id=body.integer("lease"),
-        ttl=body.number("ttl"),
-        remaining=body.number("remaining"),
-        count=body.integer("count"),
-        keys=read_keys(body, "keys"),
-    )
-
-
-def _read_page(answer: Answer) -> LeasePage:
-    body = fields_of(answer)
-    return LeasePage(
-        leases=tuple(_read_info(lease) for lease in body.objects("leases")),
-        count=body.integer("count"),
-        next=body.text("continue") if body.has("continue") else None,
-    )
 
 
 def lock(
@@ -170,7 +146,7 @@ def unlock(name: str | bytes, *, token: int | None = None) -> Operation[Unlocked
     return Operation(
         method="DELETE",
         target="/v1/locks/" + path_segment(encoded) + query_string(query),
-        read=_read_unlocked,
+        read=lambda answer: decode(Unlocked, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -184,15 +160,15 @@ def lock_info(name: str | bytes) -> Operation[LockInfo]:
     return Operation(
         method="GET",
         target="/v1/locks/" + path_segment(encoded),
-        read=lambda answer: _read_lock_info(fields_of(answer)),
+        read=lambda answer: decode(LockInfo, answer.body),
         prefer_leader=True,
         lock=encoded,
     )
 
 
-def locks(limit: int, continue_from: str | None, prefix: str = "") -> Operation[LockPage]:
+def locks(limit: int, continue_from: str | None, prefix: str = "") -> Operation[WireLocks]:
     """Read a page of the locks that are held, and whose names have a prefix."""
-    return _list("/v1/locks", limit, continue_from, _read_locks, prefix)
+    return _list("/v1/locks", limit, continue_from, lambda answer: decode(WireLocks, answer.body), prefix)
 
 
 def campaign(
@@ -220,7 +196,7 @@ def proclaim(name: str | bytes, value: str | bytes, *, token: int) -> Operation[
         target=f"/v1/elections/{path_segment(encoded)}?token={positive('token', token)}",
         headers=JSON_HEADERS,
         body=encode_json(value_fields(value_bytes(value))),
-        read=lambda answer: fields_of(answer).integer("revision"),
+        read=lambda answer: decode_field("revision", int, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -234,7 +210,7 @@ def resign(name: str | bytes, *, token: int) -> Operation[Unlocked]:
     return Operation(
         method="DELETE",
         target=f"/v1/elections/{path_segment(encoded)}?token={positive('token', token)}",
-        read=_read_unlocked,
+        read=lambda answer: decode(Unlocked, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -248,7 +224,7 @@ def election_info(name: str | bytes) -> Operation[ElectionInfo]:
     return Operation(
         method="GET",
         target="/v1/elections/" + path_segment(encoded),
-        read=_read_election,
+        read=lambda answer: decode(WireElection, answer.body).to_result(),
         prefer_leader=True,
         lock=encoded,
     )
@@ -277,7 +253,7 @@ def _ask(
         target=path + path_segment(encoded),
         headers={**JSON_HEADERS, **_label_header(label)},
         body=encode_json(document),
-        read=_read_held,
+        read=lambda answer: decode(HeldLock, answer.body),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -294,57 +270,3 @@ def _label_header(label: str | None) -> dict[str, str]:
         return {"X-Label": quote(f"{socket.gethostname()}:{os.getpid()}", safe=":", errors="replace") + ";default"}
     encoded = text_bytes(label, "label")
     return {"X-Label": quote(encoded, safe=":")} if encoded else {}
-
-
-def _read_held(answer: Answer) -> HeldLock:
-    body = fields_of(answer)
-    return HeldLock(name=body.text("name"), token=body.integer("token"), lease=body.integer("lease"))
-
-
-def _read_unlocked(answer: Answer) -> Unlocked:
-    body = fields_of(answer)
-    return Unlocked(released=body.boolean("released"), revision=body.integer("revision"))
-
-
-def _read_lock_info(body: Fields) -> LockInfo:
-    waiters = body.raw.get("waiters", [])
-    if not isinstance(waiters, list) or not all(isinstance(label, str | None) for label in waiters):
-        raise body.wrong("waiters", "a list of strings and nulls")
-    return LockInfo(
-        name=body.text("name"),
-        token=body.integer("token") if body.has("token") else None,
-        lease=body.integer("lease") if body.has("lease") else None,
-        remaining=body.number("remaining") if body.has("remaining") else None,
-        waiting=body.integer("waiting"),
-        label=body.text("label") if body.has("label") else None,
-        waiters=tuple(waiters),
-    )
-
-
-def _read_locks(answer: Answer) -> LockPage:
-    body = fields_of(answer)
-    return LockPage(
-        locks=tuple(_read_lock_info(found) for found in body.objects("locks")),
-        next=body.text("continue") if body.has("continue") else None,
-    )
-
-
-def _read_election(answer: Answer) -> ElectionInfo:
-    body = fields_of(answer)
-    leader = body.object("leader") if body.has("leader") else None
-    return ElectionInfo(
-        name=body.text("name"),
-        leader=None if leader is None else _read_leader(leader),
-        candidates=body.integer("candidates"),
-    )
-
-
-def _read_leader(body: Fields) -> Leader:
-    return Leader(
-        # Missing if the election's key was deleted.
-        value=read_value(body) if body.has("value") or body.has("value_base64") else b"",
-        token=body.integer("token"),
-        lease=body.integer("lease"),
-        remaining=body.number("remaining") if body.has("remaining") else None,
-        label=body.text("label") if body.has("label") else None,
-    )

@@ -7,10 +7,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-from raftkv.client.operations.answers import Answer, Fields, error_of
+from raftkv.client.operations.answers import Answer, error_of
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.validation import CheckedFence, Edges, Reading
-from raftkv.common.key_text import decode_key
 from raftkv.errors import LockHeld, LockNotHeld, RaftKVError
 
 ELECTIONS: Final = "elections/"  #: the prefix of the locks and keys of all elections
@@ -159,29 +158,3 @@ def read_staleness(answer: Answer) -> float | None:
         return float(answer.headers.get("x-raft-staleness", ""))
     except ValueError:
         return None
-
-
-def read_value(body: Fields) -> bytes:
-    """Read a value, which is text or base64."""
-    name = "value_base64" if body.has("value_base64") else "value"
-    text = body.text(name)
-    try:
-        return base64.b64decode(text, validate=True) if name == "value_base64" else text.encode("utf-8")
-    except ValueError:  # includes binascii.Error and UnicodeEncodeError
-        raise body.wrong(name, "base64" if name == "value_base64" else "UTF-8 text") from None
-
-
-def read_keys(body: Fields, name: str) -> tuple[str, ...]:
-    """Read a list of keys, which may be binary; empty if it is missing."""
-    field = f"{name}_base64" if body.has(f"{name}_base64") else name
-    found = body.raw.get(field) or ()
-    if not isinstance(found, list | tuple) or not all(isinstance(item, str) for item in found):
-        raise body.wrong(field, "a list of strings")
-    return tuple(found if field == name else [_decoded_key(item, body, field) for item in found])
-
-
-def _decoded_key(text: str, body: Fields, name: str) -> str:
-    try:
-        return decode_key(base64.b64decode(text, validate=True))
-    except ValueError:
-        raise body.wrong(name, "base64") from None

@@ -1,12 +1,14 @@
 """The operations for transactions and for several keys: their JSON, and the results of their parts."""
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, Final
 
-from raftkv.client.model import DeletedRange, OperationResult, Page, TransactionResult
-from raftkv.client.operations.answers import Answer, Fields, fields_of
+from msgspec import Raw
+
+from raftkv.client.model import Counter, DeletedRange, OperationResult, Page, TransactionResult
+from raftkv.client.operations.answers import Answer
 from raftkv.client.operations.json_codec import encode_json
-from raftkv.client.operations.key_operations import increment_fields, read_counter
+from raftkv.client.operations.key_operations import increment_fields
 from raftkv.client.operations.operation import (
     JSON_HEADERS,
     Operation,
@@ -17,11 +19,13 @@ from raftkv.client.operations.operation import (
     read_staleness,
     value_fields,
 )
-from raftkv.client.operations.wire_types import PAGE, RECORD, RECORDS, decode
+from raftkv.client.operations.wire_types import WirePage, WireRecord, WireRecords, WireTransaction, decode, decode_field
 from raftkv.client.requests import Delete, DeleteRange, Get, Increment, Put, Range, Transaction, TransactionOperation
 from raftkv.client.results import Deleted, Record, UnexpectedAnswer, Written
 from raftkv.client.validation import CheckedFence, Edges, Pair, Reading, encode_transaction
 from raftkv.common.key_text import base64_text
+
+_NULL: Final = Raw(b"null")
 
 
 def transaction(whole: Transaction, fence: CheckedFence) -> Operation[TransactionResult]:
@@ -35,7 +39,7 @@ def transaction(whole: Transaction, fence: CheckedFence) -> Operation[Transactio
         target="/v1/txn",
         headers={**JSON_HEADERS, **fence_headers(fence)},
         body=encode_json(document),
-        read=lambda answer: _read_transaction(fields_of(answer), whole),
+        read=lambda answer: _read_transaction(answer.body, whole),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -55,7 +59,7 @@ def put_together(pairs: Sequence[Pair], fence: CheckedFence, lease: int | None =
         target="/v1/txn",
         headers={**JSON_HEADERS, **fence_headers(fence)},
         body=encode_json({"success": puts}),
-        read=lambda answer: [Written(revision=fields_of(answer).integer("revision"))] * len(pairs),
+        read=lambda answer: [Written(revision=decode_field("revision", int, answer.body))] * len(pairs),
         is_write=True,
         sessioned=True,
         prefer_leader=True,
@@ -68,7 +72,7 @@ def get_many(keys: Sequence[bytes], reading: Reading) -> Operation[list[Record |
     """Read keys."""
 
     def read(answer: Answer) -> list[Record | None]:
-        found, staleness = decode(RECORDS, answer.body).kvs, read_staleness(answer)
+        found, staleness = decode(WireRecords, answer.body).kvs, read_staleness(answer)
         if len(found) != len(keys):
             raise UnexpectedAnswer(answer.status, f"kvs: found {len(found)} elements, expected {len(keys)}")
         return [None if each is None else each.to_record(staleness) for each in found]
@@ -136,41 +140,29 @@ def _revision(revision: int | None) -> dict[str, int]:
 # -- results -----------------------------------------------------------------------------------------------------------
 
 
-def _read_transaction(body: Fields, whole: Transaction) -> TransactionResult:
-    succeeded = body.boolean("succeeded")
-    ran: Sequence[TransactionOperation] = whole.success if succeeded else whole.failure
-    found = body.items("results")
-    if len(found) != len(ran) or not all(
-        result is not None or isinstance(operation, Get) for operation, result in zip(ran, found, strict=True)
-    ):
-        raise body.wrong("results", f"{len(ran)} results")
-    return TransactionResult(
-        succeeded=succeeded,
-        revision=body.integer("revision"),
-        results=tuple(_read_result(operation, result) for operation, result in zip(ran, found, strict=True)),
-    )
+def _read_transaction(source: bytes | Raw, whole: Transaction) -> TransactionResult:
+    found = decode(WireTransaction, source)
+    ran = whole.success if found.succeeded else whole.failure
+    if len(found.results) != len(ran):
+        raise UnexpectedAnswer(200, f"results: found {len(found.results)} elements, expected {len(ran)}")
+    results = tuple(map(_read_result, ran, found.results))
+    return TransactionResult(succeeded=found.succeeded, revision=found.revision, results=results)
 
 
-def _read_result(operation: TransactionOperation, result: Callable[[], Fields] | None) -> OperationResult:
-    """Read the result of one operation.
-
-    :param result: returns its JSON object; ``None`` for null, which only the result of a ``Get`` can be.
-    """
-    if result is None:
-        return None
-    body = result()
+def _read_result(operation: TransactionOperation, result: Raw) -> OperationResult:
     if isinstance(operation, Get):
-        return decode(RECORD, body.raw).to_record()
+        return None if result == _NULL else decode(WireRecord, result).to_record()
     if isinstance(operation, Put):
-        return Written(revision=body.integer("revision"))
+        return decode(Written, result)
     if isinstance(operation, Delete):
-        return Deleted(deleted=body.boolean("deleted"), revision=body.integer("revision"))
+        return decode(Deleted, result)
     if isinstance(operation, Increment):
-        return read_counter(body)
+        return decode(Counter, result)
     if isinstance(operation, DeleteRange):
-        return DeletedRange(deleted=body.integer("deleted"), revision=body.integer("revision"))
+        return decode(DeletedRange, result)
     if isinstance(operation, Transaction):
-        return _read_transaction(body, operation)
+        return _read_transaction(result, operation)
     if operation.count_only:
-        return Page(records=(), count=body.integer("count"), revision=body.integer("revision"))
-    return decode(PAGE, body.raw).to_page(with_values=not operation.keys_only)
+        count, revision = (decode_field(name, int, result) for name in ("count", "revision"))
+        return Page(records=(), count=count, revision=revision)
+    return decode(WirePage, result).to_page(with_values=not operation.keys_only)

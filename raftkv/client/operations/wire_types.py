@@ -1,22 +1,51 @@
-"""Records, pages and events as a node sends them. msgspec decodes and checks these types; here they become results.
+"""Decodes responses with msgspec, which checks the declared fields and skips those that a later release adds.
+
+A result that has the fields of its response is decoded directly. The others have a type here, and are made of it.
 
 A frozen dataclass needs four times as long for its ``__init__`` as a plain object for its assignments. So a record or
 an event is filled as an object with the same slots, and then gets its class.
 """
 
-import json
-from collections.abc import Mapping
-from types import SimpleNamespace
+from collections.abc import Callable
+from functools import cache
 from typing import Any, Final
 
-import msgspec
-from msgspec import Struct, ValidationError, field
+from msgspec import Raw, Struct, defstruct, field
 from msgspec.json import Decoder
 
-from raftkv.client.model import Event, Page
-from raftkv.client.operations.json_codec import encode_json, parse_json
+from raftkv.client.model import ElectionInfo, Event, GrantedLease, Leader, LeaseInfo, LeasePage, LockInfo, Page
 from raftkv.client.results import Record, UnexpectedAnswer
 from raftkv.common.key_text import decode_key
+
+_decoder: Final[Callable[[type], Decoder[Any]]] = cache(Decoder)
+
+
+def decode[T](kind: type[T], source: bytes | Raw) -> T:
+    """Decode a successful response, or a part of it.
+
+    :raises UnexpectedAnswer: it is malformed.
+    """
+    try:
+        found: T = _decoder(kind).decode(source)
+    except (ValueError, RecursionError) as error:
+        raise malformed(error, source) from None
+    return found
+
+
+def decode_field[T](name: str, kind: type[T], source: bytes | Raw) -> T:
+    """Decode one field of an object, as :func:`decode` does."""
+    found: T = decode(_with_field(name, kind), source).found  # type: ignore[arg-type]  # a class is hashable
+    return found
+
+
+@cache
+def _with_field(name: str, kind: type) -> type[Any]:
+    return defstruct("Field", [("found", kind)], rename={"found": name})
+
+
+def malformed(reason: Exception, source: bytes | Raw) -> UnexpectedAnswer:
+    """Return the error for a successful response that cannot be decoded."""
+    return UnexpectedAnswer(200, f"{reason}: {bytes(source)[:200]!r:.200}")
 
 
 class _OpenRecord:
@@ -27,8 +56,8 @@ class _OpenEvent:
     __slots__ = Event.__slots__
 
 
-class _Wire(Struct, forbid_unknown_fields=True, gc=False):
-    """msgspec would skip an unknown field without checking its text and its depth; see :func:`decode`."""
+class _Wire(Struct, gc=False):
+    """A part of a response, which is in no reference cycle."""
 
 
 class _Key(_Wire, kw_only=True):
@@ -66,6 +95,10 @@ class WireRecord(_Key, kw_only=True):
         record.__class__ = Record
         return record  # type: ignore[no-any-return]  # it has that class now
 
+    def to_text(self) -> str:
+        """:raises UnexpectedAnswer: the value is missing."""
+        return self.value if self.value_base64 is None and self.value is not None else self.to_record().text
+
 
 class WirePage(_Wire):
     """A page of a range."""
@@ -84,9 +117,10 @@ class WirePage(_Wire):
         return Page(records=records, folders=folders, count=self.count, next=self.next, revision=self.revision)
 
 
-class _Records(_Wire):
+class WireRecords(_Wire):
+    """The records of several keys."""
+
     kvs: list[WireRecord | None]
-    revision: int = 0
 
 
 class _Put(_Wire, tag="put"):
@@ -99,35 +133,97 @@ class _Delete(_Wire, tag="delete"):
     prev_kv: WireRecord | None = None
 
 
-class _Poll(_Wire):
+class WirePoll(_Wire):
+    """The result of a poll for events."""
+
     events: list[_Put | _Delete]
     revision: int
 
 
-RECORD: Final = Decoder(WireRecord)
-RECORDS: Final = Decoder(_Records)
-PAGE: Final = Decoder(WirePage)
-EVENT: Final[Decoder[_Put | _Delete]] = Decoder(_Put | _Delete)
-EVENTS: Final = Decoder(list[_Put | _Delete])
-POLL: Final = Decoder(_Poll)
+class WireTransaction(_Wire):
+    """The result of a transaction."""
+
+    succeeded: bool
+    revision: int
+    results: list[Raw]  # only the request says which type each has
 
 
-def decode[T](decoder: Decoder[T], source: bytes | Mapping[str, Any]) -> T:
-    """Decode the JSON of a successful response, or a part that was parsed already.
+class WireGranted(_Wire):
+    """A lease that was granted or renewed."""
 
-    :raises UnexpectedAnswer: it is malformed.
-    """
-    found: T
-    try:
-        try:
-            found = decoder.decode(source) if isinstance(source, bytes) else msgspec.convert(source, decoder.type)
-        except ValidationError, RecursionError:
-            # A later release may add fields. They are checked here, and ignored as the attributes of an object.
-            parse_json(text := source if isinstance(source, bytes) else encode_json(source))
-            found = msgspec.convert(json.loads(text, object_hook=SimpleNamespace), decoder.type, from_attributes=True)
-    except (ValueError, RecursionError) as error:
-        raise UnexpectedAnswer(200, f"{error}: {source!r:.200}") from None
-    return found
+    lease: int
+    ttl: float
+
+    def to_result(self) -> GrantedLease:
+        return GrantedLease(id=self.lease, ttl=self.ttl)
+
+
+class WireLease(_Wire):
+    """A lease."""
+
+    lease: int
+    ttl: float
+    remaining: float
+    count: int
+    keys: tuple[str, ...] = ()
+    keys_base64: list[bytes] | None = None
+
+    def to_result(self) -> LeaseInfo:
+        keys = self.keys if self.keys_base64 is None else tuple(map(decode_key, self.keys_base64))
+        return LeaseInfo(id=self.lease, ttl=self.ttl, remaining=self.remaining, count=self.count, keys=keys)
+
+
+class WireLeases(_Wire):
+    """A page of leases."""
+
+    leases: list[WireLease]
+    count: int
+    next: str | None = field(default=None, name="continue")
+
+    def to_result(self) -> LeasePage:
+        return LeasePage(leases=tuple(map(WireLease.to_result, self.leases)), count=self.count, next=self.next)
+
+
+class WireLocks(_Wire):
+    """A page of locks."""
+
+    locks: tuple[LockInfo, ...]
+    next: str | None = field(default=None, name="continue")
+
+
+class _Leader(_Wire):
+    token: int
+    lease: int
+    value: str | None = None  # missing if the election's key was deleted
+    value_base64: bytes | None = None
+    remaining: float | None = None
+    label: str | None = None
+
+    def to_result(self) -> Leader:
+        value = (self.value or "").encode() if self.value_base64 is None else self.value_base64
+        return Leader(value=value, token=self.token, lease=self.lease, remaining=self.remaining, label=self.label)
+
+
+class WireElection(_Wire):
+    """The state of an election."""
+
+    name: str
+    candidates: int
+    leader: _Leader | None = None
+
+    def to_result(self) -> ElectionInfo:
+        leader = None if self.leader is None else self.leader.to_result()
+        return ElectionInfo(name=self.name, leader=leader, candidates=self.candidates)
+
+
+class WireAddress(_Wire):
+    """The address of a member."""
+
+    http_addr: str
+
+
+EVENT: Final[Any] = _Put | _Delete
+EVENTS: Final = list[_Put | _Delete]
 
 
 def events_of(changes: list[_Put | _Delete], *, is_whole: bool) -> list[Event]:

@@ -26,7 +26,7 @@ from raftkv.client import operations
 from raftkv.client.host.process import Process, this_process
 from raftkv.client.model import Event
 from raftkv.client.operations import Operation
-from raftkv.client.operations.wire_types import PAGE, WirePage, decode
+from raftkv.client.operations.wire_types import WirePage, decode
 from raftkv.client.recipes.record_mapping import CacheSnapshot, text_key
 from raftkv.client.recipes.recovery import Recovery, Start
 from raftkv.client.recipes.sized_pages import read_all
@@ -507,7 +507,7 @@ class CacheProgram:
 
         def read_page(limit: int, token: str | None) -> Awaitable[tuple[WirePage, int]]:
             read: Operation[Any] = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=True)
-            read.read = lambda answer: (decode(PAGE, answer.body), len(answer.body))
+            read.read = lambda answer: (decode(WirePage, answer.body), len(answer.body))
             timeout = self._timeout
             if not has_time:
                 read = replace(read, short_target="")

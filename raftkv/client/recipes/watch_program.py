@@ -23,8 +23,8 @@ from typing import Any, Final, NoReturn
 
 from raftkv.client.model import Event
 from raftkv.client.operations import Operation
-from raftkv.client.operations.answers import MAX_ANSWER_BYTES, Answer, Fields, fields_of
-from raftkv.client.operations.wire_types import EVENT, EVENTS, decode, events_of
+from raftkv.client.operations.answers import MAX_ANSWER_BYTES
+from raftkv.client.operations.wire_types import EVENT, EVENTS, decode, decode_field, events_of
 from raftkv.client.recipes.iteration import Iteration
 from raftkv.client.results import ClientClosed, UnexpectedAnswer
 from raftkv.client.sending.call_runner import CallRunner
@@ -359,21 +359,21 @@ class WatchProgram(Iteration[Event]):
             self.at_hand.extend(self._part)
             self._part.clear()
 
-    def _on_progress(self, message: StreamMessage, body: Fields) -> None:
+    def _on_progress(self, message: StreamMessage, revision: int) -> None:
         self._part.clear()
-        self._move_to(body.integer("revision"))
+        self._move_to(revision)
 
-    def _on_members(self, message: StreamMessage, body: Fields) -> None:
+    def _on_members(self, message: StreamMessage, members_id: str) -> None:
         members = self._runner.core.route.members
         if self._call is not None and members.id:  # otherwise the client does not follow them
-            members.heard(self._call.address, body.text("id"))
+            members.heard(self._call.address, members_id)
 
-    def _on_compacted(self, message: StreamMessage, body: Fields) -> None:
-        raise Compacted(body.integer("compact_revision"))
+    def _on_compacted(self, message: StreamMessage, compact_revision: int) -> None:
+        raise Compacted(compact_revision)
 
-    def _on_overflow(self, message: StreamMessage, body: Fields) -> None:
+    def _on_overflow(self, message: StreamMessage, revision: int) -> None:
         self._part.clear()
-        self._move_to(body.integer("revision"))
+        self._move_to(revision)
         raise ExchangeFailed("the node closed the stream, because it was not read fast enough", maybe_received=True)
 
     def _move_to(self, revision: int) -> None:
@@ -395,16 +395,16 @@ def _read_events(message: StreamMessage) -> list[Event]:
     return events_of(changes, is_whole=message.id is not None)
 
 
-def _read_fields(message: StreamMessage) -> Fields:
-    return fields_of(Answer(status=200, headers={}, body=message.data))
+def _read_field[T](name: str, kind: type[T], message: StreamMessage) -> T:
+    return decode_field(name, kind, message.data)
 
 
 _HANDLERS: Final[dict[str, tuple[Callable[[StreamMessage], Any], Callable[..., None]]]] = {
     **dict.fromkeys(("put", "delete", "events"), (_read_events, WatchProgram._on_events)),
-    "progress": (_read_fields, WatchProgram._on_progress),
-    "members": (_read_fields, WatchProgram._on_members),
-    "compacted": (_read_fields, WatchProgram._on_compacted),
-    "overflow": (_read_fields, WatchProgram._on_overflow),
+    "progress": (partial(_read_field, "revision", int), WatchProgram._on_progress),
+    "members": (partial(_read_field, "id", str), WatchProgram._on_members),
+    "compacted": (partial(_read_field, "compact_revision", int), WatchProgram._on_compacted),
+    "overflow": (partial(_read_field, "revision", int), WatchProgram._on_overflow),
 }
 
 

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from functools import partial
 from weakref import ref
 
-from raftkv.client.operations.answers import fields_of
+from raftkv.client.operations.wire_types import WireAddress, decode_field
 from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.routing.addresses import leader_address
 from raftkv.client.sending.http_call import Core
@@ -82,7 +82,7 @@ class AddressChecks:
         request.headers = {**request.headers, **({"Authorization": f"Bearer {core.token}"} if core.token else {})}
         with closing(await self._runtime.open(request, self._closing)) as response:
             answer = await read_whole(response, request.timeout_seconds, self._closing)
-        named = [each.text("http_addr") for each in fields_of(answer).objects("members")]
+        named = [each.http_addr for each in decode_field("members", list[WireAddress], answer.body)]
         is_current = answer.headers.get("x-raft-members") == members.id  # a proxy may choose any node
         if is_current and answer.headers.get("x-raft-history") == core.route.history:
             core.route.list_members([url for each in named if (url := leader_address(each, asked=source))], core.random)

@@ -11,16 +11,16 @@ as an :class:`~raftkv.client.sending.http_call.HTTPCall`. ``docs/decisions/share
 """
 
 import math
-from base64 import b64decode
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
 from raftkv.client.host.call_hook import ATTEMPTS
-from raftkv.client.operations.answers import Answer, error_of
-from raftkv.client.operations.json_codec import encode_json, parse_json
+from raftkv.client.operations.answers import Answer, answers_in, error_of
+from raftkv.client.operations.json_codec import encode_json
 from raftkv.client.operations.operation import JSON_HEADERS, Operation, value_fields
+from raftkv.client.results import UnexpectedAnswer
 from raftkv.client.routing.policy import Backoff, RetryPolicy
 from raftkv.client.routing.retry import GiveUp
 from raftkv.client.routing.session import ClientSession
@@ -353,19 +353,10 @@ def _document_of(member: Member) -> dict[str, str]:
 def _results_of(answer: Answer, count: int) -> Sequence[Outcome] | None:
     """Return the response to each call; ``None`` unless the answer has them all."""
     try:
-        results = parse_json(answer.body)["results"] if answer.status == 200 else ()
-        outcomes = [None if result is None else _answer_of(result) for result in results]
-    except ValueError, TypeError, LookupError:
+        outcomes = answers_in(answer) if answer.status == 200 else ()
+    except UnexpectedAnswer:
         return None
     return outcomes if len(outcomes) == count else None
-
-
-def _answer_of(result: dict[str, Any]) -> Answer:
-    body = str.encode(result["body"]) if "body" in result else b64decode(result["body_base64"], validate=True)
-    headers = {"content-type": str(result["content-type"])}
-    if "retry-after" in result:
-        headers["retry-after"] = str(result["retry-after"])
-    return Answer(status=int(result["status"]), headers=headers, body=body)
 
 
 def _outcome_of_refusal(answer: Answer) -> Outcome:

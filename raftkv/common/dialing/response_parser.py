@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Mapping
 from functools import lru_cache, partial
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from typing import Final, NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
@@ -25,7 +25,8 @@ class MalformedHttp(Exception):
 class Head(NamedTuple):
     """The head of a response.
 
-    :ivar headers: by name in lower case; the last value if a header is repeated.
+    :ivar headers: by name in lower case; the last value if a header is repeated. Immutable, since equal heads are
+        one object for the whole process.
     :ivar body_bytes: ``None`` for chunks; infinite if the body ends with the connection.
     """
 
@@ -123,7 +124,7 @@ def _parse_head(head: bytes) -> Head:
 
     parser = HttpResponseParser(SimpleNamespace(on_header=on_header))
     parser.feed_data(head)
-    status, headers = parser.get_status_code(), dict(fields)
+    status, headers = parser.get_status_code(), MappingProxyType(dict(fields))
     codings = [value.lower() for name, value in fields if name == "transfer-encoding"]
     if not head.startswith(b"HTTP/1.") or status < 100 or status == 101 or codings not in ([], ["chunked"]):
         raise ValueError("unexpected protocol, status or transfer coding")

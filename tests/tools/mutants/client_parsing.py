@@ -38,9 +38,14 @@ MUTANTS = (
         Edit("raftkv/client/operations/json_codec.py", "if len(data) > 2 * _MAX_DEPTH and", "if False and"),
     ),
     _mutant(
-        "unknown-fields-are-unchecked",
-        "A field that the client does not know must be JSON too.",
-        Edit(WIRE, "forbid_unknown_fields=True", "forbid_unknown_fields=False"),
+        "unknown-fields-are-refused",
+        "A field that a later node adds is skipped.",
+        Edit(WIRE, "class _Wire(Struct, gc=False):", "class _Wire(Struct, gc=False, forbid_unknown_fields=True):"),
+    ),
+    _mutant(
+        "cached-headers-are-mutable",
+        "The headers that equal responses share cannot be changed.",
+        Edit(PARSER, "MappingProxyType(dict(fields))", "dict(fields)"),
     ),
     _mutant(
         "each-list-ends-a-revision",

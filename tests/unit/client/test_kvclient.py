@@ -401,7 +401,8 @@ class OutcomeTests(ClientTestCase):
         self.treq.last.answer(200, {"revision": "seven"})
         error = self.error_of(call, UnexpectedAnswer)
         self.assertEqual(error.outcome, "unknown")
-        self.assertIn("revision: found 'seven', expected an integer", str(error))
+        self.assertIn("Expected `int`, got `str` - at `$.revision`", str(error))
+        self.assertIn("seven", str(error))
 
     def test_retry_after_beyond_deadline(self) -> None:
         """If the server asks for a longer wait than the time that is left, the call ends at once."""

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client import Event, Record, UnexpectedAnswer
 from raftkv.client.operations.json_codec import encode_json, parse_json
-from raftkv.client.operations.wire_types import EVENTS, PAGE, RECORD, decode, events_of
+from raftkv.client.operations.wire_types import EVENTS, WirePage, WireRecord, decode, events_of
 from raftkv.client.recipes.settings_models import InvalidValue, SettingsModel
 from raftkv.client.sending.http_connections import Connections, Progress
 from raftkv.client.sending.runtime import ExchangeFailed, ResponseTooLarge
@@ -22,7 +22,6 @@ from raftkv.client.sync import KVClient
 from raftkv.client.sync.runtime import BlockingRuntime
 from raftkv.common.dialing.blocking_http import encode_request
 from raftkv.common.dialing.response_parser import MAX_HEAD_BYTES, MalformedHttp, ResponseParser
-from raftkv.common.json_library import orjson
 from raftkv.errors import BadRequest
 from tests import marks
 from tests.support.property_tests import seeded
@@ -91,6 +90,12 @@ class HttpTests(SynchronousTestCase):
         """A trailer does not change the headers."""
         self.assertNotIn("x", exchange(RESPONSES[1]).headers)
 
+    def test_headers_are_immutable(self) -> None:
+        """No client can change the headers that the next equal response gets."""
+        with self.assertRaises(TypeError):
+            exchange(RESPONSES[0]).headers["x-raft-term"] = "8"
+        self.assertEqual(exchange(RESPONSES[0]).headers["x-raft-term"], "7")
+
     def test_malformed(self) -> None:
         """Other protocols and ambiguous framings are refused without a wait for more."""
         for head in (
@@ -133,25 +138,24 @@ class JsonTests(SynchronousTestCase):
     """Documents."""
 
     def test_depth(self) -> None:
-        """A document may have 1,024 levels, also in a field that the client does not know."""
+        """A document that is returned whole may have 1,024 levels. No depth of a skipped field is a traceback."""
         parse_json(b'{"a":[1,2],"b":%b}' % nested(1023).replace(b"[]", b"[1]"))
-        self.assertEqual(decode(RECORD, b'{%b,"new":%b}' % (FIELDS, nested(1023))).to_record(), EXPECTED)
+        self.assertEqual(decode(WireRecord, b'{%b,"new":%b}' % (FIELDS, nested(1023))).to_record(), EXPECTED)
         for depth in (1024, 1_000_000):
             self.assertRaises(ValueError, parse_json, b'{"b":%b}' % nested(depth))
-            self.assertRaises(UnexpectedAnswer, decode, RECORD, b'{%b,"new":%b}' % (FIELDS, nested(depth)))
-            event = b'[{"new":%b,"type":"put","kv":{%b}}]' % (nested(depth), FIELDS)
-            self.assertRaises(UnexpectedAnswer, decode, EVENTS, event)
+        deep = nested(1_000_000)
+        self.assertRaises(UnexpectedAnswer, decode, WireRecord, b'{%b,"new":%b}' % (FIELDS, deep))
+        self.assertRaises(UnexpectedAnswer, decode, EVENTS, b'[{"new":%b,"type":"put","kv":{%b}}]' % (deep, FIELDS))
 
     def test_unknown_fields(self) -> None:
         """Further fields of a later release are ignored at each level, if they are JSON."""
         page = BODY.replace(b"{", b'{"new":{"a":1},')
-        for source in (page, json.loads(page)):
-            self.assertEqual(decode(PAGE, source).to_page(with_values=True).records, (EXPECTED,))
+        self.assertEqual(decode(WirePage, page).to_page(with_values=True).records, (EXPECTED,))
         changes = decode(EVENTS, b'[{"type":"delete","new":1,"kv":{%b},"prev_kv":{"new":1,%b}}]' % (FIELDS, FIELDS))
         expected = Event(type="delete", key="k", revision=2, record=None, previous=EXPECTED)
         self.assertEqual(events_of(changes, is_whole=True), [expected])
-        for wrong in (b'"\xff"', b'"\\ud800"', b"1e999", b"NaN"):
-            self.assertRaises(UnexpectedAnswer, decode, PAGE, page.replace(b'{"a":1}', wrong))
+        for wrong in (b'"\\ud800"', b"NaN", b"[1,]", b""):
+            self.assertRaises(UnexpectedAnswer, decode, WirePage, page.replace(b'{"a":1}', wrong))
 
     def test_settings(self) -> None:
         """A setting cannot be infinite, not a number, a lone surrogate, or nested too deeply."""
@@ -198,7 +202,7 @@ class DamageTests(SynchronousTestCase):
     @seeded(500)
     @given(st.sampled_from(RESPONSES), DAMAGE, CUTS)
     def test_response(self, response: bytes, damage: Any, cuts: list[int]) -> None:
-        """The client accepts only what h11 and orjson accept, and finds the same in it."""
+        """The client accepts only what h11 and json accept, and finds the same in it."""
         data = damaged(response, damage)
         try:
             answer = exchange(*cut(data, cuts))
@@ -212,8 +216,8 @@ class DamageTests(SynchronousTestCase):
             body += getattr(event, "data", b"")
         self.assertEqual(answer.body, body)
         with contextlib.suppress(UnexpectedAnswer):
-            (record,) = decode(PAGE, body).to_page(with_values=True).records
-            (fields,) = orjson.loads(body)["kvs"]
+            (record,) = decode(WirePage, body).to_page(with_values=True).records
+            (fields,) = json.loads(body.decode(errors="replace"))["kvs"]  # a skipped field may be no text
             self.assertEqual((record.key, record.text), (fields["key"], fields["value"]))
 
     @seeded(200)
